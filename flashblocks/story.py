@@ -31,7 +31,8 @@ STABLE_NAMES: Final = {
     "flashblocks.op_node.driver.ResumePoint": "flashblocks.op_node.driver.OpenBlock",
     "flashblocks.replicated_state.state.CommittedFlashblocks": "flashblocks.replicated_state.state.OpenBlock",
     "flashblocks.rollup_boost.selection.PayloadSummary": "flashblocks.rollup_boost.selection.PayloadCandidate",
-    "flashblocks.websocket_proxy.restart_detector.SuspectedRestart": (
+    "flashblocks.wire.restart_detector.RestartDetector": "flashblocks.websocket_proxy.restart_detector.RestartDetector",
+    "flashblocks.wire.restart_detector.SuspectedRestart": (
         "flashblocks.websocket_proxy.restart_detector.CandidateStream"
     ),
 }
@@ -42,6 +43,7 @@ CORE_PACKAGES: Final = (
     "flashblocks.op_node.",
     "flashblocks.rollup_boost.",
     "flashblocks.websocket_proxy.",
+    "flashblocks.wire.restart_detector",
 )
 """Packages whose objects are mutable core state and are copied at the start of a segment."""
 ALLOWED_PACKAGES: Final = (*CORE_PACKAGES, "flashblocks.replicated_state.", "flashblocks.wire.")

@@ -21,7 +21,6 @@ from flashblocks.actors.component.dev_chain import is_dev_genesis_file
 from flashblocks.actors.component.restored_data import read_restore_rewind, read_restored_head
 from flashblocks.actors.component.secret_files import follow_secret
 from flashblocks.actors.component.switches import SwitchStore
-from flashblocks.actors.conductor.adoption import BlockAdopter
 from flashblocks.actors.conductor.clock_guard import ClockGuard
 from flashblocks.actors.conductor.control import ControlLoop, health_limits
 from flashblocks.actors.conductor.engine_calls import EngineCalls
@@ -30,7 +29,6 @@ from flashblocks.actors.conductor.miner_relay import MinerRelay
 from flashblocks.actors.conductor.neighbours import NeighbourCheck
 from flashblocks.actors.conductor.op_node_client import QUERY_S_MAX, OpNodeClient
 from flashblocks.actors.conductor.op_node_repair import OpNodeRepair
-from flashblocks.actors.conductor.override import LeaderOverride
 from flashblocks.actors.conductor.peers import QUERY_S_MAX as PEER_S_MAX
 from flashblocks.actors.conductor.peers import PeerPoller
 from flashblocks.actors.conductor.protocol_limit import ProtocolLimit
@@ -137,7 +135,7 @@ class Conductor:
             split_address(settings.raft_peers[settings.name], settings.name)[0],
             published=lambda: self.stream.published_count,
             publishing=lambda: self.control.core.epoch is not None,
-            overridden=lambda: self.override.requested,
+            overridden=lambda: self.control.core.override.is_set,
             clock_offset_s=self.clock.offset_s,
         )
 
@@ -176,14 +174,13 @@ class Conductor:
             self.stream,
             boost_client,
             self.execution,
-            BlockAdopter(self.raft, settings.name, own_blocks, log),
+            own_blocks,
             self._rewind_check,
             platform.random_float,
             self.trace,
             self.metrics,
             log,
         )
-        self.override = LeaderOverride(self.state_selector, self.control, self.trace, log)
 
     def _create_peer_links(self) -> None:
         """Create what talks to the other conductors, besides Raft."""
@@ -211,7 +208,6 @@ class Conductor:
             settings,
             self.state_selector,
             self.control,
-            self.override,
             self.switches,
             self.miner_relay,
             self.peers,
@@ -220,7 +216,7 @@ class Conductor:
             self.trace,
             log,
         )
-        self.rewinds = RewindRpc(settings.name, self.state_selector, self.control, self._rewind_check, log)
+        self.rewinds = RewindRpc(self.state_selector, self.control, self._rewind_check)
         commit = {"conductor_commitUnsafePayload": self.control.commit_unsafe_payload}
         self.server = platform.rpc_server(
             settings.host,
@@ -270,7 +266,7 @@ class Conductor:
         self._start_peer_tasks()
         for name, loop in {
             "tick": self.control.run_ticker(),
-            "override reminder": self.override.run_reminder(),
+            "override reminder": self.control.override_executor.run_reminder(),
             "supervise raft": self.journal.supervise(),
             "rollup-boost connection": self.rollup_boost.run(),
             "check neighbours": self.neighbours.run(),
@@ -334,7 +330,7 @@ class Conductor:
     # Callbacks
 
     def _on_raft_change(self, change: StateChange, replayed: bool) -> None:
-        self.override.on_raft_change(change, replayed)  # outside an override, this leads to `_on_state_change`
+        self.control.on_raft_change(change, replayed)  # outside an override, this leads to `_on_state_change`
 
     def _on_state_change(self, change: StateChange, replayed: bool) -> None:
         self.trace.on_state_change(change, replayed)
@@ -377,7 +373,7 @@ class Conductor:
         core = self.control.core
         control = self.control.core.control
         open_block = state.open_block
-        switches = {"paused": control.paused, "stopped": control.stopped, "leader_overridden": self.override.requested}
+        switches = {"paused": control.paused, "stopped": control.stopped, "leader_overridden": core.override.is_set}
         return {
             "component": "conductor",
             "name": self.settings.name,

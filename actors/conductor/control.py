@@ -11,12 +11,12 @@ import msgspec
 
 from flashblocks.actors.component.dev_chain import HeadArrival
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.conductor.adoption import BlockAdopter
 from flashblocks.actors.conductor.diagnosis import FALLBACK_EL, OP_NODE, ROLLUP_BOOST, Diagnosis
 from flashblocks.actors.conductor.engine_calls import EngineCalls
 from flashblocks.actors.conductor.metrics import ConductorMetrics
 from flashblocks.actors.conductor.op_node_client import OpNodeClient, RewindOutcome
 from flashblocks.actors.conductor.op_node_repair import OpNodeRepair
+from flashblocks.actors.conductor.override import OverrideExecutor
 from flashblocks.actors.conductor.rewind_check import RewindCheck
 from flashblocks.actors.conductor.rollup_boost_client import RollupBoostClient
 from flashblocks.actors.conductor.settings import Settings
@@ -25,6 +25,7 @@ from flashblocks.actors.conductor.stream import StreamOutput
 from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
+from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
 from flashblocks.conductor import actions, events
 from flashblocks.conductor.catch_up import envelope_of
 from flashblocks.conductor.context import NEVER
@@ -39,7 +40,7 @@ from flashblocks.raft.leader_loss import Cause, LeaderLoss
 from flashblocks.raft.node import LeadershipTransferred
 from flashblocks.replicated_state.commands import Accepted, ChainRewound, Claim, EpochClaimed, Rewind, StateChange
 from flashblocks.tracing.logs import Logger
-from flashblocks.wire.engine import Envelope
+from flashblocks.wire.engine import Envelope, envelope_to_bytes
 from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame
 from flashblocks.wire.hexadecimal import WireError
@@ -63,7 +64,7 @@ class ControlLoop:
         stream: StreamOutput,
         rollup_boost: RollupBoostClient,
         execution: RpcClient,
-        adopter: BlockAdopter,
+        own_blocks: PayloadBackfill,
         rewind_check: RewindCheck,
         random: Callable[[], float],
         trace: ConductorTrace,
@@ -83,7 +84,8 @@ class ControlLoop:
         )
         self._head_arrival = HeadArrival() if settings.rewindable else None
         self.tasks = Tasks()
-        self.adopter = adopter
+        self.override_executor = OverrideExecutor(state_selector, self.dispatch, trace, log)
+        self._own_blocks = own_blocks
         self._rewind_check = rewind_check
         self._state_selector = state_selector
         self._raft = state_selector.raft
@@ -104,6 +106,7 @@ class ControlLoop:
         self._tokens = itertools.count(1)
         self._transfers: dict[int, tuple[str, asyncio.Future[bool]]] = {}  # reason and result, by token
         self._commits: dict[int, asyncio.Future[str | None]] = {}  # the error, by token
+        self._operator_requests: dict[int, asyncio.Future[actions.CompleteOperatorRequestAction]] = {}  # by token
         self._stop_task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._ticker: asyncio.TimerHandle | None = None  # set while `run_ticker` runs
@@ -143,7 +146,7 @@ class ControlLoop:
         if self._timer is not None:
             self._timer.cancel()
         await self.tasks.close()
-        await asyncio.gather(self._rollup_boost.close(), self.adopter.close())
+        await asyncio.gather(self._rollup_boost.close(), self._own_blocks.close())
 
     def dispatch(self, event: events.Event) -> list[actions.Action]:
         """Pass an event to the core, execute the resulting actions and return them."""
@@ -173,8 +176,8 @@ class ControlLoop:
                 self._stream.publish(action)
             case actions.SendToRollupBoostAction(frame):
                 self._stream.send_to_rollup_boost(frame)
-            case actions.AnnounceRewindAction(frame):
-                self._stream.announce_rewind(frame)
+            case actions.AnnounceRewindAction(frame) | actions.AnnounceHeadAction(frame):
+                self._stream.announce(frame)
             case actions.ProposeAction():
                 self.tasks.spawn(self._propose(action), "propose")
             case actions.StartBuildAction() | actions.GetPayloadAction() | actions.ValidatePayloadAction():
@@ -182,6 +185,13 @@ class ControlLoop:
             case actions.CompleteCommitRequestAction(token, error):
                 if not (response := self._commits.pop(token)).done():
                     response.set_result(error)
+            case actions.CompleteOperatorRequestAction(token):
+                if not (request := self._operator_requests.pop(token)).done():
+                    request.set_result(action)
+            case actions.OpenStandaloneAction():
+                self.tasks.spawn(self.override_executor.open_standalone(action), "open standalone state")
+            case actions.SelectStateAction():
+                self.override_executor.select_state(action)
             case actions.TransferLeadershipAction():
                 self.tasks.spawn(
                     self._transfer_leadership(action, self._explain_transfer(action)), "transfer leadership"
@@ -202,6 +212,7 @@ class ControlLoop:
                 actions.RecordOperationStartAction()
                 | actions.RecordOperationEndAction()
                 | actions.RecordHealthCheckAction()
+                | actions.RecordAdoptionAction()
             ):
                 self._record(action)
             case _:
@@ -227,14 +238,13 @@ class ControlLoop:
             case actions.FindRewindTargetAction():
                 self.tasks.spawn(self._find_rewind_target(action), "find rewind target")
             case actions.AdoptBlocksAction():
-                self.tasks.spawn(self._adopt_blocks(action), "adopt blocks")
+                self.tasks.spawn(self.override_executor.continue_from(action), "adopt blocks")
+            case actions.FetchBlockAction():
+                self.tasks.spawn(self._fetch_block(action), "fetch block")
             case actions.QueryOpNodeAction():
                 self.tasks.spawn(self._query_op_node(action), "query op-node")
 
-    def _record(
-        self,
-        action: actions.RecordOperationStartAction | actions.RecordOperationEndAction | actions.RecordHealthCheckAction,
-    ) -> None:
+    def _record(self, action: actions.Action) -> None:
         match action:
             case actions.RecordOperationStartAction(planned):
                 self._operation_started_at = self._now()
@@ -253,6 +263,12 @@ class ControlLoop:
                     self._log.warning("control operation failed", action=planned.operation.value, target=planned.target)
             case actions.RecordHealthCheckAction(health):
                 self._metrics.record_health_check(health)
+            case actions.RecordAdoptionAction(first, last, None):
+                epoch = self._raft.replicated_state.epoch
+                self._log.error("adopted blocks built without a quorum", first=first, last=last, epoch=epoch)
+            case actions.RecordAdoptionAction(number, last, error):
+                text = "failed to adopt a block ahead of the committed head"
+                self._log.error(text, block=number, last=last, outcome=error)
 
     def _schedule_tick(self, at_s: float) -> None:
         if self._timer is not None:
@@ -264,6 +280,13 @@ class ControlLoop:
         return asyncio.get_running_loop().time()
 
     # Raft
+
+    def on_raft_change(self, change: StateChange, replayed: bool) -> None:
+        """Pass on a change that Raft committed. While this node has standalone blocks, the override decides on it."""
+        if self._state_selector.standalone is None:
+            self._state_selector.notify(change, replayed)
+        else:
+            self.dispatch(events.QuorumChangedEvent(change, replayed))
 
     def on_state_change(self, change: StateChange, replayed: bool) -> None:
         """Dispatch a change of the replicated state (or of the standalone state, during an override)."""
@@ -285,7 +308,8 @@ class ControlLoop:
         if request.frame is not None:
             self._stream.on_proposing(request.frame)
         elif isinstance(command := request.command, Rewind):
-            self._log.error("REWIND requested", block=command.number, reason=command.reason)
+            head = self._raft.replicated_state.head_number
+            self._log.error("REWIND requested", block=command.number, head=head, reason=command.reason)
         outcome = await self._state_selector.propose(request.command, request.timeout_s)
         self.dispatch(events.ProposalResultEvent(request, outcome))
         if request.frame is not None:
@@ -324,6 +348,27 @@ class ControlLoop:
         self._transfers[token] = (reason, finished)
         self.dispatch(events.TransferRequestedEvent(token, target))
         return await finished
+
+    # Rewinds and the leader override
+
+    async def rewind(self, number: int, block_hash: bytes, reason: str) -> int:
+        """Commit a rewind and return its epoch, or raise RpcError."""
+        return await self._ask(lambda token: events.RewindRequestedEvent(token, number, block_hash, reason))
+
+    async def set_override(self, is_set: bool) -> None:
+        """Set or clear the leader override, and return once that has taken effect."""
+        text = "LEADER OVERRIDE changed: while it is set, this node acts as leader without a quorum"
+        self._log.error(text, override=is_set)
+        await self._ask(lambda token: events.OverrideRequestedEvent(token, is_set))
+
+    async def _ask(self, request: Callable[[int], events.Event]) -> int:
+        token = next(self._tokens)
+        future = self._operator_requests[token] = asyncio.get_running_loop().create_future()
+        self.dispatch(request(token))
+        response: actions.CompleteOperatorRequestAction = await future
+        if response.error is not None:
+            raise RpcError(SERVER_ERROR, response.error)
+        return response.epoch
 
     # Sealing
 
@@ -406,7 +451,7 @@ class ControlLoop:
 
     async def _read_block(self, number: int) -> Envelope | None:
         block = self._state_selector.replicated_state.sealed_block(number)
-        return await self.adopter.fetch(number) if block is None else envelope_of(block)
+        return await self._own_blocks.fetch(number) if block is None else envelope_of(block)
 
     async def _find_rewind_target(self, request: actions.FindRewindTargetAction) -> None:
         target = None
@@ -435,16 +480,9 @@ class ControlLoop:
                 return
         self.dispatch(events.CommonAncestorResultEvent(request))
 
-    async def _adopt_blocks(self, request: actions.AdoptBlocksAction) -> None:
-        standalone = self._state_selector.standalone
-        if standalone is None or not self._state_selector.override_active:
-            self.dispatch(await self.adopter.adopt(request))
-            return
-        self._log.error(
-            "OVERRIDE: continuing from the op-node's head", block=request.number, ledger=standalone.state.head_number
-        )
-        standalone.reset_to_block(request.number, request.block_hash)
-        self.dispatch(events.AdoptBlocksResultEvent(request, ok=True))
+    async def _fetch_block(self, request: actions.FetchBlockAction) -> None:
+        envelope = await self._own_blocks.fetch(request.number)
+        self.dispatch(events.BlockFetchedEvent(request, None if envelope is None else envelope_to_bytes(envelope)))
 
     # Rollup-boost
 

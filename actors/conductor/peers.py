@@ -35,14 +35,15 @@ class PeerPoller:
         self._log = log
         self._on_imported = on_imported
         self._on_gap = on_gap
-        self._is_leader = asyncio.Event()
+        self._is_leader = False
+        self._elected = asyncio.Event()  # replaced at each election that this node wins
 
     def on_leadership(self, leading: bool) -> None:
         """Switch between the leader's and the follower's poll interval."""
+        self._is_leader = leading
         if leading:
-            self._is_leader.set()
-        else:
-            self._is_leader.clear()
+            self._elected.set()
+            self._elected = asyncio.Event()
 
     async def set_clients(self, clients: Mapping[str, RpcClient]) -> None:
         """Replace the peers, while `run` is not running."""
@@ -65,14 +66,14 @@ class PeerPoller:
 
     async def _poll_peer(self, node: str, client: RpcClient) -> None:
         while True:
+            elected = self._elected
             report = await self._query(node, client)
             self._dispatch(PeerReportEvent(node, report))
-            if report is None or self._is_leader.is_set():
-                await asyncio.sleep(POLL_INTERVAL_S)
-                continue
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(FOLLOWER_POLL_INTERVAL_S):
-                    await self._is_leader.wait()
+                async with asyncio.timeout(
+                    POLL_INTERVAL_S if report is None or self._is_leader else FOLLOWER_POLL_INTERVAL_S
+                ):
+                    await elected.wait()
 
     async def _query(self, node: str, client: RpcClient) -> PeerReport | None:
         try:

@@ -9,9 +9,7 @@ from flashblocks.actors.conductor.rewind_check import RewindCheck
 from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.links.jsonrpc.operator_methods import require_token
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.conductor.proposals import COMMIT_S_MAX, NOT_LEADER, commit_error_message
-from flashblocks.replicated_state.commands import Rewind
-from flashblocks.tracing.logs import Logger
+from flashblocks.conductor.proposals import NOT_LEADER
 from flashblocks.wire.hexadecimal import quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 from flashblocks.wire.keys import Secret
@@ -20,14 +18,10 @@ from flashblocks.wire.keys import Secret
 class RewindRpc:
     """The rewind methods."""
 
-    def __init__(
-        self, node: str, state_selector: StateSelector, control: ControlLoop, check: RewindCheck, log: Logger
-    ) -> None:
-        self._node = node
+    def __init__(self, state_selector: StateSelector, control: ControlLoop, check: RewindCheck) -> None:
         self._state_selector = state_selector
         self._control = control
         self._quorum = check
-        self._log = log
 
     def methods(self, secret: Secret | None) -> dict[str, Method]:
         """Return the RPC handlers by method name. They need a token, because a rewind reverts preconfirmations."""
@@ -48,14 +42,7 @@ class RewindRpc:
             raise RpcError(INVALID_PARAMS, "reason must be a non-empty string; it is announced to subscribers")
         self._require_leadership()
         target_hash = await self._quorum.check(target_number, given_hash)
-        self._require_leadership()
-        state = self._state_selector.replicated_state
-        command = Rewind(state.epoch + 1, self._node, target_number, target_hash, reason)
-        self._log.error("REWIND requested", block=target_number, head=state.head_number, reason=reason)
-        error = commit_error_message(await self._state_selector.propose(command, COMMIT_S_MAX))
-        if error is not None:
-            raise RpcError(SERVER_ERROR, error)
-        return quantity(command.epoch)
+        return quantity(await self._control.rewind(target_number, target_hash, reason))
 
     async def check_rewind(self, number: Any, block_hash: Any) -> None:
         """Fail as `conductor_rewind` would for this target, without changing anything. A follower answers too."""

@@ -16,7 +16,6 @@ from flashblocks.actors.conductor.control import ControlLoop
 from flashblocks.actors.conductor.membership import MembershipRpc
 from flashblocks.actors.conductor.miner_relay import MERGE_METHOD, MinerRelay
 from flashblocks.actors.conductor.op_node_client import OpNodeClient
-from flashblocks.actors.conductor.override import LeaderOverride
 from flashblocks.actors.conductor.peers import PeerPoller
 from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
@@ -54,7 +53,6 @@ class ConductorRpc:
         settings: Settings,
         state_selector: StateSelector,
         control: ControlLoop,
-        override: LeaderOverride,
         switches: SwitchStore[ConductorSwitches],
         miner_relay: MinerRelay,
         peers: PeerPoller,
@@ -70,7 +68,7 @@ class ConductorRpc:
         self._state_selector = state_selector
         self._raft = state_selector.raft
         self._control = control
-        self._override = override
+        self._override = control.core.override
         self._switches = switches
         self._miner_relay = miner_relay
         self._peers = peers
@@ -128,11 +126,11 @@ class ConductorRpc:
         """Enable or disable leading without a quorum, for disaster recovery. This gives up the quorum's guarantees."""
         if not isinstance(override, bool):
             raise RpcError(SERVER_ERROR, "overrideLeader: expected a boolean")
-        await self._override.set(override)
+        await self._control.set_override(override)
 
     async def leader_overridden(self) -> bool:
         """Return whether an operator has overridden the leader."""
-        return self._override.requested
+        return self._override.is_set
 
     async def pause(self) -> None:
         """Pause the control loop, also across restarts, and wait for the operation in progress to finish."""
@@ -166,7 +164,7 @@ class ConductorRpc:
             await self._switches.update(stopped=True)
         finally:
             if self._state_selector.override_active:
-                await self._override.set(False)
+                await self._control.set_override(False)
             if self._raft.is_leader:
                 await self._control.transfer(None, "conductor stopped")
                 await self._control.stop_sequencer()
@@ -193,7 +191,7 @@ class ConductorRpc:
 
     async def leader_with_id(self) -> dict[str, Any]:
         """Return the id and address of the leader as known to this node."""
-        if self._override.requested:
+        if self._override.is_set:
             return {"id": "N/A (Leader overridden)", "addr": "N/A", "suffrage": VOTER}
         leader = self._raft.leader() or ""
         member = self.membership.member(leader)
@@ -282,7 +280,7 @@ class ConductorRpc:
     # Proxies
 
     def _is_leader(self) -> bool:
-        return self._override.requested or self._raft.is_leader
+        return self._override.is_set or self._raft.is_leader
 
     def _leader_only_proxy(self, client: RpcClient, method: str) -> Callable[..., Awaitable[Any]]:
         """Create a proxy that checks leadership after the backend responds, so a deposed leader serves nothing."""

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from flashblocks.actors.conductor.clock_guard import ClockGuard
 from flashblocks.conductor.events import RaftStatus
 from flashblocks.conductor.successors import Voter
@@ -29,8 +27,6 @@ class StateSelector:
         """Blocks built without a quorum and not yet committed by one; kept if the override ends first."""
         self.override_active = False
         """Whether this node leads under an operator override, so that `standalone` is in effect."""
-        self.override_lock = asyncio.Lock()
-        """Held while an override starts or ends."""
         self._cached_follower_status: RaftStatus | None = None
         """A plain follower's status, cached per state because it is read for every event."""
 
@@ -49,7 +45,7 @@ class StateSelector:
         standalone = self.standalone
         is_raft_leader = raft.is_leader
         clock_wrong = not self.override_active and self._clock.is_wrong()  # an override has no quorum to compare with
-        if not (is_raft_leader or standalone or raft.disk_slow or clock_wrong or self.override_lock.locked()):
+        if not (is_raft_leader or standalone or raft.disk_slow or clock_wrong):
             if (
                 self._cached_follower_status is None
                 or self._cached_follower_status.replicated_state is not raft.replicated_state
@@ -68,8 +64,7 @@ class StateSelector:
             disk_slow=raft.disk_slow,
             clock_wrong=clock_wrong,
             overridden=self.override_active,
-            standalone=standalone is not None,
-            override_changing=self.override_lock.locked() or (standalone is not None and is_raft_leader),
+            standalone_chain=None if standalone is None else standalone.chain,
         )
 
     def _epoch_min(self) -> int:

@@ -53,8 +53,8 @@ class StreamOutput:
         self._reach_fault_point(fault_points.AFTER_PUBLISH)
         self._untraced.append((publish.frame, started_at, time.time()))
 
-    def announce_rewind(self, frame: RewindFrame) -> None:
-        """Send a rewind to every subscriber."""
+    def announce(self, frame: RewindFrame | SealedFrame) -> None:
+        """Send a rewind or the committed head to every subscriber."""
         self._server.publish(frame)
 
     def send_to_rollup_boost(self, frame: Frame) -> None:

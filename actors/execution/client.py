@@ -95,6 +95,7 @@ class ExecutionClient:
             trust_senders=role.trust_senders,
             fetch_accounts=live.fetch_accounts,
             clock=platform.schedule_time,
+            accepts_era=live.accepts_era,
         )
         self.forwarding = port = platform.forwarding_endpoint(
             intake.receive, secret, dropped=lambda: live.pool.drop_reasons
@@ -233,6 +234,7 @@ class ExecutionClient:
             "index": followed[-1].last_index if followed else None,
             "following": followed[-1].number if followed else None,
             "pool": len(self.live.pool),
+            "era": self.live.era,
             "dev_chain": self.live.is_dev_chain,
             "last_warning": last_warning(self.live.log),
             **self.sync.describe(),

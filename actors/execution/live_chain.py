@@ -43,7 +43,7 @@ from flashblocks.tracing.builder_spans import BuildTrace
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.wire.flashblock import Flashblock
-from flashblocks.wire.payload_id import payload_era
+from flashblocks.wire.payload_id import is_earlier_era, payload_era
 
 T = TypeVar("T")
 
@@ -284,6 +284,12 @@ class LiveChain:
         self.era = era
         if self.is_dev_chain and before not in (-1, era):
             self.drop_by_operator([tx.hash for tx in self.pending_transactions()])
+
+    def accepts_era(self, era: int) -> bool:
+        """Return whether the pool takes a transaction that was forwarded in this era. The first one dates the pool."""
+        if self.is_dev_chain and self.era == -1:
+            self.era = era
+        return not (self.is_dev_chain and is_earlier_era(era, self.era))
 
     async def restore_state(self, block_hash: bytes) -> None:
         """Rebuild a block's state if it left memory, so that a reorg or a rewind can build on the block."""

@@ -14,7 +14,7 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.transaction import Transaction, set_trusted_sender
 from flashblocks.tracing.context import transaction_root
 from flashblocks.wire.jsonrpc import SERVER_ERROR
-from flashblocks.wire.transactions import ForwardedTransaction, ForwardResult
+from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE, ForwardedTransaction, ForwardResult
 
 
 async def skip_account_fetch(transactions: Sequence[Transaction]) -> None:
@@ -31,6 +31,7 @@ class PoolIntake:
             only propose. A client that validates their proposals recovers every sender itself.
         fetch_accounts: Fetches the senders' accounts on a forked chain.
         clock: Returns the arrival time of a transaction, in Unix seconds.
+        accepts_era: Returns whether no rewind has dropped the transactions of an era.
     """
 
     def __init__(
@@ -42,7 +43,9 @@ class PoolIntake:
         trust_senders: bool,
         fetch_accounts: Callable[[Sequence[Transaction]], Awaitable[None]] = skip_account_fetch,
         clock: Callable[[], float] = time.time,
+        accepts_era: Callable[[int], bool] = lambda era: True,
     ) -> None:
+        self._accepts_era = accepts_era
         self._clock = clock
         self._fetch_accounts = fetch_accounts
         self._pool = pool
@@ -87,7 +90,7 @@ class PoolIntake:
     ) -> Steps[list[ForwardResult]]:
         outcomes = []
         for each, tx in zip(forwarded, decoded, strict=True):
-            rejection = tx if isinstance(tx, str) else self._add(tx)
+            rejection = tx if isinstance(tx, str) else self._add(tx, each.era)
             outcomes.append(
                 ForwardResult(each.number) if rejection is None else ForwardResult(each.number, SERVER_ERROR, rejection)
             )
@@ -107,8 +110,10 @@ class PoolIntake:
             set_trusted_sender(tx, forwarded.sender)
         return tx
 
-    def _add(self, tx: Transaction) -> str | None:
+    def _add(self, tx: Transaction, era: int) -> str | None:
         """Add the transaction to the pool. Return the rejection reason, or None if it was accepted."""
+        if not self._accepts_era(era):
+            return EARLIER_ERA_MESSAGE
         try:
             self._pool.add(tx, self._clock())
         except InvalidTransaction as error:

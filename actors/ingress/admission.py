@@ -125,8 +125,7 @@ class AdmissionController:
         queued_cost = self._outbox.table.queued_cost(transaction.sender, transaction.nonce)
         if account is not None and account.balance < queued_cost + validation.max_cost_wei(transaction):
             account = None  # a block without flashblocks may have funded it
-        may_be_rewound = account is not None and account.nonce > transaction.nonce  # fetched from a lagging client
-        if parameters is None or may_be_rewound or (account is None and not is_executable):
+        if parameters is None or (account is None and not is_executable):
             self._tasks.spawn(self._fetch_state_and_validate(request), "validate")
         else:
             self._validate_and_enqueue(request, parameters, account)

@@ -1,7 +1,8 @@
 """The ingress's view of the chain: next block's parameters, sender accounts and included transactions.
 
 Flashblocks provide these first if there is a stream. Sealed blocks, fetched from any execution client, are
-authoritative.
+authoritative. Once the chain has been rewound, a client may be on a discarded branch, and is asked only about blocks
+whose hashes the stream has announced.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from typing import Any, Protocol
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers, expect_object
+from flashblocks.actors.links.jsonrpc.execution_peers import TRIES_MAX, ExecutionPeers, expect_object
+from flashblocks.actors.links.jsonrpc.nonce_queries import DevChainPosition
 from flashblocks.actors.links.platform import Platform
 from flashblocks.execution.block.state_edits import state_edits_in
 from flashblocks.execution.primitives.transaction import Transaction
@@ -24,11 +26,13 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.wire.external_stream import decompress_message
 from flashblocks.wire.flashblock import Flashblock, decode_body
 from flashblocks.wire.flashblock_json import decode_json
-from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame
+from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame, SealedFrame
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.keys import Secret
+from flashblocks.wire.lineage import Lineage, LineageTracker
+from flashblocks.wire.transactions import UNKNOWN_ERA
 
 BLOCK_POLL_S = 0.5
 BLOCKS_PER_STEP_MAX = 32
@@ -91,11 +95,39 @@ class ChainTracker:
             ),
         )
         self._new_block = asyncio.Event()
-        self.rewind_epoch = 0  # leader epoch of the last rewind seen
-        self._stream_epoch = 0  # highest leader epoch of a flashblock seen
+        self._tracker = LineageTracker(None)
+        self._committed: dict[int, str] = {}  # the hashes of the announced heads, by ascending number
         self._block_hashes: dict[int, Any] = {}  # of the sealed blocks that were reported, by ascending number
         self._seen_digests: dict[bytes, None] = {}
         self._account_fetches: dict[bytes, asyncio.Task[AccountState | None]] = {}
+
+    @property
+    def lineage(self) -> Lineage | None:
+        """The rewinds that the listener's transactions reflect, or None while that is unknown."""
+        return self._tracker.lineage if self._tracker.is_dated else None
+
+    @property
+    def rewind_epoch(self) -> int:
+        """The leader epoch of the newest rewind, or 0."""
+        return self._tracker.lineage.rewind_epoch
+
+    @property
+    def era(self) -> int:
+        """The era of the listener's transactions. Only a development chain's rewinds drop any."""
+        is_known = self._is_dev_chain and self._tracker.is_dated and self._streams
+        return self._tracker.lineage.era if is_known else UNKNOWN_ERA
+
+    def dev_chain_position(self) -> DevChainPosition | None:
+        """Return what a pool must agree with, or None unless this is a development chain that has been rewound."""
+
+        def is_committed(number: int, block_hash: bytes) -> bool:
+            return data(block_hash) in (self._committed.get(number), self._block_hashes.get(number))
+
+        return DevChainPosition(self.era, is_committed) if self.era > 0 else None
+
+    def restore(self, stored: Lineage | None) -> None:
+        """Before `start`, continue from the rewinds that the listener's stored transactions reflect."""
+        self._tracker = LineageTracker(stored)
 
     async def start(self) -> None:
         """Start connecting to the streams."""
@@ -142,22 +174,33 @@ class ChainTracker:
 
     async def _query_account(self, sender: bytes) -> AccountState | None:
         address = data(sender)
+        accounts = self._accounts
+        known_number, block = self._committed_block()
         try:
             number, nonce, balance = await self._peers.call_many(
                 [
                     ("eth_blockNumber", ()),
-                    ("eth_getTransactionCount", (address, "latest")),
-                    ("eth_getBalance", (address, "latest")),
+                    ("eth_getTransactionCount", (address, block)),
+                    ("eth_getBalance", (address, block)),
                 ]
             )
             account = AccountState(to_int(nonce), to_int(balance))
-            number = to_int(number)
+            number = to_int(number) if known_number is None else known_number
         except (RpcNoResponse, RpcRejected, WireError) as error:
             self._log.warning(
                 "account fetch failed; leaving nonce and balance checks to the pools", address=address, error=str(error)
             )
             return None
-        return self._accounts.update(sender, account, self._now(), number)
+        return accounts.update(sender, account, self._now(), number) if accounts is self._accounts else None
+
+    def _committed_block(self) -> tuple[int | None, Any]:
+        """Return the number and the EIP-1898 name of the block at which state is read, or None and `latest`."""
+        head = self._tracker.lineage.head
+        if not self.rewind_epoch:
+            return None, "latest"
+        if self.sealed_number in self._block_hashes:
+            return self.sealed_number, {"blockHash": self._block_hashes[self.sealed_number]}
+        return (None, "latest") if head is None else (head.number, {"blockHash": data(head.block_hash)})
 
     async def find_block_number(self, transaction: Transaction) -> int | None:
         """Return the number of the sealed block with this transaction, or None if another one used its nonce.
@@ -167,20 +210,17 @@ class ChainTracker:
             RpcRejected: If the execution client returns an error.
             WireError: If the response is malformed.
         """
-        receipt, nonce = await self._peers.call_many(
+        epoch = self.rewind_epoch
+        receipt, *nonces = await self._peers.call_many(
             [
                 ("eth_getTransactionReceipt", (data(transaction.hash),)),
                 ("eth_getTransactionCount", (data(transaction.sender), "latest")),
+                ("eth_getTransactionCount", (data(transaction.sender), self._committed_block()[1])),
             ]
         )
-        if receipt is not None:
-            number = to_int(expect_object(receipt, "receipt").get("blockNumber"))
-            if self.sealed_number is None or number > self.sealed_number:  # the client may have yet to rewind
-                raise RpcNoResponse("the receipt's block has not been read")
-            return number
-        if to_int(nonce) <= transaction.nonce:
+        if min(map(to_int, nonces)) <= transaction.nonce or epoch != self.rewind_epoch:
             raise RpcNoResponse("no sealed block has used the nonce")
-        return None
+        return None if receipt is None else to_int(expect_object(receipt, "receipt").get("blockNumber"))
 
     async def get_block_parameters(self) -> BlockParameters:
         """Return the next block's parameters, fetching them if unknown. Raise RpcError if no client responds."""
@@ -207,12 +247,15 @@ class ChainTracker:
     # Stream and sealed blocks
 
     def _on_frame(self, frame: Frame) -> None:
-        if isinstance(frame, RewindFrame) and frame.epoch > self.rewind_epoch:
+        if isinstance(frame, RewindFrame):
             self._on_rewind_frame(frame)
-        if isinstance(frame, FlashblockFrame) and frame.digest not in self._seen_digests:
-            if 0 < frame.epoch < self.rewind_epoch:
+        elif isinstance(frame, SealedFrame):
+            self._on_head(frame)
+        elif isinstance(frame, FlashblockFrame) and frame.digest not in self._seen_digests:
+            if frame.epoch:
+                self._on_head(SealedFrame(frame.number - 1, frame.parent_hash, frame.epoch))
+            if self._tracker.lineage.predates_rewind(frame.epoch):
                 return  # from a proxy that has not yet seen the rewind
-            self._stream_epoch = max(self._stream_epoch, frame.epoch)
             try:
                 self._on_flashblock(decode_body(frame.body), frame.traceparent)
             except WireError as error:
@@ -222,14 +265,19 @@ class ChainTracker:
             if len(self._seen_digests) > SEEN_FLASHBLOCKS_MAX:
                 del self._seen_digests[next(iter(self._seen_digests))]
 
+    def _on_head(self, head: SealedFrame) -> None:
+        if self._tracker.on_head(self._now(), head):
+            _remember(self._committed, head.number, data(head.block_hash))
+
     def _on_rewind_frame(self, rewind: RewindFrame) -> None:
-        self.rewind_epoch = rewind.epoch
-        # Proxies replay earlier rewinds on every new connection. Only one that is newer than the stream takes effect.
-        if self.stream_number < 0 or self._stream_epoch >= rewind.epoch:
+        if not self._tracker.lineage.is_new(rewind):
             return
-        self.stream_number = min(self.stream_number, rewind.number)
-        self._forget_blocks_after(rewind.number)
-        self._listener.on_rewind(rewind.number)
+        self._committed = {number: each for number, each in self._committed.items() if number < rewind.number}
+        self._committed[rewind.number] = data(rewind.block_hash)
+        if self._tracker.on_rewind(self._now(), rewind):
+            self.stream_number = min(self.stream_number, rewind.number)
+            self._forget_blocks_after(rewind.number)
+            self._listener.on_rewind(rewind.number)
 
     def _forget_blocks_after(self, number: int) -> None:
         if self.sealed_number is not None:
@@ -278,38 +326,49 @@ class ChainTracker:
                     await self._new_block.wait()
 
     async def _read_new_blocks(self) -> None:
-        chain_id, latest = await self._peers.call_many(
-            [("eth_chainId", ()), ("eth_getBlockByNumber", ("latest", False))]
-        )
-        block = expect_object(latest, "block")
-        self._set_block_parameters(to_int(chain_id), block)
-        newest = to_int(block.get("number"))
+        epoch = self.rewind_epoch
+        url, latest = await self._read_committed_head()
+        newest = to_int(latest.get("number"))
         if self.sealed_number is None:
             self.sealed_number = newest - 1
-        await self._detect_reorg(newest, block.get("hash"))
+        await self._detect_reorg(newest, latest.get("hash"))
         first = max(self.sealed_number + 1, newest - BLOCKS_PER_STEP_MAX)
         for number in range(first, newest + 1):
+            block = latest
             if number != newest:
-                block = expect_object(await self._peers.call("eth_getBlockByNumber", quantity(number), False), "block")
-            else:
-                block = expect_object(latest, "block")
-            if await self._detect_reorg(number - 1, block.get("parentHash")):
+                (found,) = await self._peers.call_many([("eth_getBlockByNumber", (quantity(number), False))], url)
+                block = expect_object(found, "block")
+            if epoch != self.rewind_epoch or await self._detect_reorg(number - 1, block.get("parentHash")):
                 return
             if number > self.sealed_number:  # the stream may have been faster
                 hashes = [to_bytes(tx_hash, 32) for tx_hash in block.get("transactions", [])]
                 self._record_sealed(number, block.get("hash"), hashes)
 
+    async def _read_committed_head(self) -> tuple[str, dict[str, Any]]:
+        """Return the URL and the latest block of a client that is on the committed chain, or raise RpcNoResponse."""
+        for url in self._peers.round_robin()[:TRIES_MAX]:
+            with contextlib.suppress(RpcNoResponse, RpcRejected):
+                calls = [("eth_chainId", ()), ("eth_getBlockByNumber", ("latest", False))]
+                chain_id, latest = await self._peers.call_many(calls, url)
+                block = expect_object(latest, "block")
+                number = to_int(block.get("number"))
+                is_announced = self._committed.get(number) == block.get("hash")
+                is_committed = self._tracker.trusts_client(self._now(), url, number) or is_announced
+                if is_committed or self.block_parameters is None:
+                    self._set_block_parameters(to_int(chain_id), block)
+                if is_committed:
+                    return url, block
+        raise RpcNoResponse("no execution client is known to be on the committed chain")
+
     def _record_sealed(self, number: int, block_hash: Any, hashes: Sequence[bytes]) -> None:
         self._listener.on_sealed(number, hashes)
         self.sealed_number = number
-        self._block_hashes[number] = block_hash
-        if len(self._block_hashes) > BLOCK_HASHES_MAX:
-            del self._block_hashes[next(iter(self._block_hashes))]
+        _remember(self._block_hashes, number, block_hash)
 
     async def _detect_reorg(self, number: int, block_hash: Any) -> bool:
         """If another block was reported at this height, go back to the common ancestor and return True.
 
-        The execution clients apply a rewind at different times, so a rewound block can be read after the rewind frame.
+        No rewind announces that on a third party's stream, or when a quorum replaces the blocks of a leader override.
         """
         ancestor = number
         while self._block_hashes.get(ancestor, block_hash) != block_hash:
@@ -321,3 +380,9 @@ class ChainTracker:
         self._forget_blocks_after(ancestor)
         self._listener.on_reorg(ancestor)
         return True
+
+
+def _remember(hashes: dict[int, Any], number: int, block_hash: Any) -> None:
+    hashes[number] = block_hash
+    if len(hashes) > BLOCK_HASHES_MAX:
+        del hashes[next(iter(hashes))]

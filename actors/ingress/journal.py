@@ -22,6 +22,7 @@ from flashblocks.execution.chain.store import frame_record, read_frame, sync_pat
 from flashblocks.execution.chain.sync_mark import SyncMark
 from flashblocks.wire.durable import make_directory, sync_directory
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.lineage import Lineage
 
 JOURNAL_FILE = "outbox.log"
 SYNC_MARK_FILE = "outbox.synced"
@@ -32,6 +33,9 @@ HASH_BYTES = 32
 COMPACTION_BYTES_MIN = 4 * 1024 * 1024  # bytes appended since the last compaction
 
 _ARRIVAL_TIME = struct.Struct(">d")  # Unix seconds
+_LINEAGE_PREFIX = b"lineage".ljust(23, b"\0")
+_LINEAGE = struct.Struct(">23sQB")
+"""The prefix, the rewind epoch and the era, in place of a removed transaction's hash. Earlier releases skip it."""
 _RECORD_START = re.compile(rb"\x00(?=.{7}[\x01\x02])", re.DOTALL)  # a length below 16 MiB, a checksum and a kind
 
 
@@ -48,6 +52,8 @@ class OutboxJournal:
         self._compactions = 0
         self._has_holes = False
         self.loaded_drop_reasons: dict[bytes, str] = {}
+        self.lineage: Lineage | None = None
+        """The rewinds that the journaled transactions reflect, or None if the file does not say."""
         self.damage: str | None = None
         """Where `load` found synced records missing. It keeps a copy of such a file."""
 
@@ -59,7 +65,9 @@ class OutboxJournal:
         found: dict[bytes, tuple[float, bytes]] = {}
         drop_reasons = self.loaded_drop_reasons
         for kind, payload in self._read_records():
-            if kind == KIND_DROPPED:
+            if kind == KIND_DROPPED and payload.startswith(_LINEAGE_PREFIX):
+                self.lineage = Lineage(*_LINEAGE.unpack_from(payload)[1:])
+            elif kind == KIND_DROPPED:
                 tx_hash = payload[:HASH_BYTES]
                 found.pop(tx_hash, None)
                 if reason := payload[HASH_BYTES:].decode(errors="replace"):
@@ -121,14 +129,22 @@ class OutboxJournal:
         if not is_name_synced:
             sync_directory(self._path.parent)
 
+    @property
+    def has_holes(self) -> bool:
+        """Whether records may be missing in the middle of the file. Nothing is synced until it is compacted."""
+        return self._has_holes
+
     def needs_compaction(self) -> bool:
         """Return whether as many bytes were appended as the last compaction kept, or the file may have holes."""
         return self._has_holes or self._written_bytes >= max(COMPACTION_BYTES_MIN, self._kept_bytes)
 
     def compact(
-        self, transactions: Iterable[tuple[float, bytes]], drop_reasons: Mapping[bytes, str] = MappingProxyType({})
+        self,
+        transactions: Iterable[tuple[float, bytes]],
+        drop_reasons: Mapping[bytes, str] = MappingProxyType({}),
+        lineage: Lineage | None = None,
     ) -> None:
-        """Atomically replace the journal with these transactions and drop reasons.
+        """Atomically replace the journal with these transactions and drop reasons, and the rewinds that they reflect.
 
         After a failure, the next compaction is due after the same number of appended bytes as after a success.
         """
@@ -139,6 +155,10 @@ class OutboxJournal:
         try:
             records = list(starmap(_removal_record, drop_reasons.items()))
             records += [_transaction_record(arrived_at, raw) for arrived_at, raw in transactions]
+            if lineage is not None:
+                _append_record(
+                    file, _removal_record(_LINEAGE.pack(_LINEAGE_PREFIX, lineage.rewind_epoch, lineage.era), "")
+                )
             self._kept_bytes = sum(_append_record(file, record) for record in records)
             if self._kept_bytes:
                 os.fdatasync(file)  # otherwise a power loss could leave the new name with an empty file
@@ -149,6 +169,7 @@ class OutboxJournal:
             raise
         os.close(self._file)
         self._file = file
+        self.lineage = lineage
         self._compactions += 1
         self._is_name_synced = False
 

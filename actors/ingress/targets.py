@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -18,11 +19,12 @@ from flashblocks.tracing.context import transaction_root
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.keys import Secret
-from flashblocks.wire.transactions import CODE_ACCEPTED
+from flashblocks.wire.transactions import CODE_ACCEPTED, UNKNOWN_ERA
 
 RESPONSE_S_MAX = 3.0
 # long, because the link detects a dead pool; a slow pool gets no duplicate work and delays no other
 LINK_RESPONSE_S_MAX = 15.0
+FIRST_LINK_S_MAX = 2.0  # a pool that has not accepted a link by then may be a third party's
 
 
 class PoolTarget:
@@ -49,6 +51,7 @@ class PoolTarget:
         self.url = url
         self.responded = False  # whether the last batch got a response
         self._on_change = on_change
+        self._expects_link_until = self._now() + FIRST_LINK_S_MAX
         self._link = platform.forwarding_client(
             url, self._on_link_change, secret=secret, on_dropped=on_unincludable, on_building=on_building
         )
@@ -72,7 +75,7 @@ class PoolTarget:
         await self.rpc.close()
         await self._admin.close()
 
-    async def forward(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
+    async def forward(self, transactions: Sequence[Transaction], era: int = UNKNOWN_ERA) -> dict[bytes, PoolResult]:
         """Forward transactions in order, and return the pool's result by hash for those it responded to.
 
         Raises:
@@ -81,9 +84,12 @@ class PoolTarget:
         """
         async with self._send_lock:
             try:
-                results = await (self._forward_over_link if self._link.connected else self._forward_over_rpc)(
-                    transactions
-                )
+                if self._link.connected:
+                    results = await self._forward_over_link(transactions, era)
+                elif era != UNKNOWN_ERA and self._now() < self._expects_link_until:
+                    raise RpcNoResponse(f"{self.url}: only the link can carry the era")
+                else:
+                    results = await self._forward_over_rpc(transactions)
             except (RpcNoResponse, RpcRejected):
                 self.responded = False
                 raise
@@ -103,11 +109,13 @@ class PoolTarget:
 
     def _on_link_change(self, up: bool) -> None:
         self.responded = self.responded and up
+        self._expects_link_until = math.inf
         self._on_change(up)
 
-    async def _forward_over_link(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
+    async def _forward_over_link(self, transactions: Sequence[Transaction], era: int) -> dict[bytes, PoolResult]:
         try:
-            response = self._link.forward([OutgoingTransaction(tx.raw, tx.sender, traced=True) for tx in transactions])
+            outgoing = [OutgoingTransaction(tx.raw, tx.sender, traced=True, era=era) for tx in transactions]
+            response = self._link.forward(outgoing)
             outcomes = await self._deadlines.wait(response, self._now() + LINK_RESPONSE_S_MAX)
         except TimeoutError:
             await self._link.reconnect()

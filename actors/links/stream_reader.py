@@ -19,6 +19,7 @@ from flashblocks.wire.frames import (
     FlashblockFrame,
     Frame,
     RewindFrame,
+    SealedFrame,
     decode_frame,
 )
 from flashblocks.wire.hexadecimal import WireError, to_bytes
@@ -38,7 +39,7 @@ async def stream_messages(
     on_error: Callable[[Exception], None] = lambda error: None,
     platform: Platform = REAL_PLATFORM,
 ) -> AsyncGenerator[StreamMessage, None]:
-    """Yield every message of a stream indefinitely, reconnecting to the next URL when a connection is lost.
+    """Yield a stream's flashblocks, gaps and rewinds, reconnecting to the next URL when a connection is lost.
 
     An undecodable message is yielded as a WireError.
 
@@ -66,7 +67,8 @@ async def stream_messages(
                         decoded = _decode_message(message, foreign)
                         if foreign is None or not frames:
                             position.advance(decoded)
-                        if not isinstance(decoded, FlashblockFrame) or decoded.body:  # not just a filter's progress
+                        is_progress = isinstance(decoded, FlashblockFrame) and not decoded.body  # of a filter
+                        if not is_progress and not isinstance(decoded, SealedFrame):
                             yield decoded
         except (OSError, ConnectionClosed, InvalidHandshake, TimeoutError) as error:
             on_error(error)

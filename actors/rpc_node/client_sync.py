@@ -25,7 +25,7 @@ from flashblocks.rpc_node.actions import BackfillAction
 from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.flashblock import Flashblock
-from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
+from flashblocks.wire.hexadecimal import WireError, data, to_bytes, to_int
 from flashblocks.wire.jsonrpc import PRUNED_HISTORY
 
 CONFIRMING_CLIENTS = 2
@@ -36,13 +36,12 @@ EXECUTION_RESULT_S_MAX = 0.1  # executing the flashblock locally takes about as 
 
 
 class ClientHeads(NamedTuple):
-    """The blocks that one execution client labels `latest`, `safe` and `finalized`, and the one asked for by number."""
+    """The blocks that one execution client labels `latest`, `safe` and `finalized`."""
 
     url: str
     latest: BlockRef
     safe: BlockRef | None
     finalized: BlockRef | None
-    at_number: BlockRef | None = None
 
 
 class ClientSync:
@@ -54,8 +53,8 @@ class ClientSync:
         state_sync: None if the node has no store to sync.
 
     Attributes:
-        committed: The parent of the newest flashblock, to which a state sync is verified. One client's head is not
-            trusted that far.
+        committed: The newest block that the stream has named as sealed, to which a state sync is verified. One client's
+            head is not trusted that far.
     """
 
     def __init__(
@@ -80,9 +79,9 @@ class ClientSync:
 
     # Heads
 
-    async def poll_heads(self, number: int | None) -> None:
-        """Ask the next few clients for their heads and block `number`. They rotate, so that none is trusted alone."""
-        tags = ["latest", "safe", "finalized", *(() if number is None else (quantity(number),))]
+    async def poll_heads(self) -> None:
+        """Ask the next few clients for their heads. They rotate, so that none is trusted alone."""
+        tags = ["latest", "safe", "finalized"]
         await asyncio.gather(*(self._poll_client(url, tags) for url in self._peers.round_robin()[:CONFIRMING_CLIENTS]))
 
     async def _poll_client(self, url: str, tags: list[str]) -> None:
@@ -123,7 +122,7 @@ class ClientSync:
             return
         for url in self._peers.round_robin()[:BACKFILL_TRIES_MAX]:
             try:
-                if await self._fetch_from(url, request) or await self._leave_deep_fork(url):
+                if await self._fetch_from(url, request) or await self._leave_deep_fork(url, request):
                     return
             except (RpcNoResponse, RpcRejected):
                 self._peers.deprioritize(url)
@@ -144,13 +143,15 @@ class ClientSync:
         last = request.last
         if last is None:
             last = to_int(await self._peers.client(url).call("eth_blockNumber"))
+        elif request.rewind_epoch and await self._hash_at(url, last) != request.tip_hash:
+            return False
         numbers = range(request.first, last + 1)
         batches = BlockFetcher(self._peers, url).batches(numbers, BACKFILL_BATCH_BLOCKS, BACKFILL_RESPONSE_S_MAX)
         try:
             async for batch in batches:
                 for block in batch:
                     is_other_tip = block.header.number == request.last and request.tip_hash not in (None, block.hash)
-                    if is_other_tip or not await self._import_with_ancestors(url, block):
+                    if is_other_tip or not await self._import_with_ancestors(url, block, request):
                         return False
                 if await self._sync_state_if_needed():
                     break
@@ -158,7 +159,7 @@ class ClientSync:
             return False
         return bool(numbers)
 
-    async def _leave_deep_fork(self, url: str) -> bool:
+    async def _leave_deep_fork(self, url: str, request: BackfillAction) -> bool:
         """Import the first block in which the committed chain differs from the local one. Return whether there is one.
 
         A node can get onto a discarded branch by copying from a client that has yet to finish a deep rewind.
@@ -192,7 +193,7 @@ class ClientSync:
                 low = middle
         block = await BlockFetcher(self._peers, url).block(high)
         await self._local.restore_state(block.header.parent_hash)
-        return await self._import_with_ancestors(url, block)
+        return await self._import_with_ancestors(url, block, request)
 
     async def _hash_at(self, url: str, number: int) -> bytes | None:
         """Return the hash of a client's block, or None if it has pruned the block, which is then final."""
@@ -204,7 +205,7 @@ class ClientSync:
             raise
         return header.hash
 
-    async def _import_with_ancestors(self, url: str, block: Block) -> bool:
+    async def _import_with_ancestors(self, url: str, block: Block, request: BackfillAction) -> bool:
         """Import a block, preceded by its missing ancestors if it is on another branch.
 
         Return whether that succeeded.
@@ -224,7 +225,8 @@ class ClientSync:
             known = self._local.chain.block(each.hash)
             assert known is not None
             hashes = tuple(transaction.hash for transaction in known.transactions)
-            self._on_imported(CanonicalBlockEvent(known.number, each.hash, each.header.parent_hash, hashes))
+            parent_hash = each.header.parent_hash
+            self._on_imported(CanonicalBlockEvent(known.number, each.hash, parent_hash, hashes, request.rewind_epoch))
         return True
 
 

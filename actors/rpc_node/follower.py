@@ -20,6 +20,7 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.execution.sync.state_sync import StateSync
 from flashblocks.actors.execution.sync.sync_status import SyncStatus
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
+from flashblocks.actors.links.jsonrpc.nonce_queries import DevChainPosition
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.client_sync import ClientHeads, ClientSync
 from flashblocks.actors.rpc_node.local_chain import LocalChain
@@ -42,13 +43,16 @@ from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, Frame, RewindFrame, SealedFrame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.keys import Secret
+from flashblocks.wire.lineage import Lineage
 from flashblocks.wire.payload_id import payload_era
+from flashblocks.wire.transactions import UNKNOWN_ERA
 
 T = TypeVar("T")
 
 TICK_S = 0.02  # while there is a gap
 IDLE_TICK_S = 0.2
 CONFIRM_INTERVAL_S = 1.0
+STORE_LINEAGE_INTERVAL_S = 1.0  # so that no evm_revert waits for the disk
 
 
 class _SetHead(msgspec.Struct, frozen=True):
@@ -58,10 +62,9 @@ class _SetHead(msgspec.Struct, frozen=True):
 
 
 class _CompleteRewind(msgspec.Struct, frozen=True):
-    """Queue entry: marks that all actions of the rewind with this epoch have been executed."""
+    """Queue entry: marks that all actions for the rewinds of this lineage have been executed."""
 
-    epoch: int
-    era: int
+    lineage: Lineage
 
 
 class _Barrier(msgspec.Struct, frozen=True):
@@ -111,14 +114,16 @@ class PreconfFollower:
             max_unconfirmed_blocks=max_unconfirmed_blocks,
             agreeing_clients=min(2, max(1, len(execution_urls))),
             stored_hash=self.chain.canonical_hash,
-            stored_transactions=self._stored_transactions,
+            stored_lineage=local.lineage,
         )
         self.peers = ExecutionPeers(execution_urls, platform.rpc_client, platform.monotonic)
         self._state_sync = None
         if local.persistence is not None:
             self._state_sync = StateSync(self, self.chain, local.persistence, self.peers, secret, log, platform)
         self.sync = SyncStatus(lambda: self.chain.head.number, platform.monotonic, state_sync=self._state_sync)
-        self.rewind_epoch = self.era = self.flashblock_count = 0
+        self.rewind_epoch = self.machine.lineage.rewind_epoch
+        self.era = self.machine.lineage.era
+        self.flashblock_count = 0
         self._is_dev_chain = is_dev_chain
         self._now = platform.monotonic
         self._log = log
@@ -140,7 +145,7 @@ class PreconfFollower:
         )
         self._foreign = ExternalStreamDecoder()
         self._queue = asyncio.Queue[_QueueEntry]()
-        self._queued_rewind_epoch = 0
+        self._queued_rewind_epoch = None if local.lineage is None else self.rewind_epoch
         self._gap_opened = asyncio.Event()
         self._confirmation_due = asyncio.Event()
         self.metrics = FollowerMetrics(
@@ -164,6 +169,7 @@ class PreconfFollower:
             tasks.create_task(self._action_loop())
             tasks.create_task(self._tick_loop())
             tasks.create_task(self._confirm_loop())
+            tasks.create_task(self._store_lineage_loop())
             tasks.create_task(self._tasks.wait())
             if self._state_sync is not None:
                 tasks.create_task(self._state_sync.download_history())
@@ -204,6 +210,25 @@ class PreconfFollower:
         self._queue.put_nowait(barrier)
         await barrier.reached.wait()
 
+    @property
+    def is_rewinding(self) -> bool:
+        """Whether a rewind has been received, and the chain and the pending block have yet to follow it."""
+        return self._queued_rewind_epoch not in (None, self.rewind_epoch)
+
+    def forwarded_era(self) -> int:
+        """Return the era with which a transaction is forwarded now. Only a development chain's rewinds drop any."""
+        lineage = self.machine.lineage
+        return lineage.era if self._is_dev_chain and lineage.head is not None else UNKNOWN_ERA
+
+    def dev_chain_position(self) -> DevChainPosition | None:
+        """Return what a pool must agree with, or None unless this is a development chain that has been rewound."""
+        era = self.forwarded_era()
+        return DevChainPosition(era, self._is_committed) if era > 0 else None
+
+    def _is_committed(self, number: int, block_hash: bytes) -> bool:
+        head = self.machine.lineage.head
+        return block_hash in (head and head.block_hash, self.chain.canonical_hash(number))
+
     def stream_age_s(self) -> float | None:
         """Return the seconds since the last flashblock, or None before the first."""
         return self.machine.stream_age_s(self._now())
@@ -228,10 +253,6 @@ class PreconfFollower:
         self._enqueue(self.machine.on_state_synced(self._now(), BlockRef(pivot.number, pivot.hash)))
         await self.wait_until_published()
 
-    def _stored_transactions(self, block_hash: bytes) -> list[bytes] | None:
-        block = self.chain.block(block_hash)
-        return None if block is None else block.transaction_hashes()
-
     # Inputs from the proxies
 
     def _on_frame(self, frame: Frame) -> None:
@@ -242,10 +263,12 @@ class PreconfFollower:
             case RewindFrame():
                 self._enqueue(self.machine.on_rewind(now, frame))
             case SealedFrame():
-                self.on_sealed(BlockRef(frame.number, frame.block_hash))
+                self._enqueue(self.machine.on_head(now, frame))
             case AnnounceGapFrame():
                 self._log.warning("gap announced", block=frame.number, first=frame.index_from, last=frame.index_to)
                 self._enqueue(self.machine.on_gap_announced(now, frame.number, frame.index_from))
+        if (head := self.machine.lineage.head) is not None:
+            self._clients.committed = BlockRef(head.number, head.block_hash)
 
     def on_sealed(self, block: BlockRef) -> None:
         """Seal the open block if it is this one, without waiting for the next block's first flashblock."""
@@ -290,9 +313,7 @@ class PreconfFollower:
 
     def _on_client_heads(self, heads: ClientHeads) -> None:
         self.sync.on_peer_head(heads.latest.number)
-        for block in (heads.latest, heads.at_number):
-            if block is not None:
-                self._enqueue(self.machine.on_client_block(self._now(), heads.url, block))
+        self._enqueue(self.machine.on_client_block(self._now(), heads.url, heads.latest))
         if self._local.advance_labels(heads.safe, heads.finalized):
             self._queue.put_nowait(_SetHead(self.machine.head.hash))
 
@@ -324,7 +345,12 @@ class PreconfFollower:
                 async with asyncio.timeout(CONFIRM_INTERVAL_S):
                     await self._confirmation_due.wait()
             self._confirmation_due.clear()
-            await self._clients.poll_heads(self.machine.disputable_number)
+            await self._clients.poll_heads()
+
+    async def _store_lineage_loop(self) -> None:
+        while True:
+            await self._local.store_lineage()
+            await asyncio.sleep(STORE_LINEAGE_INTERVAL_S)
 
     # Actions
 
@@ -333,9 +359,10 @@ class PreconfFollower:
             self._gap_opened.set()
         for action in decided:
             self._queue.put_nowait(action)
-        if self.machine.settled_rewind_epoch > self._queued_rewind_epoch:
-            self._queued_rewind_epoch = self.machine.settled_rewind_epoch
-            self._queue.put_nowait(_CompleteRewind(self._queued_rewind_epoch, self.machine.rewind_era))
+        lineage = self.machine.lineage
+        if self.machine.is_dated and lineage.rewind_epoch != self._queued_rewind_epoch:
+            self._queued_rewind_epoch = lineage.rewind_epoch
+            self._queue.put_nowait(_CompleteRewind(lineage))
 
     async def _action_loop(self) -> None:
         while True:
@@ -362,10 +389,12 @@ class PreconfFollower:
                 self._log.error("chain rewound", block=block.number, hash=block.hash)
                 self.sync.announce(block.number)
                 self._publisher.publish_head_change(await self._local.rewind(block), self.chain.head)
-            case _CompleteRewind(epoch, era):
-                self.rewind_epoch = epoch
-                self.era = era
-                self._publisher.publish(ChainRewound(epoch))
+            case _CompleteRewind(lineage):
+                self._local.lineage = lineage
+                before, self.rewind_epoch = self.rewind_epoch, lineage.rewind_epoch
+                if self.rewind_epoch > before:
+                    self.era = lineage.era
+                    self._publisher.publish(ChainRewound(self.rewind_epoch))
             case actions.InvalidateAction():
                 self._invalidate(action)
             case actions.ReportDropAction(reason, number, index):

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 
 from flashblocks.actors.component.tasks import Tasks
@@ -43,6 +44,7 @@ class TransactionForwarder:
     Args:
         ingresses: HTTP clients of the ingresses, in order of preference. Each is used while its link is down.
         is_executable: Returns whether a transaction has its sender's next nonce, and the sender can pay for it.
+        era: Returns the era with which a transaction is forwarded.
         on_dropped: Called with the hash and the reason when an ingress drops a transaction that it had accepted.
         secret: The JWT secret, with which an ingress trusts the sender addresses that this node has recovered.
     """
@@ -53,6 +55,7 @@ class TransactionForwarder:
         peers: ExecutionPeers,
         sent: SentTransactions,
         is_executable: Callable[[Transaction], bool],
+        era: Callable[[], int],
         on_dropped: Callable[[bytes, str], None],
         secret: Secret | None,
         log: Logger,
@@ -62,6 +65,7 @@ class TransactionForwarder:
         self._pools = _DirectForwarder(peers)
         self._sent = sent
         self._is_executable = is_executable
+        self._era = era
         self._log = log
         self._now = platform.monotonic
         self._links = {
@@ -70,7 +74,7 @@ class TransactionForwarder:
             )
             for url in (ingress.url for ingress in ingresses)
         }
-        self._bypassed = OrderedDict[bytes, Transaction]()  # forwarded to the pools because no ingress responded
+        self._bypassed = OrderedDict[bytes, None]()  # hashes of what went to the pools because no ingress responded
         self._tasks = Tasks()
         self._deadlines = Deadlines()
 
@@ -111,7 +115,7 @@ class TransactionForwarder:
                 self._log.warning("ingress did not respond", error=str(unknown))
         await self._pools.forward(transaction, bypasses_ingress=maybe_sent)
         if self._links:
-            self._bypassed[transaction.hash] = transaction
+            self._bypassed[transaction.hash] = None
             if len(self._bypassed) > BYPASSED_TRANSACTIONS_MAX:
                 self._bypassed.popitem(last=False)
 
@@ -129,6 +133,7 @@ class TransactionForwarder:
                 client_ip,
                 traced=True,
                 is_executable=self._is_executable(transaction),
+                era=self._era(),
             )
             response = link.forward([outgoing])
             (outcome,) = await self._deadlines.wait(response, self._now() + LINK_RESPONSE_S_MAX)
@@ -137,19 +142,30 @@ class TransactionForwarder:
         if outcome.code != CODE_ACCEPTED:
             raise RpcRejected(outcome.code, outcome.message)
 
+    def on_discarded(self, transactions: Iterable[Transaction]) -> None:
+        """Hand an ingress the transactions of discarded blocks that have bypassed it. It resends the others itself."""
+        bypassed = [each for each in transactions if each.hash in self._bypassed]
+        for transaction in bypassed:
+            self._sent.add(transaction, self._now())
+        if url := next((url for url, link in self._links.items() if link.connected), None):
+            self._hand_over(url, bypassed)
+
     def _on_link_change(self, url: str, up: bool) -> None:
         """When an ingress reconnects, forward the transactions that bypassed it, so that it tracks them from now on."""
-        if up and self._bypassed:
-            unsealed = [tx for tx_hash, tx in self._bypassed.items() if self._sent.get(tx_hash) is not None]
-            self._bypassed.clear()
-            self._tasks.spawn(self._forward_bypassed(url, unsealed), "forward bypassed transactions")
+        if up:
+            self._hand_over(url, list(filter(None, map(self._sent.get, self._bypassed))))
 
-    async def _forward_bypassed(self, url: str, transactions: Sequence[Transaction]) -> None:
-        for transaction in transactions:
-            try:
-                await self._links[url].forward([OutgoingTransaction(transaction.raw, transaction.sender, traced=True)])
-            except RpcNoResponse:
-                self._bypassed[transaction.hash] = transaction
+    def _hand_over(self, url: str, transactions: Sequence[Transaction]) -> None:
+        era = self._era()
+
+        async def forward_each() -> None:
+            with suppress(RpcNoResponse):  # the rest follows when the link is up again
+                for each in transactions:
+                    outgoing = OutgoingTransaction(each.raw, each.sender, traced=True, era=era, is_accepted=True)
+                    await self._links[url].forward([outgoing])
+
+        if transactions:
+            self._tasks.spawn(forward_each(), "forward bypassed transactions")
 
 
 class _DirectForwarder:

@@ -11,6 +11,7 @@ from typing import TypeVar
 from flashblocks.actors.execution.store.chain_loader import Genesis, open_chain
 from flashblocks.actors.execution.warm_up import load_interpreter_when_idle, warm_up
 from flashblocks.actors.links.platform import Platform
+from flashblocks.actors.rpc_node.lineage_file import LineageFile
 from flashblocks.execution.chain.chain import HeadChange, ImportResult, UnknownBlock
 from flashblocks.execution.chain.execution_result import ExecutionResult
 from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor, ValidationResult, run_to_completion
@@ -23,6 +24,7 @@ from flashblocks.rpc_node.events import BlockRef, FlashblockEvent
 from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.flashblock import Flashblock
+from flashblocks.wire.lineage import Lineage
 
 T = TypeVar("T")
 
@@ -66,6 +68,19 @@ class LocalChain:
         self._finalized = self._stored_label(self.chain.finalized_hash)
         self._evm_thread = ThreadPoolExecutor(1, thread_name_prefix="evm")
         self._submitted_jobs = self._finished_job = 0
+        self._lineage_file = None
+        self.lineage: Lineage | None = Lineage()
+        """The rewinds that the chain reflects; None if it was stored without them. See `store_lineage`."""
+        if data_dir is not None and self.persistence is not None:
+            self._lineage_file = LineageFile(data_dir, self.persistence.store, log)
+            if self._lineage_file.stored is not None or self.chain.head.number > self.chain.genesis_number:
+                self.lineage = self._lineage_file.stored
+
+    async def store_lineage(self) -> None:
+        """Write `lineage` to disk if it has changed."""
+        file, lineage = self._lineage_file, self.lineage
+        if file is not None and lineage is not None and file.is_behind(lineage):
+            await self.run_in_chain_thread(lambda: file.write(lineage))
 
     async def warm_up(self, platform: Platform) -> None:
         """Load the EVM now, and the interpreter for traces once the process is idle."""
@@ -76,6 +91,8 @@ class LocalChain:
         """Release the EVM thread and the chain's files. Idempotent."""
         self._evm_thread.shutdown(wait=True, cancel_futures=True)
         if self.persistence is not None:
+            if self._lineage_file and self.lineage and self._lineage_file.is_behind(self.lineage):
+                self._lineage_file.write(self.lineage)
             self.persistence.close()
             self.persistence = None
 

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
-from flashblocks.actors.links.jsonrpc.nonce_queries import POOL_QUERY_S_MAX, next_pooled_nonce, query_nonce
+from flashblocks.actors.links.jsonrpc.nonce_queries import (
+    POOL_QUERY_S_MAX,
+    DevChainPosition,
+    next_pooled_nonce,
+    query_nonce,
+)
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.execution.primitives.transaction import Transaction
@@ -25,7 +30,14 @@ NONCE_ROUNDS_MAX = 64
 class PoolLookup:
     """Searches this node's sent transactions and the ingresses, and the pools if an ingress does not respond."""
 
-    def __init__(self, sent: SentTransactions, ingresses: Sequence[RpcClient], peers: ExecutionPeers) -> None:
+    def __init__(
+        self,
+        sent: SentTransactions,
+        ingresses: Sequence[RpcClient],
+        peers: ExecutionPeers,
+        position: Callable[[], DevChainPosition | None],
+    ) -> None:
+        self._position = position
         self._sent = sent
         self._ingresses = ingresses
         self._peers = peers
@@ -58,7 +70,8 @@ class PoolLookup:
         nonce = self._sent.next_nonce(sender, nonce)
         responses = await self._query_ingresses(self._ingresses, sender, nonce)
         if not responses or len(responses) < len(self._ingresses):
-            pooled = await next_pooled_nonce([self._peers.client(url) for url in self._peers.urls], sender, nonce)
+            pools = [self._peers.client(url) for url in self._peers.urls]
+            pooled = await next_pooled_nonce(pools, sender, nonce, self._position())
             if pooled is None and not responses and (self._ingresses or self._peers.urls):
                 text = "the pending nonce is unknown: no ingress and no execution client responds; try again"
                 raise RpcError(SERVER_ERROR, text)

@@ -34,6 +34,7 @@ from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keys import Secret
+from flashblocks.wire.transactions import UNKNOWN_ERA
 
 INGRESS_RESPONSE_S_MAX = 3.0
 SYNC_TIMEOUT_MS_DEFAULT = 6_000
@@ -87,11 +88,19 @@ class RpcSender:
         self._trace = trace
         self._ingresses = [platform.rpc_client(url, timeout_s=INGRESS_RESPONSE_S_MAX) for url in ingress_urls]
         self._forwarder = TransactionForwarder(
-            self._ingresses, peers, sent, self._is_executable, self._on_dropped, secret, log, platform
+            self._ingresses,
+            peers,
+            sent,
+            self._is_executable,
+            follower.forwarded_era,
+            self._on_dropped,
+            secret,
+            log,
+            platform,
         )
         self._pacer = SendPacer()
         self._overload = OverloadGuard(follower, self._pacer, platform.monotonic)
-        self._lookup = PoolLookup(sent, self._ingresses, peers)
+        self._lookup = PoolLookup(sent, self._ingresses, peers, follower.dev_chain_position)
         self._waiters = InclusionWaiters()
         self._nonce_queried_at = OrderedDict[bytes, float]()  # account → time of its last nonce query
         follower.listeners.append(self._on_update)
@@ -282,6 +291,8 @@ class RpcSender:
 
     def _on_update(self, update: ChainUpdate) -> None:
         if isinstance(update, HeadChanged):
+            if self._follower.forwarded_era() == UNKNOWN_ERA:  # a development chain drops them
+                self._forwarder.on_discarded(tx for block in reversed(update.removed) for tx in block.transactions)
             for block in update.added:
                 self._sent.on_sealed(block.transactions)
                 self._waiters.wake(tx.hash for tx in block.transactions)

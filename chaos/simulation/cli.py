@@ -86,10 +86,6 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
         if is_upstreams_turn or any(kind in UPSTREAM_KINDS for kind in self.kinds):
             options = MUTANTS[self.mutant].options if self.mutant else SimulationOptions()
             return _among_upstreams_programs(options, seed, self.kinds or tuple(KINDS))
-        return self.options_with_our_op_nodes(seed)
-
-    def options_with_our_op_nodes(self, seed: int) -> SimulationOptions:
-        """Return the options that `seed` has unless it is among upstream's programs."""
         mutant = MUTANTS.get(self.mutant)
         options = SimulationOptions() if mutant is None else mutant.options
         rewindable = mutant is None and seed % REWINDABLE_PERIOD == REWINDABLE_PERIOD - 1

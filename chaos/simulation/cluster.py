@@ -173,7 +173,8 @@ class SimulatedCluster:
         self._resets = ResetAllowance(reset_s, self.shape.block_s)
         self._rewind_epoch = 0
         begin_s = STEADY_S + reset_s
-        end_s = self._end_s = begin_s + self.shape.chaos_s
+        end_s = self.end_s = begin_s + self.shape.chaos_s
+        """When `run` heals the cluster, unless a scheduled fault lasts longer."""
         fork_s = options.fork_s or random_fork_time(seed, end_s)
         self.fork_at = None if fork_s is None else GENESIS_TIME_S + fork_s
         self.single_flashblock_from = (
@@ -303,7 +304,7 @@ class SimulatedCluster:
         """Run through steady state, faults and healing, then evaluate the history."""
         started_at = time.process_time()
         with _gc_disabled(), closing(self), self.clock.as_running_loop():
-            end_s = max([self._end_s, *(plan.at + plan.lasts_s for plan in self.schedule)]) + 0.2
+            end_s = max([self.end_s, *(plan.at + plan.lasts_s for plan in self.schedule)]) + 0.2
             self._run_to(end_s)
             self.injector.heal()
             violations = [*self._wait_for_recovery(end_s), *self.execution.violations(), *self._raft_rules.violations]
@@ -353,7 +354,7 @@ class SimulatedCluster:
             state = self._committed_state()
             if target is None or state.rewind_count != rewinds:
                 target, rewinds = state.head_number + SETTLED_BLOCKS, state.rewind_count
-            behind = self._members_without(target, state)
+            behind = self._members_without(target, state) | dict.fromkeys(self.execution.with_damaged_blocks())
             if not self.injector.operator.is_idle:
                 behind["operator"] = None
             sent_enough = not behind or self.clock.now > since_s + SENDING_AFTER_HEALING_S_MAX

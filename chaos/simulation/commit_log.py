@@ -21,8 +21,16 @@ from flashblocks.chaos.history import (
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.observer import to_seen_event
 from flashblocks.conductor.proposals import appended_frame
-from flashblocks.replicated_state.commands import BlockSealed, ChainRewound, FlashblockAppended, StateChange
-from flashblocks.wire.frames import RewindFrame
+from flashblocks.conductor.publishing import frames_from
+from flashblocks.replicated_state.commands import (
+    BlockSealed,
+    ChainRewound,
+    EpochClaimed,
+    FlashblockAppended,
+    StateChange,
+)
+from flashblocks.replicated_state.standalone import StandaloneStateMachine
+from flashblocks.wire.frames import FlashblockFrame, RewindFrame
 from flashblocks.wire.hexadecimal import data
 
 
@@ -55,7 +63,15 @@ class CommitLog:
 
     def watch_conductor(self, conductor: Any) -> None:
         """Record what a new conductor process commits, also without a quorum."""
-        conductor.control.on_state_change = partial(self._on_state_change, conductor.control.on_state_change)
+        handle = conductor.control.on_state_change
+
+        def record_and_handle(change: StateChange, replayed: bool) -> None:
+            if isinstance(change, EpochClaimed) and conductor.state_selector.override_active:
+                self._record_uncommitted_log(conductor.state_selector.standalone)
+            self._record(change)
+            handle(change, replayed)
+
+        conductor.control.on_state_change = record_and_handle
 
     def watch_rpc_node(self, name: str, node: Any) -> None:
         """Record the rewinds that a new rpc-node process receives."""
@@ -73,22 +89,31 @@ class CommitLog:
             self._history.append(RewindAnnounced(self._network.clock.now, name, rewind.epoch, rewind.number))
         return handle(now, rewind)
 
-    def _on_state_change(self, handle: Callable[..., None], change: StateChange, replayed: bool) -> None:
-        now = self._network.clock.now
+    def _record(self, change: StateChange) -> None:
         if isinstance(change, ChainRewound) and all(change.epoch != each.epoch for each in self.rewinds):
-            self.rewinds.append(Commit(now, change.epoch, change.number, ()))
+            self.rewinds.append(Commit(self._network.clock.now, change.epoch, change.number, ()))
         elif isinstance(change, BlockSealed):
-            seal = Commit(now, change.epoch, change.number, (), data(change.block_hash))
-            self._commits.setdefault((change.epoch, change.number, None), seal)
-        elif (
-            isinstance(change, FlashblockAppended) and (change.epoch, change.number, change.index) not in self._commits
-        ):
-            before = self._flashblocks.get((change.number, change.index - 1), ())
-            transactions = before + to_seen_event(now, "", appended_frame(change), False).transactions
-            self._flashblocks[change.number, change.index] = transactions
-            commit = Commit(now, change.epoch, change.number, transactions)
-            self._commits[change.epoch, change.number, change.index] = commit
-        handle(change, replayed)
+            self._record_seal(change.epoch, change.number, change.block_hash)
+        elif isinstance(change, FlashblockAppended):
+            self._record_flashblock(appended_frame(change))
+
+    def _record_uncommitted_log(self, standalone: StandaloneStateMachine) -> None:
+        """Record the entries with which an override begins. They cause no state change."""
+        for frame in frames_from(standalone.state, standalone.base_number + 1, 0):
+            self._record_flashblock(frame)
+        for block in standalone.state.sealed_since(standalone.base_number) or ():
+            self._record_seal(block.epoch, block.number, block.block_hash)
+
+    def _record_seal(self, epoch: int, number: int, block_hash: bytes) -> None:
+        seal = Commit(self._network.clock.now, epoch, number, (), data(block_hash))
+        self._commits.setdefault((epoch, number, None), seal)
+
+    def _record_flashblock(self, frame: FlashblockFrame) -> None:
+        now = self._network.clock.now
+        if (frame.epoch, *frame.key) not in self._commits:
+            before = self._flashblocks.get((frame.number, frame.index - 1), ())
+            self._flashblocks[frame.key] = transactions = before + to_seen_event(now, "", frame, False).transactions
+            self._commits[frame.epoch, *frame.key] = Commit(now, frame.epoch, frame.number, transactions)
 
     def commits(self) -> Iterator[Commit]:
         """Yield the flashblocks and the seals, oldest first."""

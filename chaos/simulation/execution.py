@@ -46,6 +46,7 @@ from flashblocks.chaos.simulation.wallets import Wallets
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
+from flashblocks.execution.chain.store import StoreCorrupt
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.references import BlockId
 from flashblocks.op_node.rollup import rollup_config_from_genesis
@@ -231,6 +232,15 @@ class ExecutionLayer:
             **{name: each.client.live.chain for name in self._clients if (each := slots[name].component)},
             **{name: each.follower.chain for name in RPC_NODES if (each := slots[name].component)},
         }
+
+    def with_damaged_blocks(self) -> Iterator[str]:
+        """Read the blocks on every damaged disk, and yield the components that fail to. That makes them repair it."""
+        for name, chain in self.chains().items():
+            try:
+                for number in range(chain.head.number + 1) if self._network.slots[name].disk.is_damaged else ():
+                    chain.by_number(number)
+            except StoreCorrupt:
+                yield name
 
     def observe_blocks(self) -> Iterator[ObservedBlock]:
         """Yield the canonical blocks of every chain. Those that it has pruned come from the clients that had them."""

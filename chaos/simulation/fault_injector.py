@@ -47,6 +47,7 @@ class FaultInjector:
         self._wall_clock_s = skews[groups[0]][0]
         self.operator = Operator(network, groups)
         self.l1_views: list[ReorganisingL1] = []
+        self._in_progress: dict[int, str] = {}  # the kinds of the groups' faults
         self._bouncing = 0
         self._poisoning = False
         self._kinds: dict[str, Callable[[FaultPlan, str], Undo]] = {
@@ -74,7 +75,16 @@ class FaultInjector:
         }
 
     def inject(self, number: int, plan: FaultPlan) -> None:
-        """Inject a fault now and schedule its removal, recording both in the history."""
+        """Inject a fault now and schedule its removal, recording both in the history.
+
+        Without a quorum, nothing is guaranteed after a further fault of a group. So an override is skipped while there
+        is one, and so is such a fault during an override.
+        """
+        if plan.group not in faults.EDGE_COMPONENTS:
+            is_unsafe = plan.kind == faults.OVERRIDE and (self._in_progress or not self.operator.may_override())
+            if is_unsafe or faults.OVERRIDE in self._in_progress.values():
+                return
+            self._in_progress[number] = plan.kind
         group = self.operator.leader() if plan.group == faults.LEADER else plan.group
         affected = ALL_GROUPS if plan.stops_the_stream else "" if plan.kind in faults.GROUPLESS_KINDS else group
         self._history.append(
@@ -83,6 +93,7 @@ class FaultInjector:
 
         def restore(undo: Undo = lambda: None) -> None:
             undo()
+            self._in_progress.pop(number, None)
             self._history.append(ActorRestored(self._network.clock.now, number, 0))
 
         if plan.kind in self._kinds:
@@ -96,6 +107,10 @@ class FaultInjector:
                 return self.operator.transfer(group)
             case faults.REWIND:
                 return self.operator.rewind(plan.draw)
+            case faults.OVERRIDE:
+                return self.operator.override_leader(plan.lasts_s)
+            case faults.PAUSE:
+                return self.operator.pause(group, plan.lasts_s)
             case faults.WRONG_VOTER:
                 return self.operator.add_wrong_voter(group)
             case faults.RESET:

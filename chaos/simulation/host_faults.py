@@ -18,6 +18,7 @@ from flashblocks.chaos.simulation.schedule import FaultPlan
 DURABLE_FILES: Final = (
     *("raft/log-*.segment", "raft/vote", "raft/synced", "raft/snapshot"),
     *("chain/blocks-*.log", "chain/SYNCED", "outbox/outbox.log", "outbox/outbox.synced"),
+    *("sealed/*/outbox.log", "lineage.json"),
 )
 SYNC_S_MAX: Final = 0.4
 CLOCK_STEPS_S: Final = (4.0, 9.0, 30.0, 300.0, 86_400.0)

@@ -11,7 +11,7 @@ from flashblocks.chaos import history
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import Network, ReconnectingLink
 from flashblocks.wire.flashblock import decode_body
-from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame
+from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, Frame, RewindFrame
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keccak import keccak256
 
@@ -78,7 +78,7 @@ class StreamObserver:
         if up:
             self._connections[slot] = self._connections.get(slot, 0) + 1
 
-    def _record_frame(self, slot: str, edge: bool, frame: FlashblockFrame | AnnounceGapFrame | RewindFrame) -> None:
+    def _record_frame(self, slot: str, edge: bool, frame: Frame) -> None:
         name = slot.partition(":")[0]
         source = name if edge else f"{name}#{self._connections[slot]}"
         self._positions[slot].advance(frame)
@@ -87,5 +87,5 @@ class StreamObserver:
             self._record(gap)
         elif isinstance(frame, RewindFrame):
             self._record(history.RewindAnnounced(self.process.clock.now, source, frame.epoch, frame.number))
-        else:
+        elif isinstance(frame, FlashblockFrame):
             self._record(to_seen_event(self.process.clock.now, source, frame, edge))

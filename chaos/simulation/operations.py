@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -22,6 +22,7 @@ from flashblocks.raft.records import SEGMENT_HEADER_BYTES
 from flashblocks.wire.hexadecimal import quantity
 
 RETRY_S: Final = 0.1
+NOTICE_S: Final = 0.1
 SLOW_RETURN_S: Final = 0.5
 CALL_S_MAX: Final = 3.0
 MEMBERSHIP_ATTEMPTS_MAX: Final = 10
@@ -113,13 +114,41 @@ class Operator:
             with suppress(RpcNoResponse):
                 await call(on)
             await asyncio.sleep(lasts_s)
-            while True:  # the end of the run is the limit
-                with suppress(RpcNoResponse):
-                    await call(off)
-                    return
-                await asyncio.sleep(RETRY_S)
+            await _repeat_until_done(partial(call, off))
 
         await asyncio.gather(*map(switch, self._groups))
+
+    async def pause(self, group: str, lasts_s: float) -> None:
+        """Pause a conductor for a while."""
+        with suppress(RpcRejected, RpcNoResponse):
+            await self._conductors[group].call("conductor_pause")
+        await asyncio.sleep(lasts_s)
+        await _repeat_until_done(partial(self._conductors[group].call, "conductor_resume"))
+
+    def may_override(self) -> bool:
+        """Return whether a leader has all that was published, and the others could return with their votes."""
+        leader = self._conductor(self.leader())
+        is_sequencing = (
+            leader is not None and leader.control.core.epoch is not None and leader.control.core.control.active
+        )
+        return is_sequencing and not any(map(self._is_rejoining, self._groups))
+
+    async def override_leader(self, lasts_s: float) -> None:
+        """Kill the followers' conductors, and follow the runbook for running without a quorum until they are back."""
+        leader = self.leader()
+        call = partial(self._conductors[leader].call, "conductor_overrideLeader")
+        slots = [self._network.slots[f"{group}/conductor"] for group in self._groups if group != leader]
+        for slot in slots:
+            self._network.clock.after(0.0, None, slot.kill)
+        await asyncio.sleep(NOTICE_S)
+        await _repeat_until_done(partial(call, True))
+        await asyncio.sleep(lasts_s)
+        for slot in slots:
+            self._network.clock.after(0.0, None, slot.start)
+        conductor = self._conductor(leader)
+        while conductor is not None and conductor.state_selector.standalone is not None:  # noqa: ASYNC110
+            await asyncio.sleep(RETRY_S)
+        await _repeat_until_done(partial(call, False))
 
     def may_lose_journal(self, group: str) -> bool:
         """Return whether a quorum's journals would remain intact without that of this group."""
@@ -178,6 +207,14 @@ class Operator:
     async def add_wrong_voter(self, group: str) -> None:
         """Try to add a voter at a port on which no Raft node listens."""
         await self._call("conductor_addServerAsVoter", "sequencer-9", f"{group}/conductor:{RAFT_PORT + 1}", 0)
+
+
+async def _repeat_until_done(call: Callable[[], Awaitable[object]]) -> None:
+    while True:  # the end of the run is the limit
+        with suppress(RpcRejected, RpcNoResponse):
+            await call()
+            return
+        await asyncio.sleep(RETRY_S)
 
 
 def is_rejoining(disk: DataDirectory) -> bool:

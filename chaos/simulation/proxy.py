@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from flashblocks.actors.links.websocket.connections import Query
@@ -16,6 +17,7 @@ from flashblocks.actors.websocket_proxy.subscribers import (
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import Connection
 from flashblocks.websocket_proxy.limits import ConnectionLimits
+from flashblocks.wire.frames import AnnounceGapFrame
 
 PUBLIC_PORT = 8550
 
@@ -34,6 +36,7 @@ class Subscribers:
         options: ServingOptions,
         greeting: InitialMessages,
         resume_waiter: ResumeWaiter,
+        lineage_frames: Callable[[], Sequence[AnnouncementFrame]],
         routes: Any,
     ) -> None:
         self.port = port
@@ -42,7 +45,9 @@ class Subscribers:
         self._process = process
         self._greeting = greeting
         self._resume_waiter = resume_waiter
+        self._lineage_frames = lineage_frames
         self._peers: list[Connection] = []
+        self._waiting: list[Connection] = []
 
     def __len__(self) -> int:
         return len(self._peers)
@@ -58,8 +63,8 @@ class Subscribers:
             peer.to_client(frame)
 
     def announce(self, frame: AnnouncementFrame) -> None:
-        """Send a gap or rewind announcement to every subscriber."""
-        for peer in self._peers:
+        """Send a gap, a rewind or a head to every subscriber. One that waits to resume gets no gap."""
+        for peer in self._peers if isinstance(frame, AnnounceGapFrame) else self._peers + self._waiting:
             peer.to_client(frame)
 
     def on_peer(self, peer: Connection, start: Query | tuple[int, int] | None) -> None:
@@ -68,7 +73,11 @@ class Subscribers:
         self._process.spawn(self._replay_and_subscribe(peer, query))
 
     async def _replay_and_subscribe(self, peer: Connection, query: Query) -> None:
+        for frame in self._lineage_frames():
+            peer.to_client(frame)
+        self._waiting.append(peer)
         await self._resume_waiter(query)
+        self._waiting.remove(peer)
         if peer.broken:
             return
         for each in self._greeting(query):

@@ -17,6 +17,7 @@ from flashblocks.conductor.orphaned_origins import ORPHANED_ORIGIN_REASON
 from flashblocks.conductor.sealing import WITHDRAWAL_REASON
 from flashblocks.raft.journal import VOTE_FILE, Journal
 from flashblocks.raft.membership import MemberChange
+from flashblocks.raft.node import LeadershipTransferred
 from flashblocks.raft.replication import Message
 from flashblocks.replicated_state.commands import BlockSealed, ChainRewound, FlashblockAppended, StateChange
 from flashblocks.wire.flashblock import read_timestamp
@@ -28,6 +29,9 @@ NOT_ON_DISK: Final = "not on disk"
 FUTURE_BLOCK: Final = "future block"
 UNFIT_VOTER: Final = "unfit voter"
 NEEDLESS_REWIND: Final = "needless rewind"
+LEADERSHIP_SPIN: Final = "leadership spin"
+SPIN_S: Final = 2.0
+"""In this time, and without a commit, the groups may not hand leadership over more often than there are groups."""
 VOTES: Final = ("request_vote", "response_vote")
 REPORT_AGE_S_MAX: Final = 0.5
 """How long after a rewind a leader may still take a member's head for committed, because its report is older."""
@@ -53,13 +57,20 @@ class RaftRules:
         self._votes: dict[str, tuple[int, str]] = {}  # by member: the last term in which it voted, and for whom
         self._acknowledged: dict[str, dict[int, int]] = defaultdict(dict)  # the last index, by member and term
         self._committed: dict[int, int] = defaultdict(int)  # the commit index of each term's leader
+        self._transfers: list[float] = []  # the times of the conductors' own, since the last commit
         self._rewind_epoch = 0
         self._rewound_at = float("-inf")
 
     def watch(self, conductor: Conductor, on_voted: Callable[[], None]) -> None:
         """Check a new conductor process from now on, and call `on_voted` whenever it sends a vote."""
         raft: Any = conductor.raft
-        change_member = raft.change_member
+        change_member, transfer_leadership = raft.change_member, raft.transfer_leadership
+
+        async def counted_transfer(*arguments: Any) -> Any:
+            outcome = await transfer_leadership(*arguments)
+            if isinstance(outcome, LeadershipTransferred) and conductor.control.core.control.in_progress is not None:
+                self._check_spin(len(conductor.settings.raft_peers))
+            return outcome
 
         async def checked_change(change: MemberChange, timeout_s: float) -> Any:
             if change.voter and change.address is not None and (problem := self._voter_problem(conductor, change)):
@@ -80,8 +91,11 @@ class RaftRules:
             self._check_rewind(change)
             if not replayed:
                 self._check_timestamp(raft, change)
+            if not replayed and isinstance(change, FlashblockAppended | BlockSealed):
+                self._transfers.clear()
 
         raft.change_member = checked_change
+        raft.transfer_leadership = counted_transfer
         raft.on_sent = on_sent
         raft.on_journal_opened = partial(self._check_journal, raft.node_id)
         raft.observe(on_state_change, on_leadership)
@@ -125,6 +139,12 @@ class RaftRules:
             timestamp = block and envelope_of(block).payload.timestamp
         if timestamp and (excess_s := timestamp - self._latest_timestamp()) > 0:
             self._report(FUTURE_BLOCK, f"{raft.node_id} committed a block {excess_s:.1f} s too far ahead")
+
+    def _check_spin(self, groups: int) -> None:
+        now = self._network.clock.now
+        self._transfers = [*(at for at in self._transfers if now - at <= SPIN_S), now]
+        if len(self._transfers) > groups:
+            self._report(LEADERSHIP_SPIN, f"leadership had moved {len(self._transfers)} times in {SPIN_S:.0f} s")
 
     def _report(self, rule: str, text: str) -> None:
         if not any(each.rule == rule for each in self.violations):  # the rest would be its consequences

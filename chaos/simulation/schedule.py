@@ -57,6 +57,8 @@ POWER_LOSS_IN_SYNC = "power-in-sync"
 EDGE_POWER_LOSS = "edge-power"
 WRONG_CLOCK = "wrong-clock"
 CLOCK_DRIFT = "clock-drift"
+OVERRIDE = "override"
+PAUSE = "pause"
 
 CLOCK_JUMP_S_MAX: Final = 2.0
 
@@ -103,6 +105,8 @@ KINDS: Final = {
     EDGE_POWER_LOSS: "the proxies, the rpc-nodes and the ingress lose power",
     WRONG_CLOCK: "the wall clock of one group is set ahead or back by four seconds to a day",
     CLOCK_DRIFT: "the wall clock of one group runs too fast or too slow",
+    OVERRIDE: "the other conductors are killed, and an operator makes the leader lead alone until they restart",
+    PAUSE: "an operator pauses a conductor, and later resumes it",
 }
 """The description of every fault kind."""
 UPSTREAM_KINDS: Final = (L1_REORG, RESET, EXECUTION_MODE, RECOVER_MODE)
@@ -110,8 +114,8 @@ UPSTREAM_KINDS: Final = (L1_REORG, RESET, EXECUTION_MODE, RECOVER_MODE)
 COMMON_KINDS: Final = tuple(kind for kind in KINDS if kind not in UPSTREAM_KINDS)
 STOPPING_KINDS: Final = (MAJORITY, KILL_ALL, BOUNCE_VOTERS, POISON, EDGE_POWER_LOSS, RECOVER_MODE)
 """The kinds that leave no quorum, no proxy, or nothing to stream."""
-GROUPLESS_KINDS: Final = (LOSSY_NETWORK, REWIND, WRONG_VOTER, L1_REORG, EXECUTION_MODE)
-"""The kinds that take no group out of service."""
+GROUPLESS_KINDS: Final = (LOSSY_NETWORK, REWIND, WRONG_VOTER, L1_REORG, EXECUTION_MODE, OVERRIDE)
+"""The kinds that take no group out of service, or after which one leads alone."""
 
 WEIGHTS: Final = {
     CRASH: 20,
@@ -153,6 +157,8 @@ WEIGHTS: Final = {
     EDGE_POWER_LOSS: 2,
     WRONG_CLOCK: 3,
     CLOCK_DRIFT: 2,
+    OVERRIDE: 8,
+    PAUSE: 3,
 }
 
 LEADER: Final = "leader"

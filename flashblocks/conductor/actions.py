@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from enum import Enum, auto
+
 import msgspec
 
 from flashblocks.conductor.control_table import PlannedOperation
 from flashblocks.conductor.health import Health
 from flashblocks.core_types import BaseAction
-from flashblocks.replicated_state.commands import Command
+from flashblocks.replicated_state.commands import Command, StateChange
 from flashblocks.replicated_state.state import CommittedFlashblocks, SealedBlock
-from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame
+from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame, SealedFrame
 
 
 class Payload(msgspec.Struct, frozen=True):
@@ -61,6 +63,12 @@ class AnnounceRewindAction(BaseAction, frozen=True):
     """Announce a committed rewind to all subscribers of the public stream, on leader and followers alike."""
 
     frame: RewindFrame
+
+
+class AnnounceHeadAction(BaseAction, frozen=True):
+    """Announce the committed head to all subscribers of the public stream, on leader and followers alike."""
+
+    frame: SealedFrame
 
 
 class StartBuildAction(BaseAction, frozen=True):
@@ -164,11 +172,61 @@ class FindRewindTargetAction(BaseAction, frozen=True):
 
 
 class AdoptBlocksAction(BaseAction, frozen=True):
-    """Commit the op-node's blocks up to this one, which were built without a quorum."""
+    """Commit the op-node's blocks up to this one, which were built without a quorum.
+
+    `BlockAdopter` does that. The actor gets this action only under an override, and continues from that block.
+    """
 
     epoch: int
     number: int
     block_hash: bytes
+
+
+class FetchBlockAction(BaseAction, frozen=True):
+    """Fetch a block from the local execution client."""
+
+    number: int
+
+
+class RecordAdoptionAction(BaseAction, frozen=True):
+    """Log that blocks `first` to `last` were adopted or, with an `error`, that block `first` was not."""
+
+    first: int
+    last: int
+    error: str | None
+
+
+class CompleteOperatorRequestAction(BaseAction, frozen=True):
+    """Respond to the request with this token. `epoch` is that of a rewind."""
+
+    token: int
+    error: str | None = None
+    epoch: int = 0
+
+
+class OpenStandaloneAction(BaseAction, frozen=True):
+    """Make sure that there is no quorum, and create the standalone state from this node's log unless it exists."""
+
+
+class OverrideTransition(Enum):
+    """A step of a leader override that changes the state in effect, or discards the standalone one."""
+
+    STARTED = auto()
+    """The standalone state is in effect."""
+    SUSPENDED = auto()
+    """The sequencer has stopped, and Raft's state is in effect. The standalone blocks are kept."""
+    REJOINED = auto()
+    """A quorum has committed the standalone blocks, or has rejected the rest of them."""
+    OUTVOTED = auto()
+    """A quorum has committed something else."""
+
+
+class SelectStateAction(BaseAction, frozen=True):
+    """Take a step of the override, report that to the core, and then pass on `change` as one of the new state."""
+
+    transition: OverrideTransition
+    change: StateChange | None = None
+    replayed: bool = False
 
 
 class TransferLeadershipAction(BaseAction, frozen=True):
@@ -223,6 +281,7 @@ Action = (
     | PublishAction
     | SendToRollupBoostAction
     | AnnounceRewindAction
+    | AnnounceHeadAction
     | EngineAction
     | CompleteCommitRequestAction
     | QueryOpNodeAction
@@ -237,6 +296,11 @@ Action = (
     | FindCommonAncestorAction
     | FindRewindTargetAction
     | AdoptBlocksAction
+    | FetchBlockAction
+    | RecordAdoptionAction
+    | CompleteOperatorRequestAction
+    | OpenStandaloneAction
+    | SelectStateAction
     | TransferLeadershipAction
     | CompleteTransferRequestAction
     | SetElectionPriorityAction

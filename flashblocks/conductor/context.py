@@ -74,6 +74,10 @@ class RequestSlot(Generic[RequestT]):
         self.request = request
         self._context.emit(request)
 
+    def hold(self, request: RequestT) -> None:
+        """Await the result of a request that another part of the core carries out."""
+        self.request = request
+
     def complete(self, request: Action) -> bool:
         """Free the slot and return True if `request` is the awaited one; return False for any other request."""
         if request is not self.request:

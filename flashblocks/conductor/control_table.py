@@ -12,6 +12,7 @@ operation at a time and bounds every wait. The extensions are:
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from enum import Enum
 from typing import Final
 
@@ -24,6 +25,11 @@ RECOVERY_WAIT_S_MAX: Final = 5.0
 """How long a new leader that started on a stalled chain may stay unhealthy.
 
 op-conductor waits indefinitely (ethereum-optimism/optimism#16558).
+"""
+RESET_WAIT_S_MAX: Final = 30.0
+"""That time if its op-node resets instead of building, and the leader before it built nothing either.
+
+The head's L1 origin is then probably orphaned. Every group would reset in turn, and only the end of a reset shows that.
 """
 START_FAILURES_MAX: Final = 2
 """Failed starts after which leadership is transferred to an equal or better voter. One timeout is enough."""
@@ -58,7 +64,7 @@ class ControlFlags(msgspec.Struct, frozen=True, kw_only=True):
     claimed: bool = True
     """Whether this leader's epoch claim is committed."""
     recovering: bool = False
-    """Whether the sequencer started on a stalled chain less than RECOVERY_WAIT_S_MAX ago."""
+    """Whether the sequencer started on a stalled chain less than RECOVERY_WAIT_S_MAX or RESET_WAIT_S_MAX ago."""
     start_failed: bool = False
     """Whether START_FAILURES_MAX consecutive starts failed."""
     has_successor: bool = False
@@ -114,6 +120,10 @@ class PlannedOperation(msgspec.Struct, frozen=True):
 class ControlState:
     """The control loop's state: the table's flags, retry backoff, and the one operation in progress."""
 
+    recovery_wait_s = RECOVERY_WAIT_S_MAX
+    _first_start_failed_at = float("-inf")
+    _claims_without_commit: Mapping[str, float] = {}  # the time of each other node's last
+
     def __init__(self, paused: bool = False) -> None:
         self.leader = False
         self.claimed = False
@@ -144,6 +154,14 @@ class ControlState:
         self._started_at = None
         self._start_failures = self._failures = 0
         self._not_before = float("-inf")
+
+    def on_other_claim(self, now: float, node: str) -> None:
+        """Record that another node has claimed an epoch."""
+        self._claims_without_commit = {**self._claims_without_commit, node: now}
+
+    def on_commit(self) -> None:
+        """Record that the current leader has committed something."""
+        self._claims_without_commit = {}
 
     def on_claimed(self) -> None:
         """Record that this node's claim is committed, so its proposals are accepted from now on."""
@@ -223,6 +241,7 @@ class ControlState:
             return
         self._failures += 1
         if operation is Operation.START:
+            self._first_start_failed_at = self._first_start_failed_at if self._start_failures else now
             self._start_failures += START_FAILURES_MAX if timed_out else 1
         if operation in (Operation.TRANSFER, Operation.STOP_AND_TRANSFER):
             self._not_before = now + TRANSFER_RETRY_S * jitter
@@ -255,7 +274,7 @@ class ControlState:
         return self.leader and not self.active and (self.stopped or self._started_at is None)
 
     def _flags(self, now: float, has_successor: bool) -> ControlFlags:
-        recovering = self._started_at is not None and now - self._started_at < RECOVERY_WAIT_S_MAX
+        recovering = self._started_at is not None and now - self._started_at < self.recovery_wait_s
         return ControlFlags(
             leader=self.leader,
             healthy=self.health.healthy,
@@ -274,13 +293,20 @@ class ControlState:
         unable = own.value <= Readiness.BEHIND.value
         if not unable and now - self._transferred_at < TRANSFER_COOLDOWN_S:
             return None
+        if self._start_failures >= START_FAILURES_MAX:  # a peer that has just failed too still reports itself ready
+            failed = {node for node, at in self._claims_without_commit.items() if now - at < TRANSFER_COOLDOWN_S}
+            ranked = [each for each in ranked if each.node not in failed]
         return self._successor_selector.choose(now, own, ranked)
 
     def _own_readiness(self, now: float) -> Readiness:
         """Return this node's readiness, lowered if it cannot start or has led a stalled chain for too long."""
-        if self.paused or self.stopped or self._start_failures >= START_FAILURES_MAX:
+        if self.paused or self.stopped:
             return Readiness.UNABLE
+        if self._start_failures >= START_FAILURES_MAX:
+            # A peer that is behind would probably fail too, and pass leadership on at once.
+            is_recent = now - self._first_start_failed_at < TRANSFER_COOLDOWN_S
+            return Readiness.BEHIND if is_recent and self.health.readiness is not Readiness.UNABLE else Readiness.UNABLE
         stalled = self.active and self.health.unhealthy_reason is UnhealthyReason.CHAIN_STALLED
-        if stalled and self._started_at is not None and now - self._started_at >= RECOVERY_WAIT_S_MAX:
+        if stalled and self._started_at is not None and now - self._started_at >= self.recovery_wait_s:
             return Readiness.BEHIND
         return self.health.readiness

@@ -12,19 +12,22 @@ polls and detect timeouts (unresponsive components, the watchdog).
 3. On the new leader, `EpochClaimer` commits a claim, and `FlashblockRouter` republishes and accepts flashblocks.
 4. `OpNodeSync` brings the op-node to the committed head, and `OperationRunner` starts the sequencer. Before that,
    `Sealer` finishes the open block if the group's rollup-boost cannot resume it.
+
+Every command for the Raft log is built in this package, and leaves it as a `ProposeAction`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import partial
+from functools import cached_property, partial
 from typing import Final
 
 from flashblocks.conductor import events
 from flashblocks.conductor.actions import Action, ScheduleTickAction, SetElectionPriorityAction
+from flashblocks.conductor.adoption import AdoptionEvent
 from flashblocks.conductor.catch_up import may_be_discarded
 from flashblocks.conductor.context import NEVER, StepContext
-from flashblocks.conductor.control_table import ControlState
+from flashblocks.conductor.control_table import RECOVERY_WAIT_S_MAX, RESET_WAIT_S_MAX, ControlState
 from flashblocks.conductor.epoch_claim import EpochClaimer
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.health import (
@@ -40,7 +43,9 @@ from flashblocks.conductor.health_poller import STEADY_TICK_S, TICK_DELAY_S, TIC
 from flashblocks.conductor.lag import is_in_sync
 from flashblocks.conductor.op_node_sync import OpNodeSync, SyncResult
 from flashblocks.conductor.operations import OperationRunner, TransferQueue
+from flashblocks.conductor.operator_rewinds import OperatorRewinds
 from flashblocks.conductor.orphaned_origins import OrphanedOriginRecovery
+from flashblocks.conductor.override import LeaderOverride
 from flashblocks.conductor.reorgs import ReorgRecovery
 from flashblocks.conductor.sealing import Sealer
 from flashblocks.conductor.sealing_strategies import UpstreamStrategy
@@ -110,6 +115,17 @@ class ConductorCore:
         self._low_priority = False
         self._next_tick_at = NEVER
 
+    # These parts are created on first use, because saved incident files may lack them.
+
+    @cached_property
+    def override(self) -> LeaderOverride:
+        """The operator's leader override."""
+        return LeaderOverride(self.context)
+
+    @cached_property
+    def _operator_rewinds(self) -> OperatorRewinds:
+        return OperatorRewinds(self.context)
+
     @property
     def epoch(self) -> int | None:
         """The leader epoch in which this node publishes, or None."""
@@ -143,7 +159,7 @@ class ConductorCore:
             self.story.start_segment()
         context = self.context
         context.start_step(raft_status, now, self.story.random)
-        if self._handle_event(event, now):
+        if self._handle_event(event, now) and not self.override.advance():
             self._advance(now)
         self.story.record(now, event, raft_status, context.actions)
         return context.actions
@@ -166,7 +182,7 @@ class ConductorCore:
             case events.OpNodeStatusEvent():
                 self._on_op_node_status(event, now)
             case events.PeerReportEvent(node, report):
-                return self.context.peers.on_report(node, report)
+                return self.context.peers.on_report(node, report, now)
             case events.RollupBoostHealthEvent():
                 self._on_rollup_boost_health(event, now)
             case events.FlashblockSubmittedEvent(frame):
@@ -177,6 +193,12 @@ class ConductorCore:
                 self.sealer.on_engine_result(event)
             case events.ProposalResultEvent():
                 return self._on_proposal_result(event)
+            case events.BlockFetchedEvent():
+                return self._on_adoption_event(event)
+            case events.QuorumChangedEvent():
+                return not self.override.on_quorum_changed(event)
+            case events.StandaloneOpenedEvent() | events.StopSequencerResultEvent() if self.override.on_result(event):
+                return False
             case events.CommonAncestorResultEvent():
                 self._reorgs.on_common_ancestor(event, self.epoch)
             case events.EngineHeadEvent():
@@ -226,6 +248,10 @@ class ConductorCore:
                 control.stopped = False
             case events.ConductorStoppedEvent():
                 control.stopped = True
+            case events.RewindRequestedEvent():
+                self._operator_rewinds.on_requested(event, self.epoch)
+            case events.OverrideRequestedEvent():
+                self.override.on_requested(event)
             case events.OverrideStartedEvent():
                 control.on_leadership(True)
                 self._sync.request_pass()
@@ -239,7 +265,7 @@ class ConductorCore:
     # Replicated state and leadership
 
     def _on_proposal_result(self, event: events.ProposalResultEvent) -> bool:
-        if self.sealer.on_proposal_result(event):
+        if self.sealer.on_proposal_result(event) or self._operator_rewinds.on_proposal_result(event):
             return True
         if self._reorgs.on_proposal_result(event.request) or self._orphaned_origins.on_proposal_result(event.request):
             return True
@@ -247,6 +273,14 @@ class ConductorCore:
             self.router.on_proposal_result(event)
             return False
         self._epoch_claimer.on_result(event.request, event.outcome)
+        return self._on_adoption_event(event)
+
+    def _on_adoption_event(self, event: AdoptionEvent) -> bool:
+        if self.override.adopter.awaits(event):
+            result = self.override.adopter.on_result(event)
+            return result is None or not self.override.on_adopted(result)
+        if self._sync.adopter.awaits(event) and (result := self._sync.adopter.on_result(event)) is not None:
+            self._on_op_node_result(result, self.context.now)
         return True
 
     def _on_state_change(self, change: commands.StateChange, replayed: bool, now: float) -> None:
@@ -264,6 +298,7 @@ class ConductorCore:
         elif isinstance(change, commands.FlashblockAppended | commands.BlockSealed):
             fallback = isinstance(change, commands.BlockSealed) and change.fallback
             self.watchdog.on_commit(now, own=change.node == self.context.node, fallback=fallback)
+            self.control.on_commit()
         if isinstance(change, commands.BlockSealed | commands.SnapshotRestored):
             self._sync.request_pass()
 
@@ -271,6 +306,7 @@ class ConductorCore:
         own = change.epoch == self.epoch
         self.watchdog.on_claim(now, own)
         if not own:
+            self.control.on_other_claim(now, change.node)
             return
         self.control.on_claimed()
         if self.context.raft_status.overridden:
@@ -278,6 +314,8 @@ class ConductorCore:
 
     def _on_leadership(self, leading: bool) -> None:
         self._epoch_claimer.on_leadership(leading)
+        if leading:
+            self.context.peers.on_elected(self.context.now)
         if self.context.raft_status.overridden:
             # The override takes precedence; an epoch is still claimed, so that a quorum commits the standalone blocks.
             return
@@ -402,6 +440,8 @@ class ConductorCore:
         if self.op_node_head is not None and not self._is_on_other_branch():
             self._on_committed_chain_at = now
         control.on_health(self._evaluate_health(now))
+        awaits_reset = self._op_node_resetting and self.watchdog.claims_without_commit > 1
+        control.recovery_wait_s = RESET_WAIT_S_MAX if awaits_reset else RECOVERY_WAIT_S_MAX
         self._update_election_priority()
         self._operations.advance_transfers()
         if self._running:
@@ -422,7 +462,7 @@ class ConductorCore:
             self.poller.poll_rollup_boost()
         if self.op_node_up:
             self._sync.advance()
-        self._operations.run_control_table()
+        self._operations.run_control_table(may_begin=not self.override.holds_control_loop)
 
     def _resume_after_rewind(self) -> None:
         if self._rewind_was_pending and not self._sync.rewind_pending:
@@ -492,4 +532,6 @@ def _retained_bytes(event: events.Event) -> int:
             payload is not None
         ):
             return len(payload.body)
+        case events.BlockFetchedEvent(payload=bytes(encoded)):
+            return len(encoded)
     return 0

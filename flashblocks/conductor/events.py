@@ -10,6 +10,7 @@ from flashblocks.conductor import actions
 from flashblocks.conductor.successors import PeerReport, Voter
 from flashblocks.core_types import BaseEvent
 from flashblocks.replicated_state.commands import ProposalOutcome, StateChange
+from flashblocks.replicated_state.standalone import StandaloneChain
 from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.wire.frames import FlashblockFrame
 
@@ -17,7 +18,7 @@ from flashblocks.wire.frames import FlashblockFrame
 class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
     """This node's Raft role and replicated state at the time of an event.
 
-    The last three fields describe an operator's leader override.
+    The last two fields describe an operator's leader override.
     """
 
     replicated_state: ReplicatedState
@@ -34,10 +35,12 @@ class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Whether this node's clock is too far from the quorum's time for it to lead."""
     overridden: bool = False
     """Whether this node leads without a quorum under an operator override."""
-    standalone: bool = False
-    """Whether this node has built blocks without a quorum that no quorum has committed yet."""
-    override_changing: bool = False
-    """Whether an override is starting or ending; the control loop waits meanwhile."""
+    standalone_chain: StandaloneChain | None = None
+
+    @property
+    def standalone(self) -> bool:
+        """Whether this node has built blocks without a quorum that no quorum has committed yet."""
+        return self.standalone_chain is not None
 
     @property
     def is_leader(self) -> bool:
@@ -185,6 +188,13 @@ class AdoptBlocksResultEvent(BaseEvent, frozen=True):
     permanent: bool = False
 
 
+class BlockFetchedEvent(BaseEvent, frozen=True):
+    """A block of the local execution client, as an encoded envelope; None if it is not available."""
+
+    request: actions.FetchBlockAction
+    payload: bytes | None
+
+
 class RollupBoostConnectionEvent(BaseEvent, frozen=True):
     """The connection to rollup-boost opened or closed. `is_upstream` means that it streams plain JSON."""
 
@@ -317,6 +327,37 @@ class ConductorStoppedEvent(BaseEvent, frozen=True):
     """An operator stopped the control loop. It can be resumed only after a restart."""
 
 
+class RewindRequestedEvent(BaseEvent, frozen=True):
+    """An operator asks for a rewind to this block. The core replies with a `CompleteOperatorRequestAction`."""
+
+    token: int
+    number: int
+    block_hash: bytes
+    reason: str
+
+
+class OverrideRequestedEvent(BaseEvent, frozen=True):
+    """An operator sets or clears the leader override. The core replies with a `CompleteOperatorRequestAction`."""
+
+    token: int
+    is_set: bool
+
+
+class StandaloneOpenedEvent(BaseEvent, frozen=True):
+    """The result of opening the standalone state. It is not opened while the cluster has a quorum."""
+
+    request: actions.OpenStandaloneAction
+    ok: bool
+    error: str | None = None
+
+
+class QuorumChangedEvent(BaseEvent, frozen=True):
+    """Raft applied a change while this node has standalone blocks. It is a `StateChangedEvent` only if it ends that."""
+
+    change: StateChange
+    replayed: bool
+
+
 class OverrideStartedEvent(BaseEvent, frozen=True):
     """A leader override started: this node leads without a quorum, using its standalone state."""
 
@@ -360,6 +401,11 @@ Event = (
     | ConductorPausedEvent
     | ConductorResumedEvent
     | ConductorStoppedEvent
+    | BlockFetchedEvent
+    | RewindRequestedEvent
+    | OverrideRequestedEvent
+    | StandaloneOpenedEvent
+    | QuorumChangedEvent
     | OverrideStartedEvent
     | OverrideEndedEvent
 )

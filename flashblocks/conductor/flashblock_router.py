@@ -11,7 +11,13 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.conductor.actions import AnnounceRewindAction, ProposeAction, PublishAction, SendToRollupBoostAction
+from flashblocks.conductor.actions import (
+    AnnounceHeadAction,
+    AnnounceRewindAction,
+    ProposeAction,
+    PublishAction,
+    SendToRollupBoostAction,
+)
 from flashblocks.conductor.context import StepContext
 from flashblocks.conductor.events import ProposalResultEvent
 from flashblocks.conductor.proposals import append_command, appended_frame
@@ -50,8 +56,6 @@ APPEND_S_MAX: Final = 2.0
 class FlashblockRouter:
     """Propose or reject submitted flashblocks, publish committed ones, and keep rollup-boost informed."""
 
-    _sent_rewind_epoch = 0  # a class-level default, because saved incident files may lack it
-
     def __init__(self, context: StepContext) -> None:
         self.publisher = Publisher(context.node)
         self._context = context
@@ -63,27 +67,29 @@ class FlashblockRouter:
         if replayed:
             self._replaying = True
             return
-        rewinds = self._context.raft_status.replicated_state.rewinds
+        state = self._context.raft_status.replicated_state
         if self._replaying or isinstance(change, SnapshotRestored):
             self._replaying = False
             self.send_full_state()
-            self._announce_rewinds(rewinds)
+            self._announce_rewinds(state.rewinds)
+            self._context.emit(AnnounceHeadAction(_head_frame(state)))
         if isinstance(change, ChainRewound):
-            self._announce_rewinds(rewinds[-1:])
-            self._send_to_rollup_boost(rewinds[-1])
-        # The state can be ahead of the changes, so rollup-boost may already know of a rewind that follows this one.
-        is_outdated = bool(rewinds) and change.epoch < rewinds[-1].epoch == self._sent_rewind_epoch
+            rewinds = [each for each in state.rewinds if each.epoch >= change.epoch]  # the state can be ahead
+            self._announce_rewinds(rewinds)
+            for rewind in rewinds:
+                self._send_to_rollup_boost(rewind)
         if isinstance(change, FlashblockAppended):
-            frame = with_previous_position(self._context.raft_status.replicated_state, appended_frame(change))
+            frame = with_previous_position(state, appended_frame(change))
             self._recent_commits.on_appended(self._context.now, frame.number, frame.index)
             if self.publisher.should_publish(change.epoch, change.node):
                 self._publish(PublishAction(frame))
-            if not is_outdated:
-                self._send_to_rollup_boost(CommittedFrame(frame))
+            self._send_to_rollup_boost(CommittedFrame(frame))
         elif isinstance(change, EpochClaimed | ChainRewound):
             self._on_epoch_claimed(change)
-        elif not isinstance(change, SnapshotRestored) and not is_outdated:
-            self._send_to_rollup_boost(SealedFrame(change.number, change.block_hash))
+        elif not isinstance(change, SnapshotRestored):
+            head = SealedFrame(change.number, change.block_hash, change.epoch)
+            self._send_to_rollup_boost(head)
+            self._context.emit(AnnounceHeadAction(head))
 
     def _announce_rewinds(self, rewinds: Sequence[RewindFrame]) -> None:
         """Announce rewinds. Every node does so, in case the leader dies before its subscribers are notified."""
@@ -143,13 +149,15 @@ class FlashblockRouter:
     ) -> list[Frame]:
         """Return the frames for a new subscriber.
 
-        These are all rewinds, followed by the flashblocks from `start`. Without `start`, only the publishing node adds
-        the open block. `restore` is the rewind that precedes the log of a chain that was restored from a backup.
+        These are all rewinds, the flashblocks from `start`, and the head. Without `start`, only the publishing node
+        adds the open block. `restore` is the rewind that precedes the log of a chain that was restored from a backup.
         """
         rewinds = state.rewinds if restore is None else reduce(merge_rewind, state.rewinds, merge_rewind((), restore))
         if start is not None:
-            return [*rewinds, *frames_from(state, *start)]
-        return [*rewinds, *(open_block_frames(state) if self.publisher.epoch is not None else [])]
+            flashblocks = frames_from(state, *start)
+        else:
+            flashblocks = open_block_frames(state) if self.publisher.epoch is not None else []
+        return [*rewinds, *flashblocks, _head_frame(state)]
 
     def send_full_state(self) -> None:
         """Send rollup-boost the rewinds, the leadership status and the open block's committed flashblocks."""
@@ -169,9 +177,11 @@ class FlashblockRouter:
         self._send_to_rollup_boost(RejectedFrame(frame.number, frame.index, frame.payload_id, reason))
 
     def _send_to_rollup_boost(self, frame: Frame) -> None:
-        if isinstance(frame, RewindFrame):
-            self._sent_rewind_epoch = frame.epoch
         self._context.emit(SendToRollupBoostAction(frame))
 
     def _publish(self, publish: PublishAction) -> None:
         self._context.emit(publish)
+
+
+def _head_frame(state: ReplicatedState) -> SealedFrame:
+    return SealedFrame(state.head_number, state.head_hash, state.epoch)

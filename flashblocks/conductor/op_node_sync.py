@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import cached_property
 from typing import Final
 
 from flashblocks.conductor.actions import (
@@ -29,6 +30,7 @@ from flashblocks.conductor.actions import (
     QueryOpNodeAction,
     RewindOpNodeAction,
 )
+from flashblocks.conductor.adoption import BlockAdopter
 from flashblocks.conductor.catch_up import (
     CATCH_UP_BATCH_BLOCKS,
     AheadOfLog,
@@ -223,6 +225,11 @@ class OpNodeSync:
         self.pushes_are_queued = False
         """Whether the op-node accepts a block before it has imported it, so that only its status shows its head."""
 
+    @cached_property
+    def adopter(self) -> BlockAdopter:
+        """What commits the op-node's blocks. It is created on first use, because saved incident files may lack it."""
+        return BlockAdopter(self._context)
+
     @property
     def _state(self) -> ReplicatedState:
         return self._context.raft_status.replicated_state
@@ -249,6 +256,7 @@ class OpNodeSync:
         self.rewound_at = self._context.now
         self.phase = SyncPhase.IDLE
         self._slot.abandon()
+        self.adopter.abandon()
         self._cached_head = None
         self._schedule.expedite()
 
@@ -421,11 +429,18 @@ class OpNodeSync:
             if isinstance(plan, PushBlocks) and plan.replaces_head and not status.active:
                 return self._push(plan, status.head_hash)
             return self._fail()
-        if status.head_hash in state.rewound_hashes:
+        if status.head_hash in state.rewound_hashes or self._is_above_rewind(status):
             target = state.rewinds[-1 - self._progress.failed_rewinds]
             return self._enter(SyncPhase.REWINDING, RewindOpNodeAction(target.number, target.block_hash))
         # The op-node only has to drop the block that it is building.
         return self._enter(SyncPhase.REWINDING, RewindOpNodeAction(status.head_number, status.head_hash))
+
+    def _is_above_rewind(self, status: OpNodeStatus) -> bool:
+        """Return whether nothing was sealed since a rewind, so that the op-node's later blocks would undo it."""
+        state = self._state
+        if not state.rewinds or state.rewinds[-1].reason == FORCED_REORG_REASON:
+            return False
+        return state.rewinds[-1].number == state.head_number < status.head_number
 
     def _may_be_discarded(self, status: OpNodeStatus) -> bool:
         is_own_work = status.active or self._context.raft_status.standalone
@@ -465,14 +480,17 @@ class OpNodeSync:
     def _adopt(self, status: OpNodeStatus, epoch: int | None) -> SyncResult:
         if epoch is None:
             return self._fail()
-        state = self._state
-        last = state.rewinds[-1] if self._may_be_discarded(status) else None
-        if last is not None and last.number == state.head_number and last.reason != FORCED_REORG_REASON:
-            # Nothing has been sealed since the rewind, so adopting the op-node's blocks would undo it.
+        if self._may_be_discarded(status) and self._is_above_rewind(status):
             if self._progress.failed_rewinds:
                 return self._fail()
-            return self._enter(SyncPhase.REWINDING, RewindOpNodeAction(last.number, last.block_hash))
-        return self._enter(SyncPhase.ADOPTING, AdoptBlocksAction(epoch, status.head_number, status.head_hash))
+            return self._enter(SyncPhase.REWINDING, RewindOpNodeAction(*self._state.head))
+        request = AdoptBlocksAction(epoch, status.head_number, status.head_hash)
+        if self._context.raft_status.overridden:
+            return self._enter(SyncPhase.ADOPTING, request)
+        self.phase = SyncPhase.ADOPTING
+        self._slot.hold(request)
+        result = self.adopter.start(request)
+        return SyncResult.UNDECIDED if result is None else self.on_adopt_result(result)
 
     def on_adopt_result(self, event: AdoptBlocksResultEvent) -> SyncResult:
         """Query the op-node again if its blocks were committed."""

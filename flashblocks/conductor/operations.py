@@ -48,16 +48,18 @@ class OperationRunner:
         self._start_slot: RequestSlot[actions.StartSequencerAction] = RequestSlot(context)
         self._stop_slot: RequestSlot[actions.StopSequencerAction] = RequestSlot(context)
 
-    def run_control_table(self) -> None:
+    def run_control_table(self, *, may_begin: bool) -> None:
         """Start the operations that the control table prescribes, until one has to wait or none is needed."""
         control = self._control
         context = self._context
         awaits_sync = self._start_phase in (StartPhase.AWAITING_PUSH, StartPhase.AWAITING_SYNC)
         if awaits_sync and control.health.unhealthy_reason is UnhealthyReason.CONNECTION_DOWN:
             self._finish(False)  # a push to a hung op-node takes ten seconds to time out
-        while not control.is_steady and control.in_progress is None and not context.raft_status.override_changing:
+        while not control.is_steady and control.in_progress is None and may_begin:
             can_transfer = control.leader and not context.raft_status.overridden
-            planned = control.next_operation(context.now, _ranked_successors(context) if can_transfer else [])
+            ranked = _ranked_successors(context) if can_transfer else []
+            current = [each for each in ranked if not context.peers.is_outdated(each.node)]
+            planned = control.next_operation(context.now, current)
             if planned is None:
                 return
             self._begin(planned)

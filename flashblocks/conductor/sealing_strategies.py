@@ -23,7 +23,7 @@ from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.health import ROLLUP_BOOST_HEALTHY, ROLLUP_BOOST_PARTIAL, ROLLUP_BOOST_UNAVAILABLE
 from flashblocks.replicated_state.state import CommittedFlashblocks
 from flashblocks.replicated_state.state_machine import FLASHBLOCKS_PER_BLOCK_MAX
-from flashblocks.wire.dialects import OMITTED_HASH
+from flashblocks.wire.dialects import is_resumable
 from flashblocks.wire.engine import envelope_from_bytes, has_only_deposits
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.frames import FlashblockFrame
@@ -92,7 +92,7 @@ class BuiltInStrategy:
 
     def can_resume(self, block: CommittedFlashblocks) -> bool:
         """Return whether a sequencer that starts now would continue the open block."""
-        return block.block_hash != OMITTED_HASH
+        return is_resumable(block.block_hash)
 
 
 class UpstreamStrategy:

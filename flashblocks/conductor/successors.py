@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
+from functools import cached_property
 from typing import Any, Final
 
 import msgspec
@@ -65,11 +67,15 @@ def _to_successor(voter: Voter, report: PeerReport | None) -> Successor:
     if report is None:
         return Successor(voter.node, Readiness.UNKNOWN, -1, lag)
     readiness = Readiness.UNABLE if report.paused else report.readiness
+    if readiness is Readiness.UNKNOWN:  # its op-node has no head yet, so it is known that the group cannot build
+        readiness = Readiness.BEHIND
     return Successor(voter.node, readiness, report.head_number, lag)
 
 
 class PeerReports:
     """The latest health reports from the other conductors, whose names are `nodes`."""
+
+    _elected_at = float("-inf")
 
     def __init__(self, nodes: Iterable[str]) -> None:
         self.unqueried = set(nodes)
@@ -81,6 +87,10 @@ class PeerReports:
         self._majority_fork_schedule = ""
         """The fork schedule reported by a majority of all members; empty if there is no such majority."""
 
+    @cached_property
+    def _queried_at(self) -> dict[str, float]:  # created on first use, because saved incident files may lack it
+        return {}
+
     def set_nodes(self, nodes: Collection[str]) -> None:
         """Replace the peers' names, and forget the reports of those that left."""
         self._member_count = len(nodes) + 1
@@ -88,14 +98,15 @@ class PeerReports:
         for node in self._reports.keys() - nodes:
             self.on_report(node, None)
 
-    def on_report(self, node: str, report: PeerReport | None) -> bool:
-        """Record a peer's report (None if it did not respond).
+    def on_report(self, node: str, report: PeerReport | None, now: float = math.inf) -> bool:
+        """Record a peer's report (None if it did not respond), which arrived at `now`.
 
         Returns:
             True if this completes the first round of queries to all peers.
         """
         was_unqueried = node in self.unqueried
         self.unqueried.discard(node)
+        self._queried_at[node] = now
         if report is None:
             self._reports.pop(node, None)
         else:
@@ -110,6 +121,14 @@ class PeerReports:
     def majority_disagrees_with(self, fork_schedule: str) -> bool:
         """Return whether a majority of all members reports a fork schedule other than this one."""
         return "" not in (fork_schedule, self._majority_fork_schedule) and self._majority_fork_schedule != fork_schedule
+
+    def on_elected(self, now: float) -> None:
+        """Record that this node has become the leader, and so queries all peers again."""
+        self._elected_at = now
+
+    def is_outdated(self, node: str) -> bool:
+        """Return whether what is known of a peer predates this leadership, and so the fault that may have caused it."""
+        return self._queried_at.get(node, math.inf) < self._elected_at
 
     def ranked_successors(self, now: float, voters: Iterable[Voter]) -> list[Successor]:
         """Return all other connected voters, best successor first."""

@@ -35,6 +35,8 @@ class ProgressWatchdog:
     recognized by its commits, because `block_time_s` stays the time of its earlier, slower blocks.
     """
 
+    claims_without_commit = 0
+
     def __init__(self, slot_s: float, block_time_s: float) -> None:
         self._slot_s = slot_s
         self._block_time_s = block_time_s
@@ -55,6 +57,7 @@ class ProgressWatchdog:
     def on_claim(self, now: float, own: bool) -> None:
         """Record the start of a leader epoch; `own` is whether this node claimed it."""
         self._claimed_at = now
+        self.claims_without_commit += 1
         self._brief_leaderships += 1
         self._leading = own
         if own:
@@ -69,6 +72,7 @@ class ProgressWatchdog:
 
     def on_commit(self, now: float, own: bool, *, fallback: bool = False) -> None:
         """Record a committed flashblock or block; `own` if this node proposed it, `fallback` if it was not streamed."""
+        self.claims_without_commit = 0
         unstreamed = fallback and not self._expects_blocks_only
         if now - self._claimed_at >= STABLE_LEADERSHIP_S and not unstreamed:
             self._brief_leaderships = self._doublings = 0

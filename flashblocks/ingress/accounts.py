@@ -37,8 +37,7 @@ class AccountCache:
     def update(self, address: bytes, account: AccountState, now: float, number: int = -1) -> AccountState:
         """Cache the account state fetched at an execution client's latest block `number`, and return the merged state.
 
-        A balance from the stream takes precedence if it is newer, and a nonce if it is higher. A nonce that was fetched
-        earlier does not, because that client may not have followed a rewind yet.
+        A balance from the stream takes precedence if it is newer, and a nonce if it is higher.
         """
         nonce = max(account.nonce, self._streamed_nonces.get(address, 0))
         newer = islice(self._streamed, max(0, self._open_number - number))

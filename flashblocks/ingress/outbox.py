@@ -44,7 +44,7 @@ class Outbox:
     """The transactions that are not yet in a sealed block.
 
     `now` is monotonic time in seconds. Methods return the actions to execute, in order. Callers may read `table`,
-    `queues`, `router` and `drop_reasons`, but only the outbox changes them.
+    `queues`, `router`, `sealed` and `drop_reasons`, but only the outbox changes them.
     """
 
     def __init__(
@@ -62,7 +62,7 @@ class Outbox:
         self.drop_reasons: dict[bytes, str] = {}
         """The reason, by hash, for each accepted transaction that was dropped and not resent; newest last."""
         self._unincludable: dict[bytes, Rejection] = {}
-        self._sealed = RecentlySealed()
+        self.sealed = RecentlySealed()
         self._resend_after_s = resend_after_s
         self._lifetime_s = lifetime_s
 
@@ -104,6 +104,10 @@ class Outbox:
         """Restore the drop reasons that a previous ingress process recorded, given newest last."""
         for tx_hash, detail in drop_reasons.items():
             _remember(self.drop_reasons, tx_hash, detail)
+
+    def restore_sealed(self, number: int, transaction: Transaction) -> None:
+        """Restore a transaction that a previous ingress process saw sealed in block `number`. Pass the oldest first."""
+        self.sealed.add(number, transaction)
 
     # Targets
 
@@ -200,7 +204,7 @@ class Outbox:
         """
         if clear:
             self._unincludable.clear()
-            self._sealed = RecentlySealed()
+            self.sealed = RecentlySealed()
             return [self._remove(entry, "dropped") for entry in list(self.table)]
         actions = self.on_reorg(now, number)
         for rewound in [each for each in self.table.preconfirming_blocks() if each > number]:
@@ -213,7 +217,7 @@ class Outbox:
         A pool restores them only if it had imported those blocks. Those that exceed the limits are left to the pools.
         """
         actions: list[Action] = []
-        for transaction in self._sealed.pop_after(number):
+        for transaction in self.sealed.pop_after(number):
             is_nonce_free = self.table.get_by_nonce(transaction.sender, transaction.nonce) is None
             if is_nonce_free and self.validate(transaction) is None:
                 actions += self.enqueue(now, transaction, replied=True)
@@ -225,7 +229,7 @@ class Outbox:
         A sealed transaction keeps its nonce even if its block was rewound, because `on_reorg` will enqueue it again.
         """
         nonce = self.table.next_nonce(sender, from_nonce)
-        while self._sealed.has_nonce(sender, nonce):
+        while self.sealed.has_nonce(sender, nonce):
             nonce = self.table.next_nonce(sender, nonce + 1)
         return nonce
 
@@ -343,7 +347,7 @@ class Outbox:
         return [*reply, self._remove(entry, reason, detail)]
 
     def _remove_sealed(self, entry: OutboxEntry, number: int) -> Action:
-        self._sealed.add(number, entry.transaction)
+        self.sealed.add(number, entry.transaction)
         return self._remove(entry, "included")
 
     def _remove(self, entry: OutboxEntry, reason: RemovalReason, detail: str = "") -> Action:

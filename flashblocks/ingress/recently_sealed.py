@@ -1,6 +1,8 @@
 """The most recently sealed transactions, kept so that they can be enqueued again if a rewind removes their blocks."""
 
 from collections import Counter, deque
+from collections.abc import Iterator
+from itertools import islice
 
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.validation import decode_with_sender
@@ -24,6 +26,14 @@ class RecentlySealed:
         self._size_bytes += len(transaction.raw)
         while len(self._sealed) > SEALED_TRANSACTIONS_MAX or self._size_bytes > SEALED_BYTES_MAX:
             self._forget(*self._sealed.popleft()[1:])
+
+    def __iter__(self) -> Iterator[tuple[int, bytes, bytes]]:
+        """Yield the block number, the raw bytes and the sender of each transaction, oldest first."""
+        return (each[:3] for each in self._sealed)
+
+    def newest(self, count: int) -> list[tuple[int, bytes, bytes]]:
+        """Return the last `count` of those, oldest first."""
+        return [each[:3] for each in islice(reversed(self._sealed), count)][::-1]
 
     def has_nonce(self, sender: bytes, nonce: int) -> bool:
         """Return whether one of the transactions has this sender and nonce."""

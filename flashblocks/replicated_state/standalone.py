@@ -33,6 +33,41 @@ EPOCH_FIRST: Final = 1
 """The leader epoch used when the cluster has never had a leader."""
 
 
+class StandaloneChain(msgspec.Struct, frozen=True):
+    """What a standalone state machine has built so far on block `base_number`, which a quorum has sealed."""
+
+    state: ReplicatedState
+    base_number: int
+    first_block: SealedBlock | None
+
+    def sealed_block(self, number: int) -> SealedBlock | None:
+        """Return a sealed block, or None if it was evicted.
+
+        The first standalone block is never evicted, because it completes a block that the quorum started.
+        """
+        return (
+            self.first_block
+            if self.first_block is not None and number == self.first_block.number
+            else self.state.sealed_block(number)
+        )
+
+    def is_consistent_with(self, change: StateChange) -> bool:
+        """Return whether a change committed by a quorum is contained in the standalone state."""
+        if change.epoch > self.state.epoch:
+            return False
+        if isinstance(change, EpochClaimed | ChainRewound):
+            return True  # an earlier leader epoch, whose claim was in this node's log
+        if change.number <= self.base_number or any(change.epoch < each.epoch for each in self.state.rewinds):
+            return True  # a later rewind in this node's log has kept or discarded it
+        block = self.sealed_block(change.number)
+        if isinstance(change, BlockSealed | SnapshotRestored):
+            return block is not None and block.block_hash == change.block_hash
+        entries = block.entries if block is not None else ()
+        if self.state.open_block is not None and self.state.open_block.number == change.number:
+            entries = self.state.open_block.entries
+        return change.index < len(entries) and entries[change.index].digest == change.digest
+
+
 class StandaloneStateMachine:
     """The state machine of a conductor that leads without a quorum.
 
@@ -60,6 +95,11 @@ class StandaloneStateMachine:
         """The current state, which extends the committed state."""
         return self._state_machine.state
 
+    @property
+    def chain(self) -> StandaloneChain:
+        """The blocks that a quorum has yet to commit (immutable)."""
+        return StandaloneChain(self.state, self.base_number, self._first_block)
+
     def apply(self, command: Command) -> ApplyResult:
         """Apply a command under this machine's epoch and node instead of its own. Claims are ignored."""
         if isinstance(command, Claim):
@@ -77,33 +117,6 @@ class StandaloneStateMachine:
         """Continue from a block that only the execution client has, discarding the current state."""
         self._state_machine = StateMachine(number, block_hash)
         self._state_machine.apply(Claim(self.epoch, self.node))
-
-    def sealed_block(self, number: int) -> SealedBlock | None:
-        """Return a sealed block, or None if it was evicted.
-
-        The first standalone block is never evicted, because it completes a block that the quorum started.
-        """
-        return (
-            self._first_block
-            if self._first_block is not None and number == self._first_block.number
-            else self.state.sealed_block(number)
-        )
-
-    def is_consistent_with(self, change: StateChange) -> bool:
-        """Return whether a change committed by a quorum is contained in the standalone state."""
-        if change.epoch > self.epoch:
-            return False
-        if isinstance(change, EpochClaimed | ChainRewound):
-            return True  # an earlier leader epoch, whose claim was in this node's log
-        if change.number <= self.base_number:
-            return True
-        block = self.sealed_block(change.number)
-        if isinstance(change, BlockSealed | SnapshotRestored):
-            return block is not None and block.block_hash == change.block_hash
-        entries = block.entries if block is not None else ()
-        if self.state.open_block is not None and self.state.open_block.number == change.number:
-            entries = self.state.open_block.entries
-        return change.index < len(entries) and entries[change.index].digest == change.digest
 
 
 def append_commands_for(block: SealedBlock | CommittedFlashblocks, epoch: int, node: str) -> list[Append]:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from flashblocks.rollup_boost.selection import ExecutionMode
 from flashblocks.wire.assembly import assemble
-from flashblocks.wire.dialects import OMITTED_HASH
+from flashblocks.wire.dialects import is_resumable
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock, decode_body
 from flashblocks.wire.frames import FlashblockFrame
@@ -174,9 +174,9 @@ class BlockState:
 
     @property
     def is_resumable(self) -> bool:
-        """Whether the committed flashblocks form a payload. Without a block hash, the conductor has another built."""
+        """Whether there are committed flashblocks, and a build can continue from them."""
         count = self.committed_count
-        return count > 0 and self.entries[count - 1].frame.block_hash != OMITTED_HASH
+        return count > 0 and is_resumable(self.entries[count - 1].frame.block_hash)
 
     @property
     def is_fully_executed(self) -> bool:

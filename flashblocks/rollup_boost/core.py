@@ -24,7 +24,8 @@ from flashblocks.rollup_boost.slow_flashblocks import is_slow_flashblock_pending
 from flashblocks.rollup_boost.validation import ValidationOutcome, validate_flashblock
 from flashblocks.story import Story
 from flashblocks.wire.flashblock import Flashblock
-from flashblocks.wire.frames import FlashblockFrame
+from flashblocks.wire.frames import FlashblockFrame, RewindFrame
+from flashblocks.wire.lineage import Lineage
 from flashblocks.wire.payload_id import payload_era
 
 EARLY_FRAMES_MAX = 1024
@@ -37,8 +38,7 @@ class RollupBoostCore:
 
     _rewound_to = b""
     """The hash of the newest rewind's target, if the update that selects it is to carry the era."""
-    _was_conductor_behind = False
-    """Whether the conductor has restarted with a state from before the newest rewind, and has yet to repeat that."""
+    _lineage = Lineage()
 
     def __init__(self, config: CoreConfig) -> None:
         self.context = CoreContext(config, config.mode)
@@ -46,7 +46,6 @@ class RollupBoostCore:
         self.last_streamed = (-1, -1)
         self._get_payload = GetPayloadHandler(self.context)
         self._early_flashblocks: list[tuple[FlashblockFrame, Flashblock]] = []
-        self._rewind_epoch = self._era = 0
         self.story = Story(self, _event_size_bytes)
         """Recent events and actions, recorded for incident reports."""
 
@@ -124,11 +123,11 @@ class RollupBoostCore:
                 client_sync.on_apply_result(context, event)
             case events.FallbackBuildResultEvent():
                 fallback_building.on_build_result(context, event)
-            case events.FlashblockCommittedEvent():
+            case events.FlashblockCommittedEvent() if not self._lineage.predates_rewind(event.frame.epoch):
                 self._on_committed(event.frame)
             case events.FlashblockRejectedEvent():
                 self._on_rejected(event)
-            case events.BlockSealedEvent():
+            case events.BlockSealedEvent() if not self._lineage.predates_rewind(event.epoch or self.epoch):
                 self._on_sealed(event.number)
             case events.RewindEvent():
                 self._on_rewind(event)
@@ -159,13 +158,13 @@ class RollupBoostCore:
         context = self.context
         blocks = self.blocks
         if event.attributes is None:
-            era = self._era if event.head == self._rewound_to else 0
+            era = self._lineage.era if event.head == self._rewound_to else 0
             # With 200 ms blocks, the leader's next update (with attributes) gives the builder this head anyway.
             next_update_imminent = self.leading and not era and self._is_own_subsecond_block(event.head)
             to_builder = self.mode is not ExecutionMode.DISABLED and not next_update_imminent
             context.actions.append(actions.ForwardForkchoiceAction(event.token, to_builder, era=era))
             return
-        event = with_open_block_attributes(blocks, with_era(self._era, event))
+        event = with_open_block_attributes(blocks, with_era(self._lineage.era, event))
         assert event.attributes is not None
         builder_ok = not context.builder.unhealthy_reason
         ignore_unhealthy = context.config.ignore_unhealthy_builders
@@ -295,14 +294,10 @@ class RollupBoostCore:
 
     def _on_rewind(self, event: events.RewindEvent) -> None:
         """Stop submitting and executing blocks of earlier eras, and allow publishing from the rewound height again."""
-        if self._was_conductor_behind and event.epoch >= self._rewind_epoch:
-            # The discarded blocks that it reported have closed or superseded their replacements, which it reports next.
-            self._was_conductor_behind = False
-            self.context.blocks = BlockRegistry()
-        if event.epoch <= self._rewind_epoch:
+        rewind = RewindFrame(event.epoch, event.number, event.block_hash, event.era, "")
+        if not self._lineage.is_new(rewind):
             return
-        self._rewind_epoch = event.epoch
-        self._era = event.era
+        self._lineage = self._lineage.after(rewind)
         self._rewound_to = event.block_hash
         self.last_streamed = min(self.last_streamed, (event.number + 1, -1))
         for block in self.blocks:
@@ -317,8 +312,8 @@ class RollupBoostCore:
             context.conductor_absent_since_s = context.now
         if leading and not context.leading:
             context.builder_last_seen_s = context.now
-        if known and not context.leadership_known:
-            self._was_conductor_behind |= epoch < self._rewind_epoch
+        if leading and self._lineage.predates_rewind(epoch):
+            self._lineage = self._lineage.restarted_in(epoch)
         context.epoch = epoch
         context.leading = leading
         context.leadership_known = known

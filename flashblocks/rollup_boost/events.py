@@ -136,9 +136,10 @@ class FlashblockRejectedEvent(BaseEvent, frozen=True):
 
 
 class BlockSealedEvent(BaseEvent, frozen=True):
-    """The conductor sealed block `number`."""
+    """The conductor sealed block `number` in this leader epoch, which is 0 if it does not say."""
 
     number: int
+    epoch: int = 0
 
 
 class RewindEvent(BaseEvent, frozen=True):

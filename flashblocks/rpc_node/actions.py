@@ -34,12 +34,14 @@ class RequestResendAction(BaseAction, frozen=True):
 class BackfillAction(BaseAction, frozen=True):
     """Fetch blocks `first` to `last` inclusive from any execution client. A `last` of None means the latest block.
 
-    `tip_hash` is the hash that block `last` must have, if known.
+    `tip_hash` is the hash that block `last` must have, if known. `rewind_epoch` dates the request, and with it the
+    blocks. After a rewind, only a client that has `tip_hash` is asked.
     """
 
     first: int
     last: int | None
     tip_hash: bytes | None
+    rewind_epoch: int = 0
 
 
 class PublishAction(BaseAction, frozen=True):

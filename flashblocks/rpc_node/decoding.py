@@ -28,7 +28,9 @@ def event_from_frame(frame: FlashblockFrame, *, is_dev_chain: bool = False) -> F
         raise WireError("frame: the parent hash differs from the body's")
     if flashblock.base is not None and not payload_id_matches_attributes(flashblock):
         raise WireError("frame: the payload id does not match the attributes")
-    return _build_event(flashblock, frame.epoch, frame.parent_hash, frame.digest, frame.traceparent, is_dev_chain)
+    event = _build_event(flashblock, frame.epoch, frame.parent_hash, frame.digest, frame.traceparent, is_dev_chain)
+    may_continue = event.is_single_flashblock and frame.epoch > 0 and not frame.single_flashblock
+    return msgspec.structs.replace(event, may_continue=True) if may_continue else event
 
 
 def payload_id_matches_attributes(first: Flashblock) -> bool:

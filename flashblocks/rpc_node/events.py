@@ -33,6 +33,8 @@ class FlashblockEvent(BaseEvent, frozen=True):
     flashblock: Flashblock | None = None
     traceparent: str = ""
     is_single_flashblock: bool = False
+    may_continue: bool = False
+    """Whether the commit of such a flashblock is not known to have sealed it, as behind upstream's rollup-boost."""
     """Whether this flashblock is the entire block, and therefore also seals it."""
 
 
@@ -43,6 +45,7 @@ class CanonicalBlockEvent(BaseEvent, frozen=True):
     hash: bytes
     parent_hash: bytes
     transactions: tuple[bytes, ...]
+    rewind_epoch: int = 0  # of the request
 
 
 ExecutionStatus = Literal["VALID", "DUPLICATE", "INVALID", "GAP", "UNKNOWN_PARENT"]

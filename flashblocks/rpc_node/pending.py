@@ -9,7 +9,7 @@ state: it executes the next flashblock, seals a block when its child names it as
 missing. A preconfirmed flashblock is removed only when it has provably been replaced.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Literal
 
 import msgspec
@@ -25,11 +25,11 @@ from flashblocks.rpc_node.actions import (
     RewindAction,
     SealAction,
 )
-from flashblocks.rpc_node.discarded_blocks import DiscardedBlocks
 from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent, ExecutionStatus, FlashblockEvent
 from flashblocks.rpc_node.reorder_buffer import ReorderBuffer
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
-from flashblocks.wire.frames import RewindFrame
+from flashblocks.wire.frames import RewindFrame, SealedFrame
+from flashblocks.wire.lineage import Lineage, LineageTracker
 
 FLASHBLOCK_TIME_MS = 200
 STALE_AFTER_FLASHBLOCKS = 3
@@ -40,6 +40,7 @@ MAX_UNCONFIRMED_BLOCKS = 8  # in 2 s blocks: how far the stream may run ahead of
 EPOCH_RESET_S = 5.0  # once the newest epoch is silent this long, an older epoch is no longer taken for a stale leader
 REMEMBERED_BLOCKS = 64  # in 2 s blocks; allows late comparison of streamed with sealed blocks
 MAX_DISPUTES = 64
+NEVER_REWOUND = Lineage()
 
 DUPLICATE = "duplicate"
 EQUIVOCATION = "equivocation"
@@ -148,8 +149,8 @@ class PendingStateMachine:
 
     `now` is monotonic time in seconds. Input methods return the actions to execute, in order. After an `ExecuteAction`,
     no other flashblock is executed until `on_executed` reports the outcome. `stored_hash` looks up the hash of a
-    local block by number; it is used for blocks older than the remembered ones. `stored_transactions` looks up the
-    transaction hashes of a local block by its hash.
+    local block by number; it is used for blocks older than the remembered ones. `stored_lineage` has the rewinds that
+    the local chain reflects, or is None if they are unknown.
     """
 
     def __init__(
@@ -160,7 +161,7 @@ class PendingStateMachine:
         max_unconfirmed_blocks: int = MAX_UNCONFIRMED_BLOCKS,
         agreeing_clients: int = 2,
         stored_hash: Callable[[int], bytes | None] = lambda number: None,
-        stored_transactions: Callable[[bytes], Sequence[bytes] | None] = lambda block_hash: None,
+        stored_lineage: Lineage | None = NEVER_REWOUND,
     ) -> None:
         self.head = head
         self.open_block: PreconfirmedBlock | None = None
@@ -171,7 +172,6 @@ class PendingStateMachine:
         self._max_unconfirmed_blocks = max_unconfirmed_blocks
         self._agreeing_clients = agreeing_clients
         self._stored_hash = stored_hash
-        self._stored_transactions = stored_transactions
         self._fence = EpochFence()
         self._executing: FlashblockEvent | None = None
         self._buffer = ReorderBuffer()
@@ -181,20 +181,19 @@ class PendingStateMachine:
         self._pacer = RequestPacer()
         self._polled_at = float("-inf")
         self._disputes: dict[tuple[int, bytes], set[str]] = {}
-        self._discarded = DiscardedBlocks()
+        self._tracker = LineageTracker(stored_lineage)
 
     # Inputs
 
     def on_flashblock(self, now: float, arrival: FlashblockEvent) -> list[Action]:
         """Handle a flashblock from a proxy. Flashblocks may arrive from any proxy, in any order, and repeatedly."""
-        self._discarded.on_streamed_seal(arrival.epoch, arrival.number - 1)
-        actions = self._apply_unverified_rewind() if self._contradicts_unverified_blocks(arrival) else []
+        parent = SealedFrame(arrival.number - 1, arrival.parent_hash, arrival.epoch)
+        actions = self._record_head(now, parent) if arrival.epoch else []
         reason = self._drop_reason(arrival, now)
         if reason is None:
             reason = self._buffer.put(arrival)
         if reason is not None:
             return [*actions, ReportDropAction(reason, arrival.number, arrival.index)]
-        self._discarded.on_buffered(arrival.epoch, arrival.parent_hash)
         return actions + self._step(now)
 
     def on_executed(
@@ -213,11 +212,10 @@ class PendingStateMachine:
             block.add(arrival, block_hash or arrival.block_hash)
             self._record_preconfirmed(block)
             self.last_appended_at = now
-            self._discarded.on_appended(arrival.epoch)
             actions.append(PublishAction(arrival))
-            if arrival.is_single_flashblock:
+            if arrival.is_single_flashblock and not arrival.may_continue:
                 actions += self._seal(block)
-            self._single_flashblock_blocks = arrival.is_single_flashblock
+            self._single_flashblock_blocks = block.first.is_single_flashblock
         elif outcome == "INVALID":
             # Keep the preconfirmed prefix: one invalid flashblock must not discard the valid ones before it.
             block.failed = True
@@ -232,21 +230,18 @@ class PendingStateMachine:
 
     def on_canonical_block(self, now: float, block: CanonicalBlockEvent) -> list[Action]:
         """Handle a block imported from an execution client. Pass a range of blocks in ascending order."""
-        if block.hash in self._discarded or block.parent_hash in self._discarded:
-            self._discarded.add(block.hash, block.parent_hash)  # from a client that has not applied the rewind yet
+        if self.lineage.is_discarded(block.rewind_epoch, block.number):
             return self._step(now)
         if self._canonical.get(block.number) == block.hash:
             self._confirm(BlockRef(block.number, block.hash))
             return self._step(now)
-        if self._discarded.is_held(now, block.number):
-            return self._step(now)
         actions: list[Action] = []
         known_parent = self._canonical.get(block.number - 1)
         if known_parent is not None and known_parent != block.parent_hash:
-            return [BackfillAction(block.number - 1, block.number - 1, block.parent_hash)]
+            return [self._backfill(block.number - 1, block.number - 1, block.parent_hash)]
         if self.open_block is not None and block.number > self.open_block.number:
             # Only the sealed block at the open block's height can confirm or refute its preconfirmations.
-            return [BackfillAction(self.open_block.number, block.number, block.hash)]
+            return [self._backfill(self.open_block.number, block.number, block.hash)]
         for number in range(self.head.number, block.number - 1, -1):
             actions += self._reorg_out(number, block)
         if self.open_block is not None and self.open_block.number >= block.number:
@@ -266,25 +261,23 @@ class PendingStateMachine:
         self.open_block = None
         self._preconfirmed.clear()
         self._canonical.clear()
-        self._discarded.on_state_synced()
         self._set_head(block)
         self._confirm(block)
         return self._step(now)
 
     def on_client_block(self, now: float, source: str, block: BlockRef) -> list[Action]:
-        """Handle a report from execution client `source` that `block` is its head, or its block at that height."""
-        if block.number != self.disputable_number:  # at that height, the block need not be the client's head
-            self._discarded.on_client_head(source, block.number)
+        """Handle a report from execution client `source` that `block` is its head."""
+        is_trusted = self._tracker.trusts_client(now, source, block.number)
         ours = self._canonical.get(block.number)
         if ours == block.hash:
             self._confirm(block)
             self._disputes.clear()
             return self._step(now)
-        if block.hash in self._discarded:
+        if not is_trusted:
             return []
         if block.number > self.head.number:
             if self.is_stale(now) or block.number > self.head.number + 1:
-                return [BackfillAction(self.head.number + 1, block.number, block.hash)]
+                return [self._backfill(self.head.number + 1, block.number, block.hash)]
             return []
         if ours is None:
             return []  # older than the remembered blocks: the client is lagging, which does not dispute the head
@@ -293,7 +286,7 @@ class PendingStateMachine:
         sources = self._disputes.setdefault((block.number, block.hash), set())
         sources.add(source)
         if len(sources) >= self._agreeing_clients:
-            return self._apply_unverified_rewind() or [BackfillAction(block.number, block.number, block.hash)]
+            return [self._backfill(block.number, block.number, block.hash)]
         return []
 
     def on_sealed(self, now: float, block: BlockRef) -> list[Action]:
@@ -305,42 +298,18 @@ class PendingStateMachine:
             return [*self._seal(self.open_block), *self._step(now)]
         return self._step(now)
 
-    def on_rewind(self, now: float, rewind: RewindFrame) -> list[Action]:
-        """Handle a committed rewind. Only the first copy has an effect.
+    def on_head(self, now: float, head: SealedFrame) -> list[Action]:
+        """Handle the stream's announcement of the committed head."""
+        return self._record_head(now, head) + self._step(now)
 
-        Proxies replay all rewinds to every new connection, so the local blocks above the target may be the rewound ones
-        or their replacements. The epoch in which they were streamed tells which. If they came from disk or from an
-        execution client instead, the rewind stays unverified until the stream builds on them or contradicts them.
-        Without local blocks above the target, as after a restart that followed the rewind, imports are held back.
-        """
-        if rewind.epoch <= self._discarded.epoch:
+    def on_rewind(self, now: float, rewind: RewindFrame) -> list[Action]:
+        """Handle a committed rewind, unless the local chain reflects it already."""
+        if not self.lineage.is_new(rewind):
             return []
-        self._discarded.on_rewind(rewind)
         if rewind.epoch > self.epoch:
             self._fence.reset(rewind.epoch, rewind.number + 1)
         self._buffer.discard_older_epochs(rewind.epoch)
-        streamed_epoch = self._streamed_epoch_above(rewind.number)
-        if streamed_epoch is not None and streamed_epoch >= rewind.epoch:
-            return self._step(now)
-        target = BlockRef(rewind.number, rewind.block_hash)
-        actions = self._discard_open_block_above(target.number)
-        if self._local_hash(target.number) not in (None, target.hash):  # the local chain diverged below the target
-            self._discarded.hold_imports(now, rewind)
-            return [
-                *actions,
-                *self._apply_unverified_rewind(),
-                BackfillAction(target.number, target.number, target.hash),
-            ]
-        if self.head.number >= target.number:
-            self._discarded.unverified = None  # the local chain is correct up to this target, the highest so far
-        if self.head.number <= target.number:
-            self._discarded.hold_imports(now, rewind)
-        elif streamed_epoch is None:
-            self._discarded.unverified = rewind
-        else:
-            self._remember_rewound_hashes(target.number)
-            actions += self._rewind_to(target)
-        return actions + self._step(now)
+        return (self._apply(rewind) if self._tracker.on_rewind(now, rewind) else []) + self._step(now)
 
     def on_gap_announced(self, now: float, number: int, index_from: int) -> list[Action]:
         """Handle a proxy's report that it cannot get (number, index_from): stop requesting it and await the sealed
@@ -351,11 +320,10 @@ class PendingStateMachine:
 
     def tick(self, now: float) -> list[Action]:
         """Request flashblocks that have been missing for a while, and poll the clients while the stream is stale."""
-        self._discarded.on_silence(self.stream_age_s(now) or 0.0)
         actions = self._step(now)
-        if self.is_stale(now) and now - self._polled_at >= STALE_POLL_S:
+        if self.is_stale(now) and not self.lineage.rewind_epoch and now - self._polled_at >= STALE_POLL_S:
             self._polled_at = now
-            actions.append(BackfillAction(self.head.number + 1, None, None))
+            actions.append(self._backfill(self.head.number + 1, None, None))
         return actions
 
     # Queries
@@ -366,19 +334,14 @@ class PendingStateMachine:
         return self._fence.epoch
 
     @property
-    def rewind_era(self) -> int:
-        """The era that the newest rewind began."""
-        return self._discarded.era
+    def lineage(self) -> Lineage:
+        """The rewinds and the committed head that the stream has announced."""
+        return self._tracker.lineage
 
     @property
-    def settled_rewind_epoch(self) -> int:
-        """The epoch of the last rewind, once the head is known to reflect it; 0 while it is unverified."""
-        return self._discarded.epoch if self._discarded.unverified is None else 0
-
-    @property
-    def disputable_number(self) -> int | None:
-        """The height that execution clients should be asked for, to verify a rewind; None if there is no need."""
-        return None if self._discarded.unverified is None else self.head.number
+    def is_dated(self) -> bool:
+        """Whether the local chain reflects `lineage`, once the actions so far are executed."""
+        return self._tracker.is_dated
 
     @property
     def has_gap(self) -> bool:
@@ -455,7 +418,7 @@ class PendingStateMachine:
             if not done:
                 break
             actions += done
-        actions += self._pacer.due(now, self._find_missing() if self._executing is None else ())
+        actions += self._pacer.due(now, self._find_missing(now) if self._executing is None else ())
         return actions
 
     def _advance(self) -> list[Action]:
@@ -477,6 +440,9 @@ class PendingStateMachine:
         child = self._buffer.get(block.number + 1, 0)
         if child is not None and block.next_index > 0 and child.parent_hash == block.block_hash:
             return self._seal(block)
+        head = self.lineage.head  # a block of several flashblocks stays pending until its child begins
+        if block.first.is_single_flashblock and head is not None and head.block_hash == block.block_hash:
+            return self._seal(block)
         return []
 
     def _execute(self, arrival: FlashblockEvent) -> list[Action]:
@@ -487,15 +453,14 @@ class PendingStateMachine:
     def _seal(self, block: PreconfirmedBlock) -> list[Action]:
         sealed = BlockRef(block.number, block.block_hash)
         self.open_block = None
-        self._discarded.on_streamed_seal(block.first.epoch, block.number)
         self._set_head(sealed)
         return [SealAction(sealed, block.first.payload_id, block.next_index - 1)]
 
-    def _find_missing(self) -> Requests:
-        """Return the requests for the data that the lowest buffered flashblock depends on."""
+    def _find_missing(self, now: float) -> Requests:
+        """Return the requests for the data that the lowest buffered flashblock, or else the head, depends on."""
         numbers = self._buffer.numbers()
         if not numbers:
-            return ()
+            return self._find_missing_below_head(now)
         lowest = numbers[0]
         highest = numbers[-1]
         wanted: list[RequestResendAction | BackfillAction] = []
@@ -509,57 +474,50 @@ class PendingStateMachine:
         elif not reachable and self._buffer.get(lowest, 0) is None and (lowest, 0) != self._unfillable:
             wanted.append(RequestResendAction(lowest, 0))
         if highest > self.head.number + 1:
-            wanted.append(BackfillAction(self.head.number + 1, highest - 1, self._buffer.parent_hash(highest)))
+            wanted.append(self._backfill(self.head.number + 1, highest - 1, self._buffer.parent_hash(highest)))
         elif self._buffer.parent_hash(lowest) != self.head.hash:
-            wanted.append(BackfillAction(self.head.number, self.head.number, self._buffer.parent_hash(lowest)))
+            wanted.append(self._backfill(self.head.number, self.head.number, self._buffer.parent_hash(lowest)))
         return tuple(wanted)
+
+    def _find_missing_below_head(self, now: float) -> Requests:
+        """Return the request for the committed head, unless it is local or its flashblocks are about to arrive."""
+        head = self.lineage.head
+        if head is None or (
+            head.number <= self.head.number and self._local_hash(head.number) in (None, head.block_hash)
+        ):
+            return ()
+        if head.number == self.head.number + 1 and not self.is_stale(now):
+            return ()
+        return (self._backfill(min(self.head.number + 1, head.number), head.number, head.block_hash),)
+
+    def _backfill(self, first: int, last: int | None, tip_hash: bytes | None) -> BackfillAction:
+        return BackfillAction(first, last, tip_hash, self.lineage.rewind_epoch)
 
     # Rewinds
 
-    def _streamed_epoch_above(self, number: int) -> int | None:
-        """Return the epoch that streamed the newest local block above `number`, or None if none was streamed."""
-        sealed = (each for each in self._preconfirmed.values() if self._canonical.get(each.number) == each.block_hash)
-        newest = self.open_block or max(sealed, key=lambda each: each.number, default=None)
-        return None if newest is None or newest.number <= number else newest.first.epoch or None
-
-    def _contradicts_unverified_blocks(self, arrival: FlashblockEvent) -> bool:
-        """Return whether a flashblock from after the unverified rewind differs from our block, or builds on another."""
-        rewind = self._discarded.unverified
-        if rewind is None or arrival.epoch < rewind.epoch:
-            return False
-        if self._local_hash(arrival.number - 1) not in (None, arrival.parent_hash):
-            return True
-        local_hash = self._local_hash(arrival.number)
-        stored = None if local_hash is None else self._stored_transactions(local_hash)
-        return stored is not None and not set(arrival.transactions).issubset(stored)
-
-    def _apply_unverified_rewind(self) -> list[Action]:
-        """Apply the unverified rewind, if any, because the local blocks above its target turned out to be wrong.
-
-        Their hashes are not remembered as rewound: the lower ones may have been rebuilt identically.
-        """
-        rewind = self._discarded.unverified
-        self._discarded.unverified = None
-        if rewind is None:
+    def _record_head(self, now: float, head: SealedFrame) -> list[Action]:
+        """Record a head. An undated chain has missed the last rewind if the head is its target, or contradicts it."""
+        was_dated = self._tracker.is_dated
+        self._tracker.on_head(now, head)
+        rewinds = self.lineage.rewinds
+        if was_dated or not rewinds or head.epoch < rewinds[-1].epoch:
             return []
-        return [
-            *self._discard_open_block_above(rewind.number),
-            *self._rewind_to(BlockRef(rewind.number, rewind.block_hash)),
-        ]
+        is_missed = head.number == rewinds[-1].number or self._local_hash(head.number) not in (None, head.block_hash)
+        return self._apply(rewinds[-1]) if is_missed else []
+
+    def _apply(self, rewind: RewindFrame) -> list[Action]:
+        """Drop the blocks above the target. If the local chain lacks the target, a backfill repairs it."""
+        actions = self._discard_open_block_above(rewind.number)
+        if self.head.number > rewind.number and self._local_hash(rewind.number) in (None, rewind.block_hash):
+            actions += self._rewind_to(BlockRef(rewind.number, rewind.block_hash))
+        return actions
 
     def _discard_open_block_above(self, number: int) -> list[Action]:
         block = self.open_block
         if block is None or block.number <= number:
             return []
         self.open_block = None
-        self._discarded.add(block.block_hash, block.first.parent_hash)  # an execution client may have sealed it
         return self._invalidate(block)
-
-    def _remember_rewound_hashes(self, target_number: int) -> None:
-        """Remember the hashes of the blocks above the target. The lowest identifies descendants that are not listed."""
-        for number in (*(each for each in self._canonical if each > target_number), target_number + 1):
-            if (block_hash := self._local_hash(number)) is not None:
-                self._discarded.add(block_hash, self._local_hash(number - 1))
 
     def _rewind_to(self, target: BlockRef) -> list[Action]:
         actions = list[Action]()
@@ -577,6 +535,8 @@ class PendingStateMachine:
 
     def _drop_reason(self, arrival: FlashblockEvent, now: float) -> str | None:
         """Return the reason to drop this flashblock, or None to keep it. Also updates the current epoch."""
+        if arrival.epoch and self.lineage.is_discarded(arrival.epoch, arrival.number):
+            return STALE_EPOCH
         self._fence.observe(arrival.epoch, arrival.number)
         if self._fence.is_superseded(arrival) and not self._buffer.is_continued_by_newer_epoch(arrival):
             age = self.stream_age_s(now)
@@ -616,7 +576,6 @@ class PendingStateMachine:
 
     def _set_head(self, block: BlockRef) -> None:
         self.head = block
-        self._discarded.on_new_head(block.hash)
         self._canonical[block.number] = block.hash
         oldest = block.number - REMEMBERED_BLOCKS * self._blocks_per_two_seconds
         for number in [n for n in self._canonical if n > block.number or n <= oldest]:

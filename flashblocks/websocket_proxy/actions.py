@@ -2,7 +2,7 @@
 
 from flashblocks.core_types import BaseAction
 from flashblocks.websocket_proxy.events import FlashblockEvent, Key
-from flashblocks.wire.frames import RewindFrame
+from flashblocks.wire.frames import RewindFrame, SealedFrame
 
 
 class DeliverAction(BaseAction, frozen=True):
@@ -42,4 +42,10 @@ class RewindAction(BaseAction, frozen=True):
     rewind: RewindFrame
 
 
-Action = DeliverAction | AnnounceGapAction | RequestReplayAction | RestartAction | RewindAction
+class AnnounceHeadAction(BaseAction, frozen=True):
+    """Notify the subscribers that expect it of a newer committed head."""
+
+    head: SealedFrame
+
+
+Action = DeliverAction | AnnounceGapAction | AnnounceHeadAction | RequestReplayAction | RestartAction | RewindAction

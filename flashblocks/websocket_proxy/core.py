@@ -8,7 +8,7 @@ from flashblocks.websocket_proxy.actions import Action
 from flashblocks.websocket_proxy.events import Event, FlashblockEvent, TickEvent, UpstreamDownEvent, UpstreamUpEvent
 from flashblocks.websocket_proxy.ordering import OrderSettings, StreamMerger
 from flashblocks.wire.external_stream import ExternalFlashblock
-from flashblocks.wire.frames import FlashblockFrame, RewindFrame
+from flashblocks.wire.frames import FlashblockFrame, RewindFrame, SealedFrame
 
 
 class WebsocketProxyCore:
@@ -37,6 +37,8 @@ class WebsocketProxyCore:
                 return ordering.on_flashblock(event, now)
             case RewindFrame():
                 return ordering.on_rewind(event, now)
+            case SealedFrame():
+                return ordering.on_head(event)
             case UpstreamUpEvent(upstream, resumable):
                 ordering.on_upstream_up(upstream, resumable)
                 return ordering.tick(now)  # the new upstream may be able to fill an open gap

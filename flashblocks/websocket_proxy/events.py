@@ -3,7 +3,7 @@
 from typing import Any
 
 from flashblocks.core_types import BaseEvent
-from flashblocks.wire.frames import RewindFrame
+from flashblocks.wire.frames import RewindFrame, SealedFrame
 
 Key = tuple[int, int]
 """A flashblock's position in the stream: (block number, flashblock index)."""
@@ -59,4 +59,4 @@ class TickEvent(BaseEvent, frozen=True):
     """The time given by `StreamMerger.next_tick_at` has come."""
 
 
-Event = FlashblockEvent | RewindFrame | UpstreamUpEvent | UpstreamDownEvent | TickEvent
+Event = FlashblockEvent | RewindFrame | SealedFrame | UpstreamUpEvent | UpstreamDownEvent | TickEvent

@@ -10,14 +10,16 @@ import msgspec
 from flashblocks.websocket_proxy.actions import (
     Action,
     AnnounceGapAction,
+    AnnounceHeadAction,
     DeliverAction,
     RequestReplayAction,
     RestartAction,
     RewindAction,
 )
 from flashblocks.websocket_proxy.events import FlashblockEvent, Key
-from flashblocks.websocket_proxy.restart_detector import RestartDetector
-from flashblocks.wire.frames import RewindFrame, merge_rewind
+from flashblocks.wire.frames import RewindFrame, SealedFrame
+from flashblocks.wire.lineage import Lineage
+from flashblocks.wire.restart_detector import RestartDetector
 
 UNSTREAMED_BLOCKS_MAX = 1
 """A fork's activation block has no flashblocks. A longer run may hold transactions, so it is announced as a gap."""
@@ -68,7 +70,7 @@ class _Gap(msgspec.Struct):
 class StreamMerger:
     """Merges upstreams into one ordered stream. Deterministic: the same inputs and `now` give the same actions."""
 
-    _rewinds: tuple[RewindFrame, ...] = ()  # a class-level default, because saved incident files may lack it
+    lineage = Lineage()  # a class-level default, because saved incident files may lack it
     _rewound_to: int | None = None  # target of the rewinds that discarded every delivered flashblock
 
     def __init__(self, settings: OrderSettings | None = None, start: Key | None = None) -> None:
@@ -77,7 +79,6 @@ class StreamMerger:
         self._start = start
         self.counters = OrderCounters()
         self.epoch = 0
-        self._rewind_epoch = 0
         self.last: FlashblockEvent | None = None
         self._delivered: dict[Key, FlashblockEvent] = {}
         self._buffered: dict[Key, FlashblockEvent] = {}
@@ -92,11 +93,6 @@ class StreamMerger:
         if self.last is not None:
             return self.last.number, self.last.index + 1
         return self._start if self._rewound_to is None else (self._rewound_to + 1, 0)
-
-    @property
-    def rewind_epoch(self) -> int:
-        """The epoch of the last rewind received, or 0."""
-        return self._rewind_epoch
 
     @property
     def gap_open(self) -> bool:
@@ -137,12 +133,11 @@ class StreamMerger:
 
     def on_rewind(self, rewind: RewindFrame, now: float) -> list[Action]:
         """Handle a rewind, after which positions may repeat. Only the first copy from any upstream has an effect."""
-        if rewind.epoch <= self._rewind_epoch:
+        if not self.lineage.is_new(rewind):
             return []
-        self._rewind_epoch = rewind.epoch
+        self.lineage = self.lineage.after(rewind)
         self.counters.rewinds += 1
         self._restart_detector.clear()
-        self._rewinds = merge_rewind(self._rewinds, rewind)
         self._buffered = {key: buffered for key, buffered in self._buffered.items() if not self._is_rewound(buffered)}
         self._gap = None
         # A reader that has not passed the target keeps its epoch: it still needs the older blocks up to the target.
@@ -156,6 +151,13 @@ class StreamMerger:
         elif self.last is None and self._rewound_to is not None:
             self._rewound_to = min(self._rewound_to, rewind.number)
         return [RewindAction(rewind), *self._advance(now)]
+
+    def on_head(self, head: SealedFrame) -> list[Action]:
+        """Handle an upstream's committed head. It is relayed at once, even ahead of buffered flashblocks."""
+        if not self.lineage.is_new(head):
+            return []
+        self.lineage = self.lineage.after(head)
+        return [AnnounceHeadAction(head)]
 
     def tick(self, now: float) -> list[Action]:
         """Handle timeouts: request a replay from the next upstream, or abandon the gap."""
@@ -210,11 +212,7 @@ class StreamMerger:
         return True
 
     def _is_rewound(self, arrival: FlashblockEvent) -> bool:
-        """Return whether a later rewind discarded the flashblock's block."""
-        epoch = arrival.epoch or 0
-        return epoch < self._rewind_epoch and any(
-            epoch < rewind.epoch and arrival.number > rewind.number for rewind in self._rewinds
-        )
+        return self.lineage.is_discarded(arrival.epoch or 0, arrival.number)
 
     def _detect_restart(self, arrival: FlashblockEvent, now: float) -> bool:
         """Return whether a dropped flashblock belongs to a restarted chain that should be followed."""
@@ -232,8 +230,7 @@ class StreamMerger:
         self._restart_detector.clear()
         self.counters.restarts += 1
         self.epoch = arrival.epoch or 0
-        self._rewinds = ()
-        self._rewind_epoch = min(self._rewind_epoch, self.epoch)  # the new stream's later rewinds must apply
+        self.lineage = self.lineage.restarted_in(self.epoch)
         self._buffered = {arrival.key: arrival}
         self._gap = None
         if self.last is not None and arrival.key > self.last.key:

@@ -84,3 +84,12 @@ class PredecessorTracker:
         if index > 0:
             return number, index - 1
         return None if number - 1 not in self._last_index else (number - 1, self._last_index[number - 1])
+
+
+def is_resumable(last_block_hash: bytes) -> bool:
+    """Return whether our rollup-boost can continue an open block whose last committed flashblock has this hash.
+
+    It seals exactly the committed flashblocks, and those without hashes do not form a payload. The conductor has such a
+    block built again from its transactions before the sequencer starts.
+    """
+    return last_block_hash != OMITTED_HASH

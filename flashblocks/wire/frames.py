@@ -87,10 +87,15 @@ class RejectedFrame(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SealedFrame(msgspec.Struct, frozen=True, array_like=True):
-    """Conductor to rollup-boost: block `number` is sealed with this hash."""
+    """The committed head: as of leader epoch `epoch`, block `number` is sealed with this hash.
+
+    Every conductor sends it to its rollup-boost and its subscribers, and proxies relay the newest. Conductors of
+    protocol versions 1 and 2 send it only to rollup-boost, and without an epoch.
+    """
 
     number: int
     block_hash: bytes
+    epoch: int = 0
 
 
 class LeadershipFrame(msgspec.Struct, frozen=True, array_like=True):

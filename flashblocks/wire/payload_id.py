@@ -19,6 +19,11 @@ def era_for_rewind_count(rewinds: int) -> int:
     return 1 + (rewinds - 1) % ERAS if rewinds else 0
 
 
+def is_earlier_era(era: int, current: int) -> bool:
+    """Return whether `era` is in the half of the cycle before `current`. A negative era is unknown, and is not."""
+    return era >= 0 and current > 0 and era != current and (era == 0 or (current - era) % ERAS <= ERAS // 2)
+
+
 def payload_era(payload_id: bytes) -> int:
     """Return the era (rewind counter) encoded in a payload id. Ids from third-party clients give 0."""
     return payload_id[0] >> ERA_SHIFT

@@ -24,12 +24,14 @@ class VersionRange(msgspec.Struct, frozen=True, array_like=True):
         return str(self.lowest) if self.lowest == self.highest else f"{self.lowest} to {self.highest}"
 
 
-PROTOCOL = VersionRange(1, 2)
+PROTOCOL = VersionRange(1, 3)
 """The versions that this release speaks."""
 EXTENSIBLE_BODIES = 2
 """The first version whose receivers ignore fields that were appended to a flashblock's body."""
 CANDIDATE_FRAMES = 2
 """The first version whose receivers know `CandidateFrame`."""
+COMMITTED_HEADS = 3
+"""The first version whose subscribers expect `SealedFrame` on the public stream."""
 LIMIT_PROTOCOL_METHOD = "flashblocks_limitProtocol"
 
 

@@ -22,6 +22,9 @@ ADDRESS_BYTES = 20
 CODE_ACCEPTED = 0
 NOTIFICATION_NUMBER = 0
 CODE_ACTIVE_BUILDER = 1
+UNKNOWN_ERA = -1
+EARLIER_ERA_MESSAGE = "busy: the chain is being rewound; try again"
+"""The rejection of a transaction from before a rewind that has dropped all transactions."""
 
 
 class ForwardedTransaction(msgspec.Struct, frozen=True, array_like=True):
@@ -33,6 +36,8 @@ class ForwardedTransaction(msgspec.Struct, frozen=True, array_like=True):
     client_address: str = ""  # IP address of the client that submitted it
     traced: bool = False  # whether the forwarding component records the root span of its trace
     is_executable: bool = False  # in the forwarding component's state, the sender has this nonce and the funds
+    era: int = UNKNOWN_ERA  # on a development chain, the newest that the forwarding component knows
+    is_accepted: bool = False  # its sender has had the reply already, so only a block may refuse it
 
 
 class ForwardResult(msgspec.Struct, frozen=True, array_like=True):

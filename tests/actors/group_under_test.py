@@ -27,7 +27,7 @@ from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.chaos.simulation.raft_node import SimulatedRaftNode
-from flashblocks.wire.frames import FlashblockFrame, Frame
+from flashblocks.wire.frames import FlashblockFrame, Frame, SealedFrame
 from tests.actors.rollup_boost.scripted_boost import ScriptedBoost
 from tests.ports import free_ports
 from tests.virtual_clock import LOCALHOST, World
@@ -306,6 +306,8 @@ class StreamObserver:
             await client.close()
 
     def _on_frame(self, frame: Frame) -> None:
+        if isinstance(frame, SealedFrame):
+            return
         assert isinstance(frame, FlashblockFrame)
         if frame.epoch < self.epoch:
             return

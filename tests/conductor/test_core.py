@@ -11,6 +11,7 @@ from flashblocks.conductor.actions import (
     BackfillOpNodeAction,
     CancelStopSequencerAction,
     CompleteTransferRequestAction,
+    FetchBlockAction,
     ProposeAction,
     PublishAction,
     PushBlockAction,
@@ -25,8 +26,8 @@ from flashblocks.conductor.actions import (
 from flashblocks.conductor.core import ConductorCore
 from flashblocks.conductor.epoch_claim import CLAIM_RETRY_S, PEER_REPORTS_WAIT_S_MAX, STANDALONE_TRANSFER_S_MAX
 from flashblocks.conductor.events import (
-    AdoptBlocksResultEvent,
     BackfillFinishedEvent,
+    BlockFetchedEvent,
     ConductorPausedEvent,
     ConductorResumedEvent,
     Event,
@@ -66,6 +67,7 @@ from flashblocks.replicated_state.commands import (
     RejectionReason,
     UnknownOutcome,
 )
+from flashblocks.replicated_state.standalone import StandaloneChain
 from flashblocks.wire.frames import CommittedFrame, LeadershipFrame, RejectedFrame
 from tests.conductor.chain_builder import NODE, ChainBuilder
 
@@ -510,9 +512,8 @@ def test_leader_adopts_blocks_ahead_of_log_and_is_unhealthy_if_rejected() -> Non
     harness.commit_claim()
     harness.dispatch(StartSequencerResultEvent(harness.last_action(StartSequencerAction), f"{STALE_HEAD_ERRORS[1]}: …"))
     harness.report_op_node_status(harness.last_action(QueryOpNodeAction), (5, b"\x05" * 32))
-    adopt = harness.last_action(AdoptBlocksAction)
-    assert (adopt.epoch, adopt.number) == (4, 5)
-    harness.dispatch(AdoptBlocksResultEvent(adopt, ok=False, permanent=True))
+    assert harness.last_action(FetchBlockAction).number == 2
+    harness.dispatch(BlockFetchedEvent(harness.last_action(FetchBlockAction), None))
     assert harness.core.control.readiness is Readiness.BEHIND
     assert harness.last_action(TransferLeadershipAction).target == OTHER
 
@@ -556,7 +557,8 @@ class OverriddenHarness(CoreHarness):
 
     @property
     def raft_status(self) -> RaftStatus:
-        return msgspec.structs.replace(super().raft_status, overridden=self.overridden, standalone=self.overridden)
+        chain = StandaloneChain(self.chain.state_machine.state, 0, None) if self.overridden else None
+        return msgspec.structs.replace(super().raft_status, overridden=self.overridden, standalone_chain=chain)
 
 
 def test_override_adopts_the_head_of_an_op_node_that_is_still_sequencing() -> None:

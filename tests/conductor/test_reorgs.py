@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from flashblocks.conductor.actions import (
-    AdoptBlocksAction,
+    FetchBlockAction,
     FindCommonAncestorAction,
     ProposeAction,
     QueryOpNodeAction,
@@ -12,7 +12,7 @@ from flashblocks.conductor.actions import (
 )
 from flashblocks.conductor.core import ConductorCore
 from flashblocks.conductor.events import (
-    AdoptBlocksResultEvent,
+    BlockFetchedEvent,
     CommonAncestorResultEvent,
     OpNodeStatus,
     OpNodeStatusEvent,
@@ -24,7 +24,9 @@ from flashblocks.conductor.events import (
 from flashblocks.conductor.health import HealthLimits
 from flashblocks.conductor.reorgs import FORCED_REORG_REASON
 from flashblocks.replicated_state.commands import Accepted, Rewind
-from tests.conductor.chain_builder import NODE
+from flashblocks.replicated_state.standalone import StandaloneChain
+from flashblocks.wire.engine import envelope_to_bytes
+from tests.conductor.chain_builder import NODE, ChainBuilder
 from tests.conductor.test_core import OTHER, CoreHarness
 
 DERIVED_HASH = b"\x77" * 32
@@ -37,7 +39,8 @@ class ReorgHarness(CoreHarness):
 
     @property
     def raft_status(self) -> RaftStatus:
-        return msgspec.structs.replace(super().raft_status, standalone=self.standalone)
+        chain = StandaloneChain(self.chain.state_machine.state, 0, None) if self.standalone else None
+        return msgspec.structs.replace(super().raft_status, standalone_chain=chain)
 
     def __init__(self, enabled: bool) -> None:
         super().__init__(blocks=5)
@@ -90,9 +93,16 @@ def test_leader_rewinds_to_common_ancestor_and_adopts_derived_blocks(follows: bo
     )
     harness.dispatch(RewindOpNodeResultEvent(rewind, ok=True))
     harness.report_safe_head(harness.last_action(QueryOpNodeAction), 4, DERIVED_HASH)
-    adopt = harness.last_action(AdoptBlocksAction)
-    assert (adopt.number, adopt.block_hash) == (5, DERIVED_HASH)
-    harness.dispatch(AdoptBlocksResultEvent(adopt, ok=True))
+    derived = ChainBuilder(epoch=3)
+    derived.add_blocks(3)
+    for number in (4, 5):
+        derived.add_fallback_block()
+        fetch = harness.last_action(FetchBlockAction)
+        assert fetch.number == number
+        harness.dispatch(BlockFetchedEvent(fetch, envelope_to_bytes(derived.envelopes[number])))
+        seal = harness.last_action(ProposeAction)
+        harness.dispatch(ProposalResultEvent(seal, harness.chain.state_machine.apply(seal.command)[0]))
+    assert harness.chain.state_machine.head == derived.state_machine.head
     assert QueryOpNodeAction in harness.action_types()
 
 

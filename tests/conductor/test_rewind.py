@@ -75,7 +75,7 @@ def test_leader_announces_rewind_and_rejects_submissions_until_op_node_rewinds()
 
 
 @pytest.mark.parametrize("reconnects", [False, True])
-def test_rollup_boost_gets_no_discarded_block_after_the_rewind_if_the_state_is_ahead_of_its_changes(reconnects) -> None:
+def test_rollup_boost_can_tell_a_discarded_block_by_its_epoch_if_the_state_is_ahead_of_its_changes(reconnects) -> None:
     harness = CoreHarness()
     machine = harness.chain.state_machine
     harness.dispatch(StateChangedEvent(BlockSealed(3, NODE, *machine.head, False), False))
@@ -94,10 +94,23 @@ def test_rollup_boost_gets_no_discarded_block_after_the_rewind_if_the_state_is_a
     events = [RollupBoostConnectionEvent(True)] if reconnects else []
     events += [StateChangedEvent(change, False) for change in queued]
     actions = [action for event in events for action in harness.dispatch(event)]
-    frames = [type(action.frame) for action in actions if isinstance(action, SendToRollupBoostAction)]
-    assert [each for each in frames if each is not LeadershipFrame] == (
-        [RewindFrame, RewindFrame] if reconnects else [CommittedFrame, SealedFrame, RewindFrame]
-    )
+    frames = [action.frame for action in actions if isinstance(action, SendToRollupBoostAction)]
+    epochs = [
+        (type(each), getattr(each, "frame", each).epoch) for each in frames if not isinstance(each, LeadershipFrame)
+    ]
+    assert epochs == [(RewindFrame, 4)] * reconnects + [(CommittedFrame, 3), (SealedFrame, 3), (RewindFrame, 4)]
+
+
+def test_every_rewind_is_announced_if_the_state_is_two_rewinds_ahead_of_its_changes() -> None:
+    harness = CoreHarness(blocks=6)
+    machine = harness.chain.state_machine
+    harness.dispatch(StateChangedEvent(BlockSealed(3, NODE, *machine.head, False), False))
+    _, (first,) = machine.apply(Rewind(4, NODE, 2, machine.state.hash_at(2), "deep"))
+    harness.chain.epoch = 4
+    harness.chain.add_blocks(2)
+    machine.apply(Rewind(5, NODE, *machine.head, "shallow"))
+    actions = harness.dispatch(StateChangedEvent(first, False))
+    assert [each.frame.number for each in actions if isinstance(each, AnnounceRewindAction)] == [2, 4]
 
 
 def test_sequencer_drops_its_block_when_only_open_block_is_rewound() -> None:

@@ -135,5 +135,5 @@ def test_rejects_claim_too_far_above_current_epoch():
 def test_standalone_machine_applies_uncommitted_rewind():
     standalone = StandaloneStateMachine(machine_with_blocks().state, [rewind_to(3, epoch=4)], "c")
     assert (standalone.state.head, standalone.epoch) == ((3, hash_of("fallback 3")), 4)
-    assert standalone.is_consistent_with(ChainRewound(4, "b", 3, hash_of("fallback 3"), REASON))
-    assert not standalone.is_consistent_with(ChainRewound(5, "b", 2, hash_of("fallback 2"), REASON))
+    assert standalone.chain.is_consistent_with(ChainRewound(4, "b", 3, hash_of("fallback 3"), REASON))
+    assert not standalone.chain.is_consistent_with(ChainRewound(5, "b", 2, hash_of("fallback 2"), REASON))

@@ -60,7 +60,7 @@ def test_quorum_that_commits_standalone_blocks_reaches_same_chain() -> None:
     standalone.apply(sealing(2, 2, payload=TWO))
     standalone.apply(append(3, parent=hash_of("block 2.2")))
     quorum.apply(Claim(5, "b"))
-    block = standalone.sealed_block(2)
+    block = standalone.chain.sealed_block(2)
     assert block is not None
     for command in [
         *append_commands_for(block, 5, "b"),
@@ -83,7 +83,7 @@ def test_first_standalone_block_is_never_evicted() -> None:
         assert standalone.apply(fallback(number, parent=parent))[0] == Accepted()
         parent = hash_of(f"fallback {number}")
     assert standalone.state.sealed_block(1) is None
-    assert len(standalone.sealed_block(1).entries) == 2
+    assert len(standalone.chain.sealed_block(1).entries) == 2
 
 
 def test_detects_whether_quorum_changes_are_consistent() -> None:
@@ -91,17 +91,17 @@ def test_detects_whether_quorum_changes_are_consistent() -> None:
     standalone = StandaloneStateMachine(quorum.state, [next_append(2)], "b")
     standalone.apply(sealing(2, 2, payload=TWO))
     late = quorum.apply(next_append(2))[1]
-    assert [standalone.is_consistent_with(change) for change in late] == [True]
+    assert [standalone.chain.is_consistent_with(change) for change in late] == [True]
     other = machine_with_open_block().apply(next_append(2, body=b"another"))[1]
-    assert [standalone.is_consistent_with(change) for change in other] == [False]
+    assert [standalone.chain.is_consistent_with(change) for change in other] == [False]
     sealed = quorum.apply(sealing(2, 2, payload=TWO))[1]
-    assert [standalone.is_consistent_with(change) for change in sealed] == [True]
-    assert not standalone.is_consistent_with(BlockSealed(1, "a", 2, b"x" * 32, False))
-    assert standalone.is_consistent_with(BlockSealed(1, "a", 1, hash_of("block 1.0"), False))
-    assert not standalone.is_consistent_with(EpochClaimed(2, "c"))
-    assert standalone.is_consistent_with(EpochClaimed(1, "a")), "the previous leader's claim"
+    assert [standalone.chain.is_consistent_with(change) for change in sealed] == [True]
+    assert not standalone.chain.is_consistent_with(BlockSealed(1, "a", 2, b"x" * 32, False))
+    assert standalone.chain.is_consistent_with(BlockSealed(1, "a", 1, hash_of("block 1.0"), False))
+    assert not standalone.chain.is_consistent_with(EpochClaimed(2, "c"))
+    assert standalone.chain.is_consistent_with(EpochClaimed(1, "a")), "the previous leader's claim"
     beyond = quorum.apply(append(3, parent=hash_of("block 2.2")))[1]
-    assert [standalone.is_consistent_with(change) for change in beyond] == [False]
+    assert [standalone.chain.is_consistent_with(change) for change in beyond] == [False]
 
 
 def test_can_reset_to_block_known_only_to_execution_client() -> None:
@@ -127,28 +127,31 @@ def test_open_block_is_compared_by_number_and_digest() -> None:
     standalone = StandaloneStateMachine(quorum.state, [next_append(2)], "b")
     (same,) = quorum.apply(next_append(2))[1]
     (later,) = quorum.apply(next_append(3))[1]
-    assert standalone.is_consistent_with(same)
+    assert standalone.chain.is_consistent_with(same)
     for other in (later, replace(same, digest=bytes(32)), replace(same, number=3)):
-        assert not standalone.is_consistent_with(other)
+        assert not standalone.chain.is_consistent_with(other)
 
 
 def test_blocks_up_to_the_base_are_consistent_although_they_are_not_retained() -> None:
     standalone = StandaloneStateMachine(StateMachine(5, hash_of("5")).state, [], "b")
-    assert standalone.is_consistent_with(BlockSealed(1, "a", 5, hash_of("5"), False))
-    assert not standalone.is_consistent_with(BlockSealed(1, "a", 6, hash_of("6"), False))
+    assert standalone.chain.is_consistent_with(BlockSealed(1, "a", 5, hash_of("5"), False))
+    assert not standalone.chain.is_consistent_with(BlockSealed(1, "a", 6, hash_of("6"), False))
 
 
 def test_rewind_in_the_log_lowers_the_base() -> None:
     rewind = Rewind(2, "a", 0, GENESIS, "test")
     standalone = StandaloneStateMachine(machine_with_open_block().state, [rewind, fallback(epoch=2)], "b")
     assert standalone.base_number == 0
-    assert not standalone.is_consistent_with(BlockSealed(2, "a", 1, hash_of("block 1.0"), False))
-    assert standalone.is_consistent_with(BlockSealed(2, "a", 1, hash_of("fallback 1"), True))
+    assert not standalone.chain.is_consistent_with(BlockSealed(2, "a", 1, hash_of("block 1.0"), False))
+    assert standalone.chain.is_consistent_with(BlockSealed(2, "a", 1, hash_of("fallback 1"), True))
 
 
 def test_each_sealed_block_is_found_by_its_number_and_the_first_outlasts_a_reset() -> None:
     log = [fallback(), fallback(2, parent=hash_of("fallback 1"))]
     standalone = StandaloneStateMachine(machine_with().state, log, "b")
-    assert [standalone.sealed_block(number).number for number in (1, 2)] == [1, 2]
+    assert [standalone.chain.sealed_block(number).number for number in (1, 2)] == [1, 2]
     standalone.reset_to_block(9, hash_of("9"))
-    assert (standalone.sealed_block(1).block_hash, standalone.sealed_block(2)) == (hash_of("fallback 1"), None)
+    assert (standalone.chain.sealed_block(1).block_hash, standalone.chain.sealed_block(2)) == (
+        hash_of("fallback 1"),
+        None,
+    )

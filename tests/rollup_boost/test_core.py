@@ -256,6 +256,14 @@ def test_flashblocks_from_before_a_rewind_are_not_submitted(samples):
     assert harness.core.blocks.current_id == later, "the current era is added for an op-node that does not send one"
 
 
+def test_commits_count_again_when_a_wiped_log_has_not_reached_the_epoch_of_an_old_rewind(samples):
+    harness = CoreHarness(samples)
+    harness.dispatch(RewindEvent(9, samples.flashblock(0).number - 1, era=0), LeadershipEvent(9, False))
+    harness.open_block()  # as the leader of epoch 1
+    harness.receive_validate_commit(0, 1)
+    assert harness.core.block(samples.payload_id).committed_count == 2
+
+
 @pytest.mark.parametrize(("has_target", "era"), [(True, 3), (False, 0)])
 def test_update_that_rewinds_a_development_chain_carries_the_era(samples, has_target, era):
     harness = CoreHarness(samples)

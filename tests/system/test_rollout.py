@@ -20,7 +20,7 @@ from flashblocks.actors.component.version import VERSION, Version
 from flashblocks.chaos.chain import Chain
 from flashblocks.chaos.drill_cluster import open_chain
 from flashblocks.client import stream
-from flashblocks.wire.frames import SUBPROTOCOL
+from flashblocks.wire.frames import SUBPROTOCOL, FlashblockFrame, decode_frame
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
 from tests.endpoints import make_snapshot
 from tests.installations import add_distribution, create_installation, create_released_installation, edit_source
@@ -115,11 +115,7 @@ def test_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(release
     python = create_installation(tmp_path / "next", NEXT.release, PROTOCOL)
     edit_source(python, "wire/flashblock.py", RECEIPTS_FIELD, f'{RECEIPTS_FIELD}"new field",\n')
     try:
-        up = ["up", "--name", NAME, "--groups", "3", "--detach"]
-        # In 0.2.0, components import from the directory in which `up` ran, so it must not be this repository.
-        subprocess.run(
-            [released, "-P", "-m", "flashblocks.cli.main", *up], cwd=tmp_path, check=True, capture_output=True
-        )
+        start_release(released, tmp_path)
         with open_chain(RunDirectory(NAME)) as chain, chain.checked(tps=5) as report:
             urls = chain.target.endpoints().stream
             command = [released, "-P", "-c", RELEASED_SUBSCRIBER, *urls]
@@ -128,7 +124,8 @@ def test_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(release
                     run("rollout", "--python", python)
                     assert {str(each) for each in versions().values()} == {f"99.0.0 (protocol {PROTOCOL})"}
                     with connect(urls[0], subprotocols=[SUBPROTOCOL]) as stream_of_next:
-                        assert b"new field" in stream_of_next.recv(60)
+                        first = next(each for each in stream_of_next if isinstance(decode_frame(each), FlashblockFrame))
+                    assert b"new field" in first
                     run("rollout", "--python", released)
                     assert {str(each) for each in versions().values()} == {f"{release} (protocol {protocol})"}
                     assert subscriber.poll() is None
@@ -142,6 +139,50 @@ def test_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(release
     seen = [tuple(map(int, line.split())) for line in (tmp_path / "seen").read_text().splitlines()]
     assert seen
     assert all(after in ((before[0], before[1] + 1), (before[0] + 1, 0)) for before, after in pairwise(seen))
+
+
+def test_mixed_cluster_survives_a_rewind_after_each_step_of_a_rollout(tmp_path: Path) -> None:
+    released = create_released_installation("0.3.0+8f4c52ad", tmp_path / "released")
+    python = create_installation(tmp_path / "next", NEXT.release, PROTOCOL)
+    mixtures = []
+    try:
+        start_release(released, tmp_path)
+        with open_chain(RunDirectory(NAME)) as chain, chain.checked(tps=5) as report:
+            command = [FLASHBLOCKS, "rollout", "--name", NAME, "--python", python]
+            with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as rollout:
+                for _ in (line for line in rollout.stderr if "healthy after" in line):
+                    rollout.send_signal(signal.SIGSTOP)
+                    try:
+                        chain.wait_until_healthy()
+                        mixtures.append(
+                            frozenset(name for name, each in versions().items() if each.release == "99.0.0")
+                        )
+                        rewind_and_wait_for_the_rpc_node(chain)
+                    finally:
+                        rollout.send_signal(signal.SIGCONT)
+            assert rollout.returncode == 0
+            everything = frozenset(versions())
+    finally:
+        run("down", check=False)
+    assert report.result.violations == []
+    assert len(set(mixtures) - {everything}) >= 4, "the groups, the proxies and the ingress were each of mixed versions"
+
+
+def rewind_and_wait_for_the_rpc_node(chain: Chain) -> None:
+    def hash_at(number: int) -> str | None:
+        return (chain.call("eth_getBlockByNumber", hex(number), False) or {}).get("hash")
+
+    head = int(chain.call("eth_blockNumber"), 16)
+    discarded = hash_at(head)
+    run("rewind", str(head - 1), "--reason", "a test", "--yes")
+    wait_until(lambda: hash_at(head + 1) and hash_at(head) != discarded, "the rpc-node's new chain", wait_s_max=120)
+    chain.wait_until_healthy()
+
+
+def start_release(python: Path, directory: Path) -> None:
+    """In 0.2.0, components import from the directory in which `up` ran, so it must not be this repository."""
+    up = ["up", "--name", NAME, "--groups", "3", "--detach"]
+    subprocess.run([python, "-P", "-m", "flashblocks.cli.main", *up], cwd=directory, check=True, capture_output=True)
 
 
 def upgrade_with_interruption(python: Path) -> None:

@@ -5,8 +5,8 @@ import pytest
 from flashblocks.websocket_proxy.actions import DeliverAction, RestartAction
 from flashblocks.websocket_proxy.events import FlashblockEvent
 from flashblocks.websocket_proxy.ordering import OrderSettings, StreamMerger
-from flashblocks.websocket_proxy.restart_detector import RestartDetector
 from flashblocks.wire.frames import RewindFrame
+from flashblocks.wire.restart_detector import RestartDetector
 
 RESTART_WAIT_S = 5.0
 

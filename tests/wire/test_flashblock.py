@@ -167,7 +167,7 @@ def test_frames_round_trip(frame):
 def test_frames_tolerate_fields_that_a_later_release_appends():
     fields = msgspec.structs.astuple(FRAME)
     assert decode_frame(msgpack.packb(["committed", [*fields, "new"], b"", "new"])) == CommittedFrame(FRAME)
-    assert decode_frame(msgpack.packb(["sealed", 100, b"\3" * 32, {"new": 1}])) == SealedFrame(100, b"\3" * 32)
+    assert decode_frame(msgpack.packb(["sealed", 100, b"\3" * 32, 7, {"new": 1}])) == SealedFrame(100, b"\3" * 32, 7)
 
 
 @given(flashblocks)

@@ -133,8 +133,8 @@ class CallRules:
     """Methods whose adjacent calls in a batch run concurrently; other calls run in sequence."""
     fallback: Callable[[str, list[Any]], Awaitable[Any]] | None = None
     """Handler for unknown methods."""
-    admit: Callable[[str], None] | None = None
-    """Called with the method name before each call; raises RpcError to reject it."""
+    admit: Callable[[str], Awaitable[None] | None] | None = None
+    """Called with the method name before each call; raises RpcError to reject it, or returns what it must wait for."""
 
 
 @dataclass(frozen=True)
@@ -181,8 +181,8 @@ class RpcDispatcher:
 
     async def call(self, method: str, params: list[Any], session: RpcSession | None = None) -> Any:
         """Run one method as if a client had called it; raise RpcError on failure."""
-        if self._admit is not None:
-            self._admit(method)  # raises RpcError if a limit is reached
+        if self._admit is not None and (admission := self._admit(method)) is not None:
+            await admission
         handler = self.methods.get(method)
         try:
             if handler is not None:

@@ -45,12 +45,14 @@ from flashblocks.wire.frames import (
     FlashblockFrame,
     Frame,
     RewindFrame,
+    SealedFrame,
     decode_frame,
     encode_frame,
 )
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jwt import TokenError, authenticate, check_token, has_valid_token
 from flashblocks.wire.keys import Secret
+from flashblocks.wire.protocol import COMMITTED_HEADS
 
 OFFERED_SUBPROTOCOLS = [Subprotocol(name) for name in FRAME_SUBPROTOCOLS.names]
 
@@ -323,7 +325,10 @@ class _EncodedFrame:
         self._binary: dict[int, bytes] = {}  # by protocol version
         self._text: bytes | None = None
 
-    def binary(self, protocol: int) -> bytes:
+    def binary(self, protocol: int) -> bytes | None:
+        """Return the frame's message, or None if subscribers of that protocol version do not expect it."""
+        if protocol < COMMITTED_HEADS and isinstance(self._frame, SealedFrame):
+            return None
         if protocol not in self._binary:
             self._binary[protocol] = binary_message(encode_frame(self._frame, protocol))
         return self._binary[protocol]

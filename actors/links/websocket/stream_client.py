@@ -167,7 +167,7 @@ def _connect(url: str, ordering: StreamMerger) -> connect:
     if start is not None:
         parameters = {"from": f"{start[0]}.{start[1]}"}
         if ordering.counters.delivered:  # the caller's own start position refers to the current chain
-            parameters["rewind_epoch"] = str(ordering.rewind_epoch)
+            parameters["rewind_epoch"] = str(ordering.lineage.rewind_epoch)
         separator = "&" if urlsplit(url).query else "?"
         url = f"{url}{separator}{urlencode(parameters)}"
     return connect_websocket(

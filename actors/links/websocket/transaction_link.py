@@ -32,6 +32,7 @@ from flashblocks.wire.transactions import (
     NOTIFICATION_NUMBER,
     PATH,
     TRANSACTION_SUBPROTOCOLS,
+    UNKNOWN_ERA,
     ForwardedTransaction,
     ForwardResult,
     decode_forwarded,
@@ -65,6 +66,8 @@ class OutgoingTransaction(NamedTuple):
     client_address: str = ""
     traced: bool = False
     is_executable: bool = False
+    era: int = UNKNOWN_ERA
+    is_accepted: bool = False
 
 
 class _PendingBatch:

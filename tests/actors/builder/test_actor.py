@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from flashblocks.actors.builder.publisher import FlashblockPublisher
 from flashblocks.actors.component.clock import SLEW_RATE, SlewingClock
 from flashblocks.actors.links.jsonrpc.engine_client import EngineRejected
 from flashblocks.builder.core import JobPhase
@@ -17,6 +18,7 @@ from tests.actors.builder.builder_driver import Driver, running_builder
 from tests.actors.execution.execution_driver import with_slow_processor
 from tests.actors.fallback_el.test_fallback_building import SPIN
 from tests.virtual_clock import World, on_virtual_clock
+from tests.waiting import until
 
 
 def foreign_block(driver: Driver, attributes: PayloadAttributes) -> Envelope:
@@ -237,3 +239,21 @@ async def test_minimum_tip_holds_back_pooled_transactions_and_bundles(world: Wor
         assert (await driver.build_block()).payload.transactions == (enough,)
         await driver.authenticated.call("miner_setGasPrice", "0x0")
         assert (await driver.build_block()).payload.transactions == (pooled, bundled)
+
+
+@on_virtual_clock
+async def test_flashblock_whose_parent_was_discarded_while_it_was_built_is_dropped(world, tmp_path, monkeypatch):
+    async with running_builder(tmp_path, world.platform) as driver:
+        live, publish = driver.builder.client.live, FlashblockPublisher.publish
+        genesis = live.chain.head
+        await driver.build_block()
+        late = []
+        monkeypatch.setattr(FlashblockPublisher, "publish", lambda *arguments: late.append(arguments))
+        await driver.start_block()
+        await until(lambda: late)
+        live.chain.restart_at(genesis)  # as in a rewind below the blocks in memory
+        live.executor.prune_below(3)
+        streamed = len(driver.frames)
+        publish(*late[0])
+        await asyncio.sleep(1)
+        assert len(driver.frames) == streamed

@@ -13,7 +13,7 @@ from flashblocks.actors.conductor import actor as conductor_actor
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.conductor import transcript
 from flashblocks.conductor.catch_up import envelope_of
-from flashblocks.wire.frames import RewindFrame
+from flashblocks.wire.frames import FlashblockFrame, RewindFrame
 from tests.actors.group_under_test import GENESIS_HASH, Cluster, Group, StreamObserver, cluster
 from tests.idle_clock import IdleClock
 from tests.ports import CLOSED_PORT
@@ -47,10 +47,10 @@ async def test_restored_chain_begins_with_a_rewind_above_all_earlier_epochs(tmp_
     async with cluster(tmp_path / "cluster") as deployment:
         client = deployment.platform.frame_client(deployment.url(0), frames.append)
         await client.start()
-        await until(lambda: len(frames) > 1, "a flashblock")
+        await until(lambda: isinstance(frames[-1] if frames else None, FlashblockFrame), "a flashblock")
         await client.close()
     assert frames[0] == RewindFrame(1_800_000_000, 0, GENESIS_HASH, 0, "restored from a backup")
-    assert frames[1].epoch > frames[0].epoch
+    assert next(each for each in frames if isinstance(each, FlashblockFrame)).epoch > frames[0].epoch
 
 
 async def test_replaying_story_yields_same_actions(tmp_path: Path) -> None:
@@ -348,7 +348,7 @@ async def test_subscriber_can_resume_from_position(world: World, tmp_path: Path)
         await client.start()
         await until(lambda: len(frames) > 15, "frames")
         await client.close()
-        keys = [frame.key for frame in frames]
+        keys = [frame.key for frame in frames if isinstance(frame, FlashblockFrame)]
         assert keys[0] == (2, 1)
         assert keys == sorted(set(keys))
 

@@ -60,7 +60,7 @@ async def assert_converged(deployment: Cluster, listener: StreamObserver) -> Non
     await wait_until_in_sync(deployment)
     assert listener.violations == []
     assert listener.lost(deployment) == []
-    assert not any(group.conductor.component.override.requested for group in deployment.groups)
+    assert not any(group.conductor.component.control.core.override.is_set for group in deployment.groups)
 
 
 @on_virtual_clock
@@ -184,9 +184,9 @@ async def test_claim_by_another_leader_ends_override_immediately(world: World, t
         standalone = await lose_quorum(deployment)
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         await wait_for_stream_progress(listener, 5)
-        override = standalone.conductor.component.override
+        control = standalone.conductor.component.control
         state_selector = standalone.conductor.component.state_selector
-        override.on_raft_change(EpochClaimed(state_selector.replicated_state.epoch + 1, "sequencer-9"), False)
+        control.on_raft_change(EpochClaimed(state_selector.replicated_state.epoch + 1, "sequencer-9"), False)
         assert not standalone.is_leader and not state_selector.override_active
         assert await call_once(standalone.rpc(), "conductor_leaderOverridden") is False
         assert await call_once(standalone.rpc(), "conductor_leader") is False

@@ -139,6 +139,6 @@ async def test_nonces_stay_used_while_a_client_still_serves_the_rewound_blocks(
     await asyncio.sleep(1)
     for tx_hash in hashes:
         await pool.component.drop(tx_hash)
-    assert ingress.component.status()["held"] == 0
+    assert ingress.component.status()["held"] == (0 if rewindable else 3), "the client's block is not taken as sealed"
     sender = data(decode_with_sender(to_bytes(raws[0])).sender)
     assert await client.call("ingress_nextNonce", sender, "0x0") == expected

@@ -6,6 +6,7 @@ import pytest
 
 from flashblocks.actors.ingress.journal import COMPACTION_BYTES_MIN, JOURNAL_FILE, OutboxJournal
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.lineage import Lineage
 
 
 def load_from_disk(directory: Path) -> list[tuple[float, bytes]]:
@@ -95,4 +96,15 @@ def test_drop_record_persists_unless_transaction_is_resent(tmp_path: Path) -> No
     journal.close()
     journal = OutboxJournal(tmp_path)
     assert (journal.load(), journal.loaded_drop_reasons) == (queued, {keccak256(b"gone"): "why"})
+    journal.close()
+
+
+def test_lineage_is_kept_with_the_transactions_that_reflect_it(tmp_path: Path) -> None:
+    journal = OutboxJournal(tmp_path)
+    journal.load()
+    assert journal.lineage is None
+    journal.compact([(1.0, b"kept")], lineage=Lineage(7, 2))
+    journal.close()
+    journal = OutboxJournal(tmp_path)
+    assert (journal.load(), journal.lineage, journal.loaded_drop_reasons) == ([(1.0, b"kept")], Lineage(7, 2), {})
     journal.close()

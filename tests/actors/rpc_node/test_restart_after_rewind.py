@@ -8,26 +8,31 @@ import pytest
 from flashblocks.actors.links.jsonrpc.block_fetcher import WALK_BACK_BLOCKS_MAX
 from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.actors.rpc_node.actor import RpcNode
+from flashblocks.actors.rpc_node.lineage_file import LINEAGE_FILE
 from flashblocks.execution.block.open_block import BuiltBlock
 from flashblocks.rpc_node.chain_updates import HeadChanged
-from flashblocks.wire.frames import Frame, RewindFrame, merge_rewind
+from flashblocks.wire.frames import Frame, RewindFrame, SealedFrame, merge_rewind
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
 from tests.waiting import until
 
 
 class RewindingSequencer(SingleSequencer):
-    """A sequencer whose stream replays its rewinds to every new subscriber, as a proxy does."""
+    """A sequencer whose stream announces its head, and replays its rewinds to new subscribers, as a proxy does."""
 
     rewinds: tuple[RewindFrame, ...] = ()
 
     def _greet(self, query: Query) -> list[Frame]:
-        return [*self.rewinds, *super()._greet(query)]
+        return [*self.rewinds, *map(self._head_frame, self.sealed_blocks[-1:]), *super()._greet(query)]
+
+    def _head_frame(self, block: BuiltBlock) -> SealedFrame:
+        return SealedFrame(block.header.number, block.header.hash, self.epoch)
 
     async def build(self, blocks: int) -> BuiltBlock:
         """Seal blocks that differ from those of other epochs. Return the last, once a client calls it finalized."""
         for _ in range(blocks):
             self.start_block(randao=self.epoch)
             sealed = await self.seal()
+            self.proxy.publish(self._head_frame(sealed))
         self.el.client.live.set_head(*[sealed.header.hash] * 3)
         return sealed
 
@@ -60,14 +65,25 @@ async def wait_for_next_block(node: RpcNode, sequencer: RewindingSequencer) -> N
     await until(lambda: node.follower.rewind_epoch == sequencer.epoch, "the node reports the rewind as applied")
 
 
+def spoil_lineage_file(directory: Path, state: str) -> None:
+    if state == "missing":  # as after an upgrade
+        (directory / LINEAGE_FILE).unlink()
+    elif state == "damaged":
+        (directory / LINEAGE_FILE).write_bytes(bytes(40))
+
+
 @pytest.mark.extended
-async def test_restart_keeps_the_blocks_built_since_a_rewind(sequencer: RewindingSequencer, tmp_path: Path) -> None:
+@pytest.mark.parametrize("file", ["intact", "missing", "damaged"])
+async def test_restart_keeps_the_blocks_built_since_a_rewind(
+    sequencer: RewindingSequencer, tmp_path: Path, file
+) -> None:
     async with following_rpc_node(sequencer, data_dir=str(tmp_path / "rpc")) as node:
         for _ in range(2):
             target = await sequencer.build(1)
             await wait_for_head(node, await sequencer.build(2))
             sequencer.rewind_to(target)
         await wait_for_head(node, await sequencer.build(3))
+    spoil_lineage_file(tmp_path / "rpc", file)
     async with following_rpc_node(sequencer, data_dir=str(tmp_path / "rpc")) as node:
         updates = []
         node.follower.listeners.append(updates.append)
@@ -80,13 +96,15 @@ async def test_restart_keeps_the_blocks_built_since_a_rewind(sequencer: Rewindin
 @pytest.mark.parametrize(
     ("old_blocks", "new_blocks"), [(5, 1), (3, 3), (2, 5), (WALK_BACK_BLOCKS_MAX + 2, WALK_BACK_BLOCKS_MAX + 5)]
 )
+@pytest.mark.parametrize("file", ["intact", "missing"])
 async def test_restart_applies_a_rewind_that_happened_while_the_node_was_down(
-    sequencer: RewindingSequencer, tmp_path: Path, old_blocks: int, new_blocks: int
+    sequencer: RewindingSequencer, tmp_path: Path, old_blocks: int, new_blocks: int, file: str
 ) -> None:
     settings = {"data_dir": str(tmp_path / "rpc")}
     async with following_rpc_node(sequencer, **settings) as node:
         target = await sequencer.build(1)
         await wait_for_head(node, await sequencer.build(old_blocks))
+    spoil_lineage_file(tmp_path / "rpc", file)
     sequencer.rewind_to(target)
     head = await sequencer.build(new_blocks)
     async with following_rpc_node(sequencer, **settings) as node:

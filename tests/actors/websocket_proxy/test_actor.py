@@ -22,7 +22,7 @@ from flashblocks.wire.flashblock import (
     decode_body,
 )
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.frames import AnnounceGapFrame, decode_frame, frame_for_protocol
+from flashblocks.wire.frames import AnnounceGapFrame, RewindFrame, SealedFrame, decode_frame, frame_for_protocol
 from flashblocks.wire.jwt import bearer_header, derive_stream_secret
 from tests.actors.websocket_proxy.upstreams import (
     ZERO,
@@ -30,6 +30,7 @@ from tests.actors.websocket_proxy.upstreams import (
     FakeConductor,
     ProxyHarness,
     alice,
+    block_hash,
     flashblock_frame,
     last_index,
     position_of,
@@ -272,6 +273,38 @@ async def test_subscriber_resuming_ahead_of_proxy_gets_no_duplicates():
             assert position_of(await other.recv()) == (7, 1)
             conductor.publish(flashblock_frame(7, 2))
             assert position_of(await ahead.recv()) == (7, 2)
+
+
+async def test_subscriber_that_knows_the_rewind_and_is_ahead_of_proxy_gets_no_duplicates():
+    async with ProxyHarness() as cluster:
+        conductor = cluster.conductors[0]
+        conductor.server.publish(RewindFrame(2, 6, block_hash(6, last_index), 1, "test"))
+        conductor.publish(flashblock_frame(7, 0, epoch=2))
+        async with connect(cluster.url) as other:
+            assert position_of(await other.recv()) == (7, 0)
+            async with connect(cluster.url + "?from=7.2&rewind_epoch=2") as ahead:
+                conductor.publish(flashblock_frame(7, 1, epoch=2))
+                assert position_of(await other.recv()) == (7, 1)
+                conductor.publish(flashblock_frame(7, 2, epoch=2))
+                assert position_of(await ahead.recv()) == (7, 2)
+
+
+async def test_heads_reach_only_the_subscribers_of_version_3_even_while_they_wait_to_resume():
+    first, second = (SealedFrame(number, block_hash(number, last_index), 1) for number in (5, 6))
+    async with ProxyHarness(resume_wait_ms=60_000) as cluster:
+        conductor = cluster.conductors[0]
+        conductor.server.publish(first)
+        await until(lambda: cluster.proxy.core.ordering.lineage.head == first)
+        async with (
+            connect(cluster.url, subprotocols=["flashblocks.frame.v2"]) as old,
+            connect(cluster.url + "?announce=true") as json,
+            connect(cluster.url + "?from=7.0", subprotocols=["flashblocks.frame.v3"]) as new,
+        ):
+            assert decode_frame(await new.recv()) == first
+            conductor.server.publish(second)
+            assert decode_frame(await new.recv()) == second
+            conductor.publish(frame := flashblock_frame(7, 0))
+            assert (decode_frame(await old.recv()), await json.recv()) == (frame, text_of(frame))
 
 
 async def test_a_slow_subscriber_is_closed_with_1013_and_can_resume():

@@ -5,7 +5,6 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter
-from itertools import takewhile
 from pathlib import Path
 
 import msgspec
@@ -17,29 +16,6 @@ from flashblocks.chaos.simulation.cli import Selection, run_seed
 from flashblocks.chaos.simulation.cluster import GENESIS_TIME_S, ClusterShape, SimulationOptions, simulate
 
 QUICK_SEEDS = (0, 2, 4)  # a plain chain, a pruned one and a development chain
-SEEDS_THAT_FOUND_FAULTS = (
-    *(157, 265, 321, 1031, 1101, 1106, 2008, 2231, 2283),
-    *(2361, 2520, 2526, 2563, 2720, 3354, 3490, 4069, 5034, 5055, 200_064, 400_737),
-    402_821,  # a builder exits from a nested task group, to have its store repaired after a rewind
-    403_074,  # all conductors restart, and replay a block that their rollup-boosts know to be discarded
-    403_779,  # an operator rewinds a development chain, which drops transactions that the rpc-nodes have accepted
-    410_219,  # a subscriber resumes after a rewind's target at a restarted proxy, which lacks the next block
-    410_399,  # an rpc-node restarts with discarded blocks while the first block after the rewind is still open
-    411_440,  # the ingress hangs while the only pool that has a transaction restarts
-    *(412_871, 413_654),  # a restarted conductor reports only the last flashblock of a block that it has seen sealed
-    415_524,  # the ingress fetches an account from a client that has yet to rewind
-)
-UPSTREAM_SEEDS_THAT_FOUND_FAULTS = (
-    *(100_643, 100_718, 100_833, 101_178, 101_348, 101_663, 120_028, 120_038, 120_468, 120_563, 121_553),
-    121_703,  # a member needs a snapshot that is still being written, which 2283 no longer reaches
-    300_913,  # an rpc-node restarts after a rewind, while the execution clients still have the discarded block
-    400_163,  # a subscriber resumes at a restarted proxy whose whole backlog a rewind has discarded
-    401_103,  # a rewind right after a power loss takes two resets in a row
-    410_113,  # so does a rewind during the reset after an L1 reorg
-    401_998,  # the ingress restarts between a seal and its rewind, and payload ids carry no era to tell the wallets
-)
-KINDS_OF_THOSE_SEEDS = tuple(takewhile(lambda kind: kind != faults.BAD_SECTOR, faults.KINDS))
-"""With any further kind, a seed would have another schedule."""
 LONG_SEEDS = 120
 SEEDS_PER_TEST = 8
 MANY_SEEDS = 2000
@@ -71,20 +47,6 @@ def test_guarantees_hold_under_random_schedules(first):
     assert not failures(outcomes)
     assert sum(outcome.leaders > 1 for outcome in outcomes) > SEEDS_PER_TEST / 4, "most schedules must move leadership"
     assert [each.seed for each in outcomes if each.flashblocks <= 10] == [], "the stream must continue in every run"
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("seed", SEEDS_THAT_FOUND_FAULTS)
-def test_seed_that_found_a_fault_passes(seed):
-    kinds = tuple(kind for kind in KINDS_OF_THOSE_SEEDS if kind in faults.COMMON_KINDS)
-    assert simulate(seed, Selection(kinds=kinds).options_with_our_op_nodes(seed)).report.violations == ()
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("seed", UPSTREAM_SEEDS_THAT_FOUND_FAULTS)
-def test_seed_that_found_a_fault_among_upstreams_programs_passes(seed):
-    run = Selection(kinds=KINDS_OF_THOSE_SEEDS).create_cluster(seed).run()
-    assert run.options.upstream and run.report.violations == ()
 
 
 @pytest.mark.slow

@@ -4,9 +4,7 @@ import asyncio
 
 import pytest
 
-from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.ingress.validation import AccountState
 from flashblocks.replicated_state.commands import ChainRewound
 from flashblocks.wire.hexadecimal import data
 from tests.actors.rpc_node.dev.simulated_chain import run_on_dev_chain, signed
@@ -94,16 +92,5 @@ def test_revert_frees_the_nonces_that_another_rpc_node_has_accepted(is_reply_lat
         await asyncio.sleep(LAG_S)
         assert await other.call("eth_getTransactionCount", data(TEST_ACCOUNTS[5].address), "pending") == "0x0"
         assert await other.call("eth_getTransactionByHash", tx_hash) is None
-
-    run_on_dev_chain(scenario, groups=1)
-
-
-def test_ingress_does_not_reject_by_a_nonce_that_it_fetched_from_a_client_that_had_yet_to_rewind():
-    async def scenario(chain):
-        tracker = chain.component("ingress-0")._chain
-        tracker._accounts.update(TEST_ACCOUNTS[5].address, AccountState(1, 10**18), chain.now)
-        await chain.call("eth_sendRawTransactionSync", signed(5, 0))
-        with pytest.raises(RpcRejected, match="nonce too low: next nonce 1, tx nonce 0"):
-            await chain.call("eth_sendRawTransaction", signed(5, 0, value=2))
 
     run_on_dev_chain(scenario, groups=1)

@@ -1,17 +1,15 @@
 """Tests of the commands built from payloads, and of committing the blocks built under a leader override."""
 
-from pathlib import Path
-
 import msgspec
 import pytest
-import structlog
 
-from flashblocks.actors.conductor.adoption import READMITTED_WITH_FLASHBLOCKS_MAX, BlockAdopter, readmission_commands
-from flashblocks.conductor.actions import AdoptBlocksAction
+from flashblocks.conductor.actions import AdoptBlocksAction, FetchBlockAction
+from flashblocks.conductor.adoption import ADOPTED_WITH_FLASHBLOCKS_MAX, BlockAdopter
+from flashblocks.conductor.context import StepContext
+from flashblocks.conductor.events import BlockFetchedEvent, ProposalResultEvent, RaftStatus
 from flashblocks.conductor.proposals import append_command, appended_frame, seal_command
 from flashblocks.conductor.publishing import open_block_frames
-from flashblocks.raft.node import RaftNode
-from flashblocks.raft.settings import RaftSettings
+from flashblocks.conductor.successors import PeerReports
 from flashblocks.replicated_state.commands import (
     TRACE_CONTEXT_CHARACTERS_MAX,
     Accepted,
@@ -23,8 +21,6 @@ from flashblocks.replicated_state.commands import (
 from flashblocks.replicated_state.standalone import StandaloneStateMachine, append_commands_for, seal_command_for
 from flashblocks.wire.engine import Envelope, envelope_to_bytes
 from tests.conductor.chain_builder import GENESIS, NODE, ChainBuilder
-from tests.ports import free_ports
-from tests.waiting import until
 
 
 def chain_with_open_block() -> ChainBuilder:
@@ -78,8 +74,31 @@ def test_block_without_flashblocks_is_sealed_with_payload() -> None:
     assert (command.number, command.parent_hash, command.payload) == (1, GENESIS, envelope_to_bytes(envelope))
 
 
-async def test_readmission_reproduces_standalone_chain() -> None:
-    blocks = READMITTED_WITH_FLASHBLOCKS_MAX + 5
+def adopt(quorum: ChainBuilder, head: tuple[int, bytes], envelopes, standalone=None) -> bool:
+    """Let node b claim epoch 9 and adopt blocks. Its execution client has `envelopes`."""
+    machine = quorum.state_machine
+    machine.apply(Claim(9, "b"))
+
+    def status() -> RaftStatus:
+        return RaftStatus(replicated_state=machine.state, is_raft_leader=True, epoch_min=10)
+
+    context = StepContext("b", PeerReports([]), status())
+    adopter = BlockAdopter(context)
+    result = adopter.start(AdoptBlocksAction(9, *head), standalone)
+    while result is None:
+        (request,) = context.actions
+        if isinstance(request, FetchBlockAction):
+            envelope = envelopes.get(request.number)
+            event = BlockFetchedEvent(request, envelope and envelope_to_bytes(envelope))
+        else:
+            event = ProposalResultEvent(request, machine.apply(request.command)[0])
+        context.start_step(status(), 0.0, lambda: 0.0)
+        result = adopter.on_result(event)
+    return result.ok
+
+
+def test_readmission_reproduces_standalone_chain() -> None:
+    blocks = ADOPTED_WITH_FLASHBLOCKS_MAX + 5
     quorum = chain_with_open_block()
     source = chain_with_open_block()
     standalone = StandaloneStateMachine(quorum.state_machine.state, [], "b")
@@ -97,66 +116,24 @@ async def test_readmission_reproduces_standalone_chain() -> None:
         standalone.apply(command)
     assert standalone.state.head == source.state_machine.head
 
-    async def fetch(number: int) -> None:
-        raise AssertionError(f"block {number} is retained and must not be fetched")
-
-    quorum.state_machine.apply(Claim(9, "b"))
-    commands = [command async for _, command in readmission_commands(standalone, 2, 9, "b", fetch)]
-    assert all(isinstance(quorum.state_machine.apply(command)[0], Accepted) for command in commands)
+    assert adopt(quorum, standalone.state.head, {}, standalone.chain), "retained blocks are not fetched"
     quorum.state_machine.check_invariants()
     assert quorum.state_machine.head == source.state_machine.head
     assert quorum.state_machine.open_block.block_hash == source.state_machine.open_block.block_hash
     by_flashblocks = [block.number for block in quorum.state_machine.state.sealed_blocks if not block.fallback]
     last = source.state_machine.head[0]
-    assert by_flashblocks == [1, 2, *range(last - READMITTED_WITH_FLASHBLOCKS_MAX + 1, last)]
+    assert by_flashblocks == [1, 2, *range(last - ADOPTED_WITH_FLASHBLOCKS_MAX + 1, last)]
 
 
 def payload_seal_for(block) -> SealWithPayload:
     return SealWithPayload(3, NODE, block.number, block.parent_hash, block.block_hash, block.payload)
 
 
-def single_node(directory: Path) -> RaftNode:
-    return RaftNode(
-        RaftSettings(
-            node_id=NODE,
-            peers={NODE: f"127.0.0.1:{free_ports(1)[0]}"},
-            data_dir=directory,
-            password=b"p" * 32,
-            genesis_number=0,
-            genesis_hash=GENESIS,
-        )
-    )
-
-
-class FakeExecutionBlocks:
-    """A fake execution client that serves blocks beyond the committed head."""
-
-    def __init__(self, envelopes: dict[int, Envelope]) -> None:
-        self._envelopes = envelopes
-
-    async def fetch(self, number: int) -> Envelope | None:
-        return self._envelopes.get(number)
-
-    async def close(self) -> None:
-        pass
-
-
 @pytest.mark.parametrize(("missing", "adopted", "head"), [(None, True, 3), (2, False, 1)])
-async def test_blocks_built_under_override_are_adopted_in_order(
-    tmp_path: Path, missing: int | None, adopted: bool, head: int
-) -> None:
-    source = ChainBuilder()
+def test_blocks_built_under_override_are_adopted_in_order(missing: int | None, adopted: bool, head: int) -> None:
+    source, quorum = ChainBuilder(), ChainBuilder()
     for _ in range(3):
         source.add_fallback_block()
     envelopes = {number: envelope for number, envelope in source.envelopes.items() if number != missing}
-    node = single_node(tmp_path)
-    await node.start()
-    try:
-        await until(lambda: node.is_leader, "the only node leads")
-        await node.propose(Claim(5, NODE), 5.0)
-        adopter = BlockAdopter(node, NODE, FakeExecutionBlocks(envelopes), structlog.get_logger())
-        assert (await adopter.adopt(AdoptBlocksAction(5, 3, source.state_machine.head[1]))).ok is adopted
-        assert node.replicated_state.head_number == head
-        await adopter.close()
-    finally:
-        await node.close()
+    assert adopt(quorum, source.state_machine.head, envelopes) is adopted
+    assert quorum.state_machine.head[0] == head

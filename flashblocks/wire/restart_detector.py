@@ -1,13 +1,13 @@
 """Detection of a restarted upstream chain: for long enough, every flashblock is older than those delivered.
 
-This happens when the Raft log is wiped while the proxy keeps running. Epochs, and perhaps block numbers, start over,
-and the proxy would drop the new stream as stale or late forever. A stale leader cannot cause this pattern, because it
+This happens when the Raft log is wiped while a reader keeps running. Epochs, and perhaps block numbers, start over,
+and the reader would drop the new stream as stale or late forever. A stale leader cannot cause this pattern, because it
 commits nothing and so publishes nothing. A replay either ends quickly or arrives on a link opened for it.
 """
 
 import msgspec
 
-from flashblocks.websocket_proxy.events import Key
+Key = tuple[int, int]
 
 
 class SuspectedRestart(msgspec.Struct):

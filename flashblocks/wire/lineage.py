@@ -1,0 +1,106 @@
+"""What a reader of the stream knows about the committed chain. See docs/design/rewinds.md."""
+
+from __future__ import annotations
+
+import msgspec
+
+from flashblocks.wire.frames import RewindFrame, SealedFrame, merge_rewind
+from flashblocks.wire.restart_detector import RestartDetector
+
+HEAD_SILENCE_S = 5.0
+"""How long no newer head must be announced before other evidence of the chain's progress counts."""
+
+
+class Lineage(msgspec.Struct, frozen=True):
+    """The rewinds and the committed head. Its inputs may be late or repeated. Epoch 0 means a stream without epochs.
+
+    Attributes:
+        rewind_epoch: The epoch of the newest rewind, or 0.
+        era: The era that the newest rewind began.
+        head: The highest (epoch, number) that was announced. That pair only grows along the Raft log.
+    """
+
+    rewind_epoch: int = 0
+    era: int = 0
+    rewinds: tuple[RewindFrame, ...] = ()
+    head: SealedFrame | None = None
+
+    def is_new(self, frame: RewindFrame | SealedFrame) -> bool:
+        """Return whether a rewind or a head is newer than those that are known."""
+        if isinstance(frame, RewindFrame):
+            return frame.epoch > self.rewind_epoch
+        is_higher = self.head is None or (frame.epoch, frame.number) > (self.head.epoch, self.head.number)
+        return is_higher and not self.predates_rewind(frame.epoch)
+
+    def after(self, frame: RewindFrame | SealedFrame) -> Lineage:
+        """Return the lineage that includes a rewind or a head. A rewind makes its target the head."""
+        if not self.is_new(frame):
+            return self
+        if isinstance(frame, SealedFrame):
+            return Lineage(self.rewind_epoch, self.era, self.rewinds, frame)
+        rewound = Lineage(frame.epoch, frame.era, merge_rewind(self.rewinds, frame), self.head)
+        return rewound.after(SealedFrame(frame.number, frame.block_hash, frame.epoch))
+
+    def is_discarded(self, epoch: int, number: int) -> bool:
+        """Return whether a rewind has discarded the block that had this number in `epoch`."""
+        return epoch < self.rewind_epoch and any(epoch < each.epoch and number > each.number for each in self.rewinds)
+
+    def predates_rewind(self, epoch: int) -> bool:
+        """Return whether a report from `epoch` is older than the newest rewind, which may have kept its block."""
+        return 0 < epoch < self.rewind_epoch
+
+    def restarted_in(self, epoch: int) -> Lineage:
+        """Return the lineage after the Raft log was wiped and has reached `epoch` again, so that its rewinds apply."""
+        return Lineage(min(self.rewind_epoch, epoch), self.era)
+
+
+class LineageTracker:
+    """The lineage of a component that keeps data on disk and also reads from execution clients.
+
+    Args:
+        stored: The lineage that the stored data reflects, or None if that is unknown. Such data is taken to reflect
+            the rewinds that are replayed before the first head.
+    """
+
+    def __init__(self, stored: Lineage | None) -> None:
+        self.lineage = stored or Lineage()
+        self.is_dated = stored is not None
+        self._restart_detector = RestartDetector(HEAD_SILENCE_S)
+        self._head_at: float | None = None
+        self._client_heads: dict[str, int] = {}  # since `_head_at`
+
+    def on_rewind(self, now: float, rewind: RewindFrame) -> bool:
+        """Record a rewind, and return whether the component's data is known to predate it."""
+        head = self.lineage.head
+        return self._advance(now, rewind) and self.is_dated and (head is None or head.epoch < rewind.epoch)
+
+    def on_head(self, now: float, head: SealedFrame) -> bool:
+        """Record a committed head, and return whether it is new."""
+        self.is_dated = True
+        known = self.lineage.head
+        is_older = head.epoch < (self.lineage.rewind_epoch if known is None else known.epoch)
+        if is_older and self._restart_detector.observe(head.epoch, (head.number, 0), now):
+            self.lineage = self.lineage.restarted_in(head.epoch)
+        return self._advance(now, head)
+
+    def _advance(self, now: float, frame: RewindFrame | SealedFrame) -> bool:
+        before, self.lineage = self.lineage, self.lineage.after(frame)
+        if self.lineage is not before:
+            self._head_at = now
+            self._client_heads.clear()
+            self._restart_detector.clear()
+        return self.lineage is not before
+
+    def trusts_client(self, now: float, client: str, number: int) -> bool:
+        """Record the height of a client's head, and return whether to follow that head although it was not announced.
+
+        After a rewind, a client serves the discarded blocks until it has followed, which can take minutes. So it is
+        trusted only while the stream is silent and its chain grows, which a discarded one does not.
+        """
+        if not self.lineage.rewind_epoch:
+            return True
+        if self._head_at is None:
+            self._head_at = now
+        has_grown = number > self._client_heads.get(client, number)
+        self._client_heads[client] = number
+        return has_grown and now - self._head_at > HEAD_SILENCE_S

@@ -1,0 +1,57 @@
+"""The journal of recently sealed transactions, on a real disk."""
+
+from contextlib import closing
+
+import pytest
+
+from flashblocks.actors.ingress import sealed_journal
+from flashblocks.actors.ingress.journal import JOURNAL_FILE
+from flashblocks.actors.ingress.sealed_journal import SealedJournal
+
+LIMIT = 4
+
+
+@pytest.fixture(autouse=True)
+def small_limit(monkeypatch):
+    monkeypatch.setattr(sealed_journal, "SEALED_TRANSACTIONS_MAX", LIMIT)
+
+
+def record(number):
+    return number, b"transaction %d" % number, bytes([number]) * 20
+
+
+def load(directory):
+    with closing(SealedJournal(directory)) as journal:
+        return journal.load()
+
+
+@pytest.mark.parametrize("per_start", [1, 3, 30])
+def test_keeps_between_one_and_two_limits_of_the_newest_records_in_order(tmp_path, per_start):
+    for first in range(0, 30, per_start):
+        with closing(SealedJournal(tmp_path)) as journal:
+            journal.load()
+            for number in range(first, first + per_start):
+                journal.add([record(number)])
+        end, loaded = first + per_start, load(tmp_path)
+        assert min(LIMIT, end) <= len(loaded) <= 2 * LIMIT
+        assert loaded == [record(number) for number in range(end - len(loaded), end)]
+
+
+def test_replacement_leaves_no_record_of_a_discarded_block(tmp_path):
+    with closing(SealedJournal(tmp_path)) as journal:
+        journal.load()
+        for number in range(7):
+            journal.add([record(number)])
+        journal.replace([record(1)])
+        journal.add([record(2)])
+    assert load(tmp_path) == [record(1), record(2)]
+
+
+async def test_damaged_record_costs_no_other(tmp_path):
+    with closing(SealedJournal(tmp_path)) as journal:
+        journal.load()
+        journal.add(map(record, range(3)))
+        await journal.sync()
+    path = tmp_path / "b" / JOURNAL_FILE
+    path.write_bytes(path.read_bytes().replace(b"transaction 1", bytes(13)))
+    assert load(tmp_path) == [record(0), record(2)]

@@ -1,0 +1,46 @@
+"""The lineage against a model of the Raft log, whose frames arrive late and repeatedly."""
+
+from functools import reduce
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from flashblocks.wire.frames import RewindFrame, SealedFrame
+from flashblocks.wire.lineage import HEAD_SILENCE_S, Lineage, LineageTracker
+from flashblocks.wire.payload_id import era_for_rewind_count, is_earlier_era
+
+
+@given(st.lists(st.integers(-1, 4), max_size=30), st.data())
+def test_lineage_discards_exactly_what_the_log_has_discarded(steps, data):
+    epoch, chain, frames = 1, [], []
+    for depth in steps:  # -1 is a new leader, and 0 to 2 are rewinds
+        if depth > 2:
+            chain.append(SealedFrame(len(chain) + 1, bytes([len(frames)]), epoch))
+            frames.append(chain[-1])
+            continue
+        epoch += 1
+        if depth >= 0:
+            del chain[max(0, len(chain) - depth) :]
+            frames.append(RewindFrame(epoch, len(chain), chain[-1].block_hash if chain else b"", 1, ""))
+    lineage = reduce(Lineage.after, frames, Lineage())
+    assert reduce(Lineage.after, data.draw(st.permutations(frames)), lineage) == lineage
+    sealed = [each for each in frames if isinstance(each, SealedFrame)]
+    assert [each for each in sealed if not lineage.is_discarded(each.epoch, each.number)] == chain
+    if chain:
+        assert (lineage.head.number, lineage.head.block_hash) == (len(chain), chain[-1].block_hash)
+
+
+def test_tracker_follows_a_wiped_raft_log_but_not_a_burst_from_a_lagging_proxy():
+    tracker = LineageTracker(Lineage().after(RewindFrame(50, 10, b"", 1, "")))
+    assert not any(tracker.on_head(100.0, SealedFrame(number, b"", 49)) for number in range(11, 40))
+    followed = [tracker.on_head(200.0 + second, SealedFrame(60 + second, b"", 1)) for second in range(9)]
+    assert followed.index(True) == HEAD_SILENCE_S and not tracker.lineage.is_discarded(1, 70)
+    assert tracker.on_rewind(210.0, RewindFrame(2, 65, b"", 1, ""))
+
+
+def test_eras_are_ordered_across_their_wrap():
+    for count in range(1, 80):
+        era = era_for_rewind_count(count)
+        earlier = [era_for_rewind_count(each) for each in range(max(0, count - 15), count)]
+        assert all(is_earlier_era(each, era) and not is_earlier_era(era, each) for each in earlier)
+        assert not is_earlier_era(era, era) and not is_earlier_era(-1, era) and not is_earlier_era(era, -1)
