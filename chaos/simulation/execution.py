@@ -99,7 +99,8 @@ class ExecutionLayer:
         self._directory = TemporaryDirectory(
             prefix="flashblocks-simulation-", dir=MEMORY_DIRECTORY if in_memory else None
         )
-        self._root = Path(self._directory.name)
+        self._root = Path(self._directory.name, "data")  # a store's last three path parts set its checkpoint interval
+        self._root.mkdir()
         genesis = default_genesis(
             timestamp=GENESIS_TIME_S, jovian_time=0, karst_time=fork_at, denim_time=single_flashblock_from
         )

@@ -10,7 +10,7 @@ import mmap
 import os
 import shutil
 import threading
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice, pairwise
 from pathlib import Path
 from typing import Final
@@ -71,6 +71,7 @@ class Database:
         self.path = path
         self.damage: str | None = None
         """The first corruption that was found."""
+        self.on_damage: Callable[[str], object] = lambda damage: None
         self._map_lock = threading.Lock()  # held by readers, because remapping invalidates their transactions
         self._write_lock = threading.Lock()
         self._reads = 0
@@ -110,6 +111,7 @@ class Database:
         """Record that the file is damaged, and return the error to raise."""
         message = f"{self.path}: the database is damaged: {reason}"
         self.damage = self.damage or message
+        self.on_damage(message)
         return StoreCorrupt(message)
 
     def get(self, key: bytes) -> bytes | None:

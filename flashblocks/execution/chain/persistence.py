@@ -148,6 +148,10 @@ class ChainPersistence:
         chain.finalized_hash = recovered.forkchoice.finalized
         self._blocks = len(recovered.canonical) - 1
         self._changes = recovered.changes
+        # The read that finds the damage may end the process before `maintain` runs, and again after each restart.
+        self.files.database.on_damage = self.request_repair
+        if self.has_peers:
+            self.store.on_damage = self.request_repair
         return chain
 
     def close(self) -> None:

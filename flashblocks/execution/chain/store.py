@@ -118,6 +118,7 @@ class ChainStore:
         self.dropped_bytes = 0  # torn or corrupt bytes truncated from the end of the log at opening
         self.loss: str | None = None  # where synced records were found missing at opening
         self.damage: str | None = None  # the last corrupt record that was read
+        self.on_damage: Callable[[str], object] = lambda damage: None
         self.sync_error: StoreError | None = None  # once it is set, the log must be opened again
         self.segment_size_bytes_max = segment_size_bytes_max
         self._files: dict[int, int] = {}  # segment number → file descriptor
@@ -398,6 +399,7 @@ class ChainStore:
     def _corrupt(self, position: int) -> StoreCorrupt:
         segment, offset = _split(position)
         self.damage = f"{self.directory / _segment_name(segment)}: corrupt record at byte {offset}"
+        self.on_damage(self.damage)
         return StoreCorrupt(self.damage)
 
     def _read_frame(self, position: int) -> tuple[int, bytes, int]:

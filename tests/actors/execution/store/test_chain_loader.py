@@ -102,6 +102,24 @@ def test_damaged_database_is_rebuilt_from_the_log(tmp_path: Path, kind: str) -> 
     persistence.close()
 
 
+@pytest.mark.parametrize(("file", "number"), [("state.mdb", 3), ("blocks-00000000.log", 2)])
+def test_store_is_repaired_if_the_failed_read_ends_the_process(tmp_path, monkeypatch, file, number):
+    monkeypatch.setattr("flashblocks.execution.chain.store.DELTA_DEPTH_MAX", 1)  # so that the head needs no old record
+    write_checkpointed_chain(tmp_path)
+    path = tmp_path / "chain" / file
+    path.write_bytes(
+        path.read_bytes().replace(BLOCKS[number - 1].hash, BLOCKS[number].hash, 1 if "log" in file else -1)
+    )
+    persistence, chain = open_chain(GENESIS, tmp_path, LOG)
+    with pytest.raises(StoreCorrupt):
+        read_everything(chain)
+    persistence.close()
+    persistence, chain = open_chain(GENESIS, tmp_path, LOG)
+    numbers = range(1, chain.head.number + 1)
+    assert [chain.by_number(number).block() for number in numbers] == BLOCKS[: len(numbers)] != []
+    persistence.close()
+
+
 def test_log_that_lost_checkpointed_blocks_opens_at_its_last_block(tmp_path: Path) -> None:
     write_checkpointed_chain(tmp_path)
     log = tmp_path / "chain" / "blocks-00000000.log"
