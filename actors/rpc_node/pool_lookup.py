@@ -93,7 +93,8 @@ class PoolLookup:
     async def _query_ingress(self, ingress: RpcClient, sender: bytes, nonce: int) -> int | None:
         # A hung ingress costs only the first query the full timeout.
         timeout_s = INGRESS_QUERY_S_MAX if ingress.url in self._unresponsive else INGRESS_NONCE_S_MAX
-        result = await query_nonce(ingress, "ingress_nextNonce", sender, quantity(nonce), timeout_s)
+        era = () if (position := self._position()) is None else (quantity(position.era),)
+        result = await query_nonce(ingress, "ingress_nextNonce", sender, quantity(nonce), *era, timeout_s=timeout_s)
         if result is None:
             self._unresponsive.add(ingress.url)
         else:

@@ -22,10 +22,10 @@ class DevChainPosition(NamedTuple):
     """Returns whether the block with this number and hash is known to be committed."""
 
 
-async def query_nonce(client: RpcClient, method: str, sender: bytes, argument: str, timeout_s: float) -> int | None:
-    """Call `method(sender, argument)` and return the nonce, or None if the call fails."""
+async def query_nonce(client: RpcClient, method: str, sender: bytes, *arguments: str, timeout_s: float) -> int | None:
+    """Call `method(sender, *arguments)` and return the nonce, or None if the call fails."""
     try:
-        return to_int(await client.call(method, data(sender), argument, timeout_s=timeout_s))
+        return to_int(await client.call(method, data(sender), *arguments, timeout_s=timeout_s))
     except (RpcNoResponse, RpcRejected, WireError):
         return None
 
@@ -33,7 +33,7 @@ async def query_nonce(client: RpcClient, method: str, sender: bytes, argument: s
 async def pending_nonce(client: RpcClient, sender: bytes, position: DevChainPosition | None) -> int | None:
     """Return the sender's `pending` nonce at an execution client; None if that fails, or the client is not current."""
     if position is None:
-        return await query_nonce(client, "eth_getTransactionCount", sender, "pending", POOL_QUERY_S_MAX)
+        return await query_nonce(client, "eth_getTransactionCount", sender, "pending", timeout_s=POOL_QUERY_S_MAX)
     calls = [("flashblocks_status", ()), ("eth_getTransactionCount", (data(sender), "pending"))]
     try:
         status, nonce = (each and each[0] for each in await call_batch(client, calls, POOL_QUERY_S_MAX))

@@ -13,6 +13,7 @@ from flashblocks.chaos.history import FlashblockSeen, ObservedBlock, PendingRead
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.evaluation import STALLED, silences
+from flashblocks.chaos.simulation.execution import CLIENTS
 from flashblocks.chaos.simulation.fault_injector import POISON_BLOCK_HASH
 from flashblocks.chaos.simulation.raft_rules import LEADERSHIP_SPIN
 from flashblocks.chaos.simulation.schedule import INGRESS, LEADER, FaultPlan
@@ -145,6 +146,31 @@ def drop_while_the_ingress_is_away(leave, come_back):
 @pytest.mark.parametrize("absence", [("kill", "start"), ("pause", "wake")], ids=["restart", "hang"])
 def test_transactions_that_a_development_chain_drops_while_the_ingress_is_away_are_never_mined(absence):
     assert drop_while_the_ingress_is_away(*absence) == (set(), set())
+
+
+def test_ingress_that_has_missed_a_rewind_of_a_development_chain_is_not_asked_for_the_next_nonce():
+    scenario = Scenario(rewindable=True)
+    scenario.until(lambda: scenario.clock.now > 2 and any(each.included_in is None for each in scenario.outbox.table))
+    dropped = next(each.transaction for each in scenario.outbox.table if each.included_in is None)
+    scenario.slots[CLIENTS].component.sending = False
+    scenario.wait(0.01)
+    scenario.act("kill", INGRESS)
+    scenario.rewind(scenario.state.head_number)
+    scenario.wait(0.2)
+    scenario.act("kill", *faults.PROXIES)
+    scenario.act("start", INGRESS)
+    scenario.wait(0.3)
+    assert scenario.outbox.table.next_nonce(dropped.sender, dropped.nonce) > dropped.nonce
+    node, nonces = scenario.slots["rpc-0"], []
+
+    async def ask():
+        nonces.append(await node.component._sender._lookup.next_nonce(dropped.sender, dropped.nonce))
+
+    with scenario.clock.as_running_loop():
+        node.process.spawn(ask())
+    scenario.until(lambda: nonces)
+    scenario.act("start", *faults.PROXIES)
+    assert (nonces, scenario.finish()) == ([dropped.nonce], set())
 
 
 def test_catches_an_ingress_that_takes_a_missed_rewind_for_a_replay(monkeypatch):
