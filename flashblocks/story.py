@@ -6,6 +6,7 @@ Object identity is preserved by numbering objects, because cores match a respons
 
 from __future__ import annotations
 
+import dataclasses
 import math
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -334,6 +335,9 @@ class _Decoder:
             )
             return instance
         instance = self._known[number] = object.__new__(kind)
+        for field in dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ():  # it may lack newer ones
+            if field.default is not dataclasses.MISSING:
+                object.__setattr__(instance, field.name, field.default)
         for name, each in fields.items():
             value = self.decode(each)
             with suppress(AttributeError):

@@ -42,7 +42,7 @@ class Program(msgspec.Struct, frozen=True):
 RETH: Final = """{program} node --datadir={data_dir} --chain={genesis_path} --authrpc.addr={engine_host}
     --authrpc.port={engine_port} --authrpc.jwtsecret={jwt_secret_path} --http --http.addr={host}
     --http.port={rpc_port} --http.api=eth,net,web3,debug,txpool,miner --disable-discovery --port=0 --ipcdisable
-    --rollup.disable-tx-pool-gossip --addr={host} --nat=none"""
+    --rollup.disable-tx-pool-gossip --addr={host} --nat=none --log.file.max-files=0"""
 GETH_CONFIG: Final = "geth.toml"
 KNOWN_PROGRAMS: Final[Mapping[str, Mapping[str, Program]]] = {
     "op-node": {

@@ -61,6 +61,11 @@ class BuilderStream:
         """Whether the connection to the builder is open."""
         return self._link.connected
 
+    @property
+    def is_external(self) -> bool:
+        """Whether the builder is connected, and streams JSON."""
+        return self._link.connected and not self._link.speaks_frames
+
     async def start(self) -> None:
         """Start connecting. The builder need not be running yet."""
         await self._link.start()

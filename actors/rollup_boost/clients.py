@@ -42,7 +42,7 @@ from flashblocks.wire.frames import (
 )
 from flashblocks.wire.hexadecimal import WireError, data, to_int
 
-UNSUPPORTED_PATH_STATUSES = (404, 405)
+UNSUPPORTED_PATH_STATUSES = (404, 405, 415)  # reth ignores the path, and refuses a body that is not JSON
 HTTP_IN_PROGRESS = 202
 FRAME_OVERHEAD_BYTES_MAX = 4_096  # a frame's size excluding its body
 NO_RESPONSE_ERROR_CODE = 13

@@ -167,11 +167,12 @@ class EngineProxy:
         finally:
             self._metrics.observe("forward_duration", time.perf_counter() - started, **labels)
 
-    def resume_builder(self, payload_id: bytes) -> None:
+    def resume_builder(self, payload_id: bytes, attributes: PayloadAttributes | None) -> None:
         """Repeat this payload's forkchoice update to the builder, in order with the other builder calls."""
         update = self._updates.get(payload_id)
         if update is not None:
             params, traceparent = update
+            params = params if attributes is None else [params[0], attributes.to_json()]
             self._log.info("builder reconnected; resuming block", payload_id=data(payload_id), traceparent=traceparent)
             self._spawn(self._repeat_forkchoice(params, payload_id, traceparent))
 
@@ -263,7 +264,8 @@ class EngineProxy:
         if to_builder:
             # Not awaited: a slow or hung builder must not delay the block. Its payload id is assumed to equal ours
             # until it responds.
-            self._spawn(self._forkchoice_to_builder(params, identifier))
+            resumed = forward.builder_attributes
+            self._spawn(self._forkchoice_to_builder([state, resumed.to_json()] if resumed else params, identifier))
         if requested is not None and requested.required_tx:  # only the builder may build it
             return {"payloadStatus": PayloadStatus(VALID, forkchoice.head).to_json(), "payloadId": data(identifier)}
         response = await call_l2()
@@ -308,14 +310,13 @@ class EngineProxy:
 
     async def _get_payload_checking_fork(self, version: int, identifier: Any) -> Any:
         """Serve getPayload, but reject a version that the fallback EL reports as unsupported in the block's fork."""
-        if version == PAYLOAD_VERSION_NEWEST:
-            return await self._get_payload(version, identifier)
-        response, unsupported = await asyncio.gather(
-            self._get_payload(version, identifier), self._is_version_unsupported(version, identifier)
-        )
-        if unsupported:
+        payload = await self._get_payload(version, identifier)
+        if payload.envelope is None:
+            return payload.raw
+        # Not at the same time, because op-reth fails the second of two concurrent calls for one payload.
+        if version != PAYLOAD_VERSION_NEWEST and await self._is_version_unsupported(version, identifier):
             raise RpcError(UNSUPPORTED_FORK, "Unsupported fork")
-        return response
+        return payload.envelope.to_get_payload_response(version)
 
     async def _is_version_unsupported(self, version: int, identifier: Any) -> bool:
         try:
@@ -327,7 +328,7 @@ class EngineProxy:
             pass  # a slow or unreachable client says nothing about the fork
         return False
 
-    async def _get_payload(self, version: int, identifier: Any) -> Any:
+    async def _get_payload(self, version: int, identifier: Any) -> _Payload:
         client_id = to_bytes(identifier, 8, "payloadId")
         token = next(self._tokens)
         future: asyncio.Future[_Payload] = asyncio.get_running_loop().create_future()
@@ -357,7 +358,7 @@ class EngineProxy:
             version=version,
             **_trace_headers(),
         )
-        return payload.raw if payload.envelope is None else payload.envelope.to_get_payload_response(version)
+        return payload
 
     async def _fetch_client_payloads(self, action: FetchClientPayloadsAction) -> None:
         version = self._versions.get(action.token, 4)

@@ -17,6 +17,7 @@ class ForwardForkchoiceAction(BaseAction, frozen=True):
 
     `attributes` and `payload_id` are the ones to use; they may differ from those that op-node sent. `era` is set
     if the update rewinds a development chain, so that the clients enter the new era before its first block.
+    `builder_attributes` replace `attributes` for an external builder that takes over inside a block.
     """
 
     token: int
@@ -24,6 +25,7 @@ class ForwardForkchoiceAction(BaseAction, frozen=True):
     attributes: PayloadAttributes | None = None
     payload_id: bytes = b""
     era: int = 0
+    builder_attributes: PayloadAttributes | None = None
 
 
 class ApplyFlashblockAction(BaseAction, frozen=True):
@@ -62,9 +64,13 @@ class RequestResendAction(BaseAction, frozen=True):
 
 
 class ResumeBuilderAction(BaseAction, frozen=True):
-    """Repeat this block's forkchoice update to a builder that has reconnected and caught up."""
+    """Repeat this block's forkchoice update to a builder that has reconnected and caught up.
+
+    `attributes` replace those of the update.
+    """
 
     payload_id: bytes
+    attributes: PayloadAttributes | None = None
 
 
 class FetchClientPayloadsAction(BaseAction, frozen=True):

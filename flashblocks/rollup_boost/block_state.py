@@ -8,6 +8,8 @@ a committed flashblock replaces a different one at its index, and everything aft
 import enum
 from dataclasses import dataclass, field
 
+import msgspec
+
 from flashblocks.rollup_boost.selection import ExecutionMode
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.dialects import is_resumable
@@ -88,6 +90,17 @@ class ExecutionCursor:
         self.retries_exhausted = False
 
 
+class ExternalBuild(msgspec.Struct, frozen=True):
+    """What an external builder has streamed so far under one of its payload ids."""
+
+    payload_id: bytes = b""
+    flashblocks: int = 0
+    transactions: tuple[bytes, ...] = ()
+
+
+NO_BUILD = ExternalBuild()
+
+
 @dataclass(slots=True)
 class BlockState:
     """The state of one payload id, created by a local forkchoice update or by another group's committed flashblock."""
@@ -121,6 +134,8 @@ class BlockState:
     out_of_order: dict[int, tuple[FlashblockFrame, Flashblock]] = field(default_factory=dict)
     fallback_cursor: ExecutionCursor = field(default_factory=ExecutionCursor)
     builder_cursor: ExecutionCursor = field(default_factory=ExecutionCursor)
+    external_build: ExternalBuild = NO_BUILD
+    is_resumed: bool = False  # an external builder was given the block's transactions as forced ones
 
     def release_caches(self) -> None:
         """Free decoded bodies and execution results once the block is done and the builder has executed all of it.

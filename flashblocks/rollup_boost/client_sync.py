@@ -5,6 +5,7 @@ The fallback EL executes every received flashblock to validate it. The builder r
 
 from collections.abc import Sequence
 
+from flashblocks.rollup_boost import external_builder
 from flashblocks.rollup_boost.actions import ApplyFlashblockAction, IncrementCounterAction, ResumeBuilderAction
 from flashblocks.rollup_boost.block_state import BlockState, ExecutionCursor, FlashblockStage
 from flashblocks.rollup_boost.context import CoreContext
@@ -98,7 +99,8 @@ def resume_builder(context: CoreContext, block: BlockState) -> None:
     in_sync = block.builder_cursor.next_index == block.committed_count == len(block.entries)
     if block.payload_id == context.blocks.current_id and in_sync:
         block.builder_reconnected = False
-        context.actions.append(ResumeBuilderAction(block.payload_id))
+        attributes = external_builder.resume(block) if context.is_builder_external else None
+        context.actions.append(ResumeBuilderAction(block.payload_id, attributes))
 
 
 def on_apply_result(context: CoreContext, event: ApplyResultEvent) -> None:
@@ -143,6 +145,8 @@ def on_peer_event(
     match event:
         case ClientConnectionEvent(target, up):
             peer.on_connection(up)
+            if up and target is EngineTarget.BUILDER:
+                context.is_builder_external = event.is_external
             if up:
                 _reset_cursors(context, target, from_start=True)
                 for block in context.blocks:

@@ -28,6 +28,7 @@ class CoreContext:
     must_resend_health: bool = False  # send the health to the conductor even if it is unchanged
     builder_last_seen_s: float = 0.0  # time of the builder's latest flashblock, or of becoming the leader
     actions: list[Action] = field(default_factory=list)
+    is_builder_external: bool = False  # it streamed JSON when it was last connected
 
     def peer(self, target: EngineTarget) -> PeerHealth:
         """Return the health record of an execution client."""

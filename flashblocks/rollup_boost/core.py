@@ -10,7 +10,7 @@ Every event ends in `_advance`, which scans the unsettled blocks and emits the a
 (level-triggered).
 """
 
-from flashblocks.rollup_boost import actions, client_sync, events, fallback_building
+from flashblocks.rollup_boost import actions, client_sync, events, external_builder, fallback_building
 from flashblocks.rollup_boost.block_registry import BlockRegistry
 from flashblocks.rollup_boost.block_resumption import with_era, with_open_block_attributes
 from flashblocks.rollup_boost.block_state import BlockState, FlashblockStage
@@ -23,8 +23,9 @@ from flashblocks.rollup_boost.selection import ExecutionMode, should_send_to_bui
 from flashblocks.rollup_boost.slow_flashblocks import is_slow_flashblock_pending, record_heartbeat
 from flashblocks.rollup_boost.validation import ValidationOutcome, validate_flashblock
 from flashblocks.story import Story
-from flashblocks.wire.flashblock import Flashblock
-from flashblocks.wire.frames import FlashblockFrame, RewindFrame
+from flashblocks.wire.dialects import has_hashes
+from flashblocks.wire.flashblock import Flashblock, encode_body
+from flashblocks.wire.frames import FlashblockFrame, RewindFrame, build_frame
 from flashblocks.wire.lineage import Lineage
 from flashblocks.wire.payload_id import payload_era
 
@@ -182,8 +183,9 @@ class RollupBoostCore:
             block.decode()  # flashblocks that a previous leader committed
             self._early_flashblocks.clear()
         block.sent_to_builder = block.sent_to_builder or to_builder
+        resumed = external_builder.resume(block) if to_builder and context.is_builder_external else None
         context.actions.append(
-            actions.ForwardForkchoiceAction(event.token, to_builder, event.attributes, event.payload_id)
+            actions.ForwardForkchoiceAction(event.token, to_builder, event.attributes, event.payload_id, 0, resumed)
         )
 
     def _is_own_subsecond_block(self, block_hash: bytes) -> bool:
@@ -224,13 +226,24 @@ class RollupBoostCore:
         if block.done or block.payload_id != self.blocks.current_id:
             context.count("flashblocks_late", "late", f"block {frame.number} index {frame.index}")
             return
+        if not context.is_builder_external:
+            self._accept_if_valid(block, frame, flashblock)
+        elif not has_hashes(flashblock.diff.state_root):
+            context.record_violation(block, "no_state_root", "remove the builder's --flashblocks.disable-state-root")
+        elif (fitted := external_builder.fit(block, flashblock)) is None:
+            context.count("flashblocks_late", "superseded", f"index {frame.index} adds nothing to the block")
+        else:
+            self._accept_if_valid(block, build_frame(fitted, encode_body(fitted), frame.parent_hash), fitted)
+
+    def _accept_if_valid(self, block: BlockState, frame: FlashblockFrame, flashblock: Flashblock) -> None:
+        context = self.context
         result = validate_flashblock(block, frame, flashblock)
         match result.outcome:
             case ValidationOutcome.ACCEPT:
                 block.append_from_builder(frame, flashblock, context.now)
                 buffered = block.out_of_order.pop(len(block.entries), None)
                 if buffered is not None:
-                    self._on_flashblock(*buffered)
+                    self._accept_if_valid(block, *buffered)
             case ValidationOutcome.BUFFER:
                 block.out_of_order[frame.index] = (frame, flashblock)
                 context.count("extend_payload_errors", result.reason, result.detail)

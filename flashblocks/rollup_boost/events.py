@@ -61,10 +61,11 @@ class EngineCallFinishedEvent(BaseEvent, frozen=True):
 
 
 class ClientConnectionEvent(BaseEvent, frozen=True):
-    """The connection that monitors a client's liveness opened or closed."""
+    """The connection that monitors a client's liveness opened or closed. An external builder streams JSON on it."""
 
     target: EngineTarget
     up: bool
+    is_external: bool = False
 
 
 class HeadPolledEvent(BaseEvent, frozen=True):
