@@ -48,7 +48,8 @@ def read_password(path: Path) -> bytes:
     secret = content.strip()
     if len(secret) < PASSWORD_BYTES_MIN:
         raise RaftSettingsError(
-            f"raft password in {path} has {len(secret)} bytes, at least {PASSWORD_BYTES_MIN} needed"
+            f"raft password in {path} has {len(secret)} bytes, at least {PASSWORD_BYTES_MIN} needed; "
+            "surrounding white space does not count, so generate one with: openssl rand -hex 32"
         )
     return secret
 

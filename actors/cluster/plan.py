@@ -469,6 +469,8 @@ class _PlanBuilder:
         }
         if spec_for_group(self.options.seats.get("rollup-boost", []), group):
             settings["rollup_boost_debug_url"] = http_url(self.placement.inner, own.rollup_boost_debug)
+        if spec_for_group(self.options.seats.get("builder", []), group):
+            settings["builder_url"] = http_url(self.placement.inner, own.builder_engine)
         addresses = Addresses(
             rpc=http_url(host, own.conductor_rpc),
             ws=ws_url(host, own.conductor_ws, "/ws"),

@@ -77,7 +77,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     rewind_count: int | None = None
     clock_ahead_s: float = 0.0  # of the majority's time
     forks: str = ""
-    problems: list[str] = []  # with the configuration of upstream's programs
+    problems: list[str] = []
     last_failover: Failover | None = None
     raft: RaftStatus = msgspec.field(default_factory=RaftStatus)
     raft_peers: list[str] = []

@@ -21,19 +21,22 @@ from flashblocks.actors.component.dev_chain import is_dev_genesis_file
 from flashblocks.actors.component.restored_data import read_restore_rewind, read_restored_head
 from flashblocks.actors.component.secret_files import follow_secret
 from flashblocks.actors.component.switches import SwitchStore
+from flashblocks.actors.conductor.builder_watch import BuilderWatch
 from flashblocks.actors.conductor.clock_guard import ClockGuard
 from flashblocks.actors.conductor.control import ControlLoop, health_limits
 from flashblocks.actors.conductor.engine_calls import EngineCalls
 from flashblocks.actors.conductor.metrics import ConductorMetrics
-from flashblocks.actors.conductor.miner_relay import MinerRelay
+from flashblocks.actors.conductor.miner_relay import MERGE_METHOD, MinerRelay
 from flashblocks.actors.conductor.neighbours import NeighbourCheck
 from flashblocks.actors.conductor.op_node_client import QUERY_S_MAX, OpNodeClient
 from flashblocks.actors.conductor.op_node_repair import OpNodeRepair
+from flashblocks.actors.conductor.peer_client import PeerClient, admit_peers
 from flashblocks.actors.conductor.peers import QUERY_S_MAX as PEER_S_MAX
 from flashblocks.actors.conductor.peers import PeerPoller
+from flashblocks.actors.conductor.problems import RefusedCallers, describe_group
 from flashblocks.actors.conductor.protocol_limit import ProtocolLimit
 from flashblocks.actors.conductor.raft_supervisor import RaftSupervisor
-from flashblocks.actors.conductor.rewind_check import RewindCheck
+from flashblocks.actors.conductor.rewind_check import OLDEST_METHOD, RewindCheck
 from flashblocks.actors.conductor.rewinds import RewindRpc
 from flashblocks.actors.conductor.rollup_boost_client import RollupBoostClient
 from flashblocks.actors.conductor.rpc import ConductorRpc
@@ -48,7 +51,6 @@ from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_met
 from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.conductor import events
-from flashblocks.conductor.sealing_strategies import UpstreamStrategy
 from flashblocks.raft.channel import check_tls_policy
 from flashblocks.raft.leader_loss import LeaderLoss
 from flashblocks.raft.node import RaftCallbacks, RaftNode
@@ -57,7 +59,7 @@ from flashblocks.replicated_state.commands import StateChange
 from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.wire.frames import Frame, RewindFrame
 from flashblocks.wire.hexadecimal import to_bytes
-from flashblocks.wire.jwt import derive_stream_secret
+from flashblocks.wire.jwt import derive_peer_secret, derive_stream_secret
 
 EXECUTION_S_MAX = 0.5
 SHUTDOWN_TRANSFER_S_MAX = 1.0
@@ -97,11 +99,15 @@ class Conductor:
             self.raft, stages, settings.name, settings.genesis_path, settings.block_time_s, platform.monotonic, log
         )
         self._secret = read_jwt_secret(settings.jwt_secret_path)
+        self._peer_secret = derive_peer_secret(raft_settings.password)
         self._create_streams(restore, registry)
         self._create_control(raft_settings.genesis_number)
         self._create_peer_links()
         self._create_servers(registry)
         self._lifeline = platform.lifeline(settings.op_node_url, self._on_op_node_connection)
+        self.builder_watch = None
+        if settings.builder_url:
+            self.builder_watch = BuilderWatch(settings.builder_url, self._secret, self.control, platform, log)
 
     def _create_streams(self, restore: RewindFrame | None, registry: CollectorRegistry) -> None:
         """Create the link on which rollup-boost submits flashblocks, and the stream that publishes them."""
@@ -146,7 +152,9 @@ class Conductor:
         self.op_node = OpNodeClient(op_node, self.trace.headers, self.clock.quorum_time, log, self.trace.on_imported)
         self.engine = EngineClient(platform.rpc_client(settings.rollup_boost_url, jwt_secret=secret))
         self.execution = platform.rpc_client(settings.execution_url, jwt_secret=secret, timeout_s=EXECUTION_S_MAX)
-        own_blocks = platform.backfill([settings.execution_url] if settings.execution_url else [], log)
+        own_blocks = platform.backfill(
+            [settings.execution_url] if settings.execution_url else [], log, jwt_secret=secret
+        )
         self._peer_blocks = platform.backfill(settings.peer_execution_urls, log)
         self.op_node_repair = OpNodeRepair(self.op_node, self.engine, self.execution, self._peer_blocks, log)
         query_client = partial(platform.rpc_client, timeout_s=settings.rollup_boost_healthcheck_timeout_s)
@@ -218,16 +226,15 @@ class Conductor:
         )
         self.rewinds = RewindRpc(self.state_selector, self.control, self._rewind_check)
         commit = {"conductor_commitUnsafePayload": self.control.commit_unsafe_payload}
+        unguarded = self.rpc.methods() | self.protocol.methods() | commit
+        methods = guard_operator_methods(unguarded, secret, settings.operator_addresses) | self.rewinds.methods(secret)
+        for name, method in (MERGE_METHOD, self.miner_relay.merge), (OLDEST_METHOD, self._rewind_check.oldest_state):
+            methods[name] = admit_peers(self._peer_secret, method, methods[name])
+        self._refused_callers = RefusedCallers(platform.monotonic, log)
         self.server = platform.rpc_server(
             settings.host,
             settings.rpc_port,
-            {
-                **guard_operator_methods(
-                    self.rpc.methods() | self.protocol.methods() | commit, secret, settings.operator_addresses
-                ),
-                **self.rewinds.methods(secret),
-                "flashblocks_status": self._status_method,
-            },
+            {**self._refused_callers.watch(methods), "flashblocks_status": self._status_method},
             name="conductor",
             log=log,
             probes=self._probes,
@@ -264,6 +271,8 @@ class Conductor:
         self._lifeline.start()
         await self.rollup_boost.start()
         self._start_peer_tasks()
+        if self.builder_watch is not None:
+            self.control.tasks.spawn(self.builder_watch.run(), "watch builder")
         for name, loop in {
             "tick": self.control.run_ticker(),
             "override reminder": self.control.override_executor.run_reminder(),
@@ -287,6 +296,8 @@ class Conductor:
                     await self.control.transfer(None, "conductor shutting down")
         await self.control.close()
         await self._lifeline.close()
+        if self.builder_watch is not None:
+            await self.builder_watch.close()
         await self.rollup_boost.close()
         await self.server.close()
         await self.metrics_server.close()
@@ -319,8 +330,9 @@ class Conductor:
     def _polling_clients(self) -> dict[str, RpcClient]:
         return {node: self._platform.rpc_client(url, timeout_s=PEER_S_MAX) for node, url in self._peer_urls.items()}
 
-    def _operator_clients(self) -> dict[str, RpcClient]:
-        return {node: self._platform.rpc_client(url, jwt_secret=self._secret) for node, url in self._peer_urls.items()}
+    def _operator_clients(self) -> dict[str, PeerClient]:
+        secrets = self._peer_secret, self._secret
+        return {node: PeerClient(url, *secrets, self._platform) for node, url in self._peer_urls.items()}
 
     def _start_peer_tasks(self) -> None:
         spawn = self.control.tasks.spawn
@@ -403,21 +415,17 @@ class Conductor:
             "published": self.stream.published_count,
             "subscribers": len(self.stream_server.peers),
             "last_warning": last_warning(self.log),
-            "problems": [*self.neighbours.problems, *self._unused_builder()],
+            "problems": self._problems(),
             "last_failover": self.trace.failover.last_summary,
             "raft": self.raft.status(),
             "raft_peers": sorted(self.settings.raft_peers),
             "raft_joining_peers": sorted(self.settings.raft_joining_peers),
         }
 
-    def _unused_builder(self) -> list[str]:
-        strategy = self.control.core.sealer.strategy
-        if not (isinstance(strategy, UpstreamStrategy) and strategy.withholds_flashblocks):
-            return []
-        cause = f"its execution mode is {strategy.execution_mode}"
-        if strategy.execution_mode in ("", "enabled"):
-            cause = "it prefers the fallback EL's blocks, as it does in dry_run or with --block-selection-policy"
-        return [f"only sealed blocks are published from rollup-boost, because {cause}"]
+    def _problems(self) -> list[str]:
+        builder = None if self.builder_watch is None else self.builder_watch.problem
+        group = describe_group(self.control.core, self.control.unhealthy_for_s, self.op_node_repair.failure, builder)
+        return [*self.neighbours.problems, *self._refused_callers.problems(), *group]
 
     def check(self) -> None:
         """Assert the invariants that hold between events."""

@@ -108,11 +108,13 @@ class ControlLoop:
         self._commits: dict[int, asyncio.Future[str | None]] = {}  # the error, by token
         self._operator_requests: dict[int, asyncio.Future[actions.CompleteOperatorRequestAction]] = {}  # by token
         self._stop_task: asyncio.Task[None] | None = None
+        self._rewind_task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._ticker: asyncio.TimerHandle | None = None  # set while `run_ticker` runs
         self._tick_at = NEVER
         self._operation_started_at = 0.0
         self._health = self.core.control.health
+        self._health_changed_at = 0.0
 
     async def run_ticker(self) -> None:
         """Send the core each tick that is due, until cancelled."""
@@ -159,10 +161,16 @@ class ControlLoop:
             self._set_ticker()
         return decided
 
+    @property
+    def unhealthy_for_s(self) -> float:
+        """How long the group has been unhealthy for its current reason."""
+        return 0.0 if self._health.healthy else self._now() - self._health_changed_at
+
     def _record_state(self) -> None:
         control = self.core.control
         self._metrics.record_control_flags(control.leader, control.health.healthy, control.active)
         if control.health.unhealthy_reason is not self._health.unhealthy_reason:
+            self._health_changed_at = self._now()
             self._log.info(
                 "health", sickness=control.health.unhealthy_reason.name, readiness=control.health.readiness.name
             )
@@ -232,7 +240,7 @@ class ControlLoop:
             case actions.BackfillOpNodeAction():
                 self.tasks.spawn(self._backfill_op_node(action), "backfill op-node")
             case actions.RewindOpNodeAction():
-                self.tasks.spawn(self._rewind_op_node(action), "rewind op-node")
+                self._rewind_task = self.tasks.spawn(self._rewind_op_node(action), "rewind op-node")
             case actions.FindCommonAncestorAction():
                 self.tasks.spawn(self._find_common_ancestor(action), "find common ancestor")
             case actions.FindRewindTargetAction():
@@ -293,6 +301,8 @@ class ControlLoop:
         if isinstance(change, ChainRewound) and not replayed:
             fields = {"above": change.number, "by": change.node, "epoch": change.epoch, "reason": change.reason}
             self._log.error("REWIND: committed; all later blocks are dropped", **fields)
+            if self._rewind_task is not None and self._op_node.is_upstream:
+                self._rewind_task.cancel()  # the core abandons it, and it would keep moving the client to its target
         decided = self.dispatch(events.StateChangedEvent(change, replayed))
         if isinstance(change, EpochClaimed) and change.epoch == self.core.epoch:
             republished = sum(isinstance(action, actions.PublishAction) for action in decided)
@@ -438,18 +448,19 @@ class ControlLoop:
         )
 
     async def _backfill_op_node(self, request: actions.BackfillOpNodeAction) -> None:
-        await self._op_node_repair.backfill(request.below_number, self._read_block)
+        await self._op_node_repair.backfill(request.below_number, self.read_block)
         self.dispatch(events.BackfillFinishedEvent(request))
 
     async def _rewind_op_node(self, request: actions.RewindOpNodeAction) -> None:
         outcome = await self._op_node.rewind(request.number, request.block_hash)
         if outcome is RewindOutcome.UNSUPPORTED:
-            outcome = await self._op_node_repair.rewind(request.number, request.block_hash, self._read_block)
+            outcome = await self._op_node_repair.rewind(request.number, request.block_hash, self.read_block)
         self.dispatch(
             events.RewindOpNodeResultEvent(request, outcome is RewindOutcome.DONE, outcome is RewindOutcome.TIMED_OUT)
         )
 
-    async def _read_block(self, number: int) -> Envelope | None:
+    async def read_block(self, number: int) -> Envelope | None:
+        """Return a committed block from the replicated state, or else the execution client's block of that number."""
         block = self._state_selector.replicated_state.sealed_block(number)
         return await self._own_blocks.fetch(number) if block is None else envelope_of(block)
 

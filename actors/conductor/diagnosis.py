@@ -6,9 +6,10 @@ from collections.abc import Mapping
 from typing import Final
 
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.conductor.context import NEVER
 from flashblocks.conductor.core import ConductorCore
+from flashblocks.conductor.events import BuilderState
 from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.raft.leader_loss import CONDUCTOR, Cause, LeaderLoss
 
@@ -22,10 +23,11 @@ PROBE_LEAD_SLOTS: Final = 1.25
 PROBE_S_MAX: Final = 2.0
 NOT_RESPONDING: Final = "not responding"
 CONNECTION_CLOSED: Final = "connection closed"
+BEHIND: Final = "behind the committed head"
 
 _OP_NODE_REASONS: Final = {
     UnhealthyReason.STARTING: "still starting",
-    UnhealthyReason.LAGGING: "behind the committed head",
+    UnhealthyReason.LAGGING: BEHIND,
     UnhealthyReason.SAFE_HEAD_OLD: "safe head too old",
     UnhealthyReason.FEW_PEERS: "too few peers",
     UnhealthyReason.OTHER_FORKS: "fork times differ from the majority's",
@@ -64,9 +66,13 @@ class Diagnosis:
                 self._tasks.spawn(self._probe(component), "probe")
 
     async def _probe(self, component: str) -> None:
+        client = self._clients[component]
         try:
-            await self._clients[component].get("/healthz", PROBE_S_MAX)
-        except RpcNoResponse:
+            if component == FALLBACK_EL:  # its URL may be rollup-boost's, which answers /healthz itself
+                await client.call("eth_blockNumber", timeout_s=PROBE_S_MAX)
+            else:
+                await client.get("/healthz", PROBE_S_MAX)
+        except (RpcNoResponse, RpcRejected):
             return
         self._unanswered.discard(component)
 
@@ -86,6 +92,8 @@ class Diagnosis:
                 return ROLLUP_BOOST, CONNECTION_CLOSED if core.health.rollup_boost_status is None else NOT_RESPONDING
             case UnhealthyReason.ROLLUP_BOOST_UNHEALTHY:
                 return FALLBACK_EL, self._reported_reason()
+            case UnhealthyReason.ROLLUP_BOOST_PARTIAL if core.is_builder_unready:
+                return BUILDER, CONNECTION_CLOSED if core.builder_state is BuilderState.DOWN else BEHIND
             case UnhealthyReason.ROLLUP_BOOST_PARTIAL:
                 return BUILDER, self._reported_reason()
             case UnhealthyReason.DISK_SLOW:

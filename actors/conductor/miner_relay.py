@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from flashblocks.actors.component.switches import MINER_METHODS, SwitchStore
+from flashblocks.actors.conductor.peer_client import PeerClient
 from flashblocks.actors.conductor.switches import ConductorSwitches, MinerCall
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import Method
@@ -38,7 +39,7 @@ class MinerRelay:
         node: str,
         switches: SwitchStore[ConductorSwitches],
         rollup_boost: RpcClient,
-        peers: list[RpcClient],
+        peers: list[PeerClient],
         clock: Callable[[], float],
         log: Logger,
     ) -> None:
@@ -68,7 +69,7 @@ class MinerRelay:
         if later := {method: call for method, call in calls.items() if call.supersedes(known.get(method))}:
             await self._store(later)
 
-    async def set_peers(self, peers: list[RpcClient]) -> None:
+    async def set_peers(self, peers: list[PeerClient]) -> None:
         """Replace the peers, while `run` is not running."""
         await asyncio.gather(*(client.close() for client in self._peers))
         self._peers = {peer: asyncio.Event() for peer in peers}
@@ -84,7 +85,7 @@ class MinerRelay:
 
     async def close(self) -> None:
         """Close the connections."""
-        await asyncio.gather(*(client.close() for client in (self._rollup_boost, *self._peers)))
+        await asyncio.gather(self._rollup_boost.close(), *(client.close() for client in self._peers))
 
     async def _set(self, method: str, *params: Any) -> Any:
         """Apply a call to this group first: only a call that the execution client accepts is passed on."""
@@ -131,7 +132,7 @@ class MinerRelay:
                 self._applied[method] = call
         return True
 
-    async def _keep_peer_updated(self, peer: RpcClient, changed: asyncio.Event) -> None:
+    async def _keep_peer_updated(self, peer: PeerClient, changed: asyncio.Event) -> None:
         await changed.wait()
         while True:
             changed.clear()

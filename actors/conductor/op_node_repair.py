@@ -21,7 +21,7 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.wire.assembly import attributes_from_flashblock
 from flashblocks.wire.engine import Envelope, ForkchoiceState, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock
-from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes, to_int
+from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 
 BACKFILL_BATCH_BLOCKS: Final = 256
 STALL_S_MAX: Final = 15.0
@@ -30,6 +30,8 @@ TIMEOUT_S_MIN: Final = 0.5
 """An error that took this long may be a timeout, which rollup-boost reports as an error response."""
 SLOW_REWIND_S_MAX: Final = 20.0
 POLL_S: Final = 0.1
+MOVE_ATTEMPTS_MAX: Final = 20
+MOVE_RETRY_S: Final = 0.01  # times the attempt, so about two seconds in all
 CALL_ERRORS: Final = (EngineRejected, EngineNoResponse, RpcRejected, RpcNoResponse, WireError)
 ZERO_HASH: Final = bytes(32)  # leaves the safe and finalized heads unspecified
 
@@ -38,11 +40,16 @@ BlockReader = Callable[[int], Awaitable[Envelope | None]]
 
 
 class OpNodeRepair:
-    """Repair one op-node and its execution client, using `blocks` fetched from the other groups."""
+    """Repair one op-node and its execution client, using `blocks` fetched from the other groups.
+
+    Attributes:
+        failure: Why the last backfill or rewind failed, or an empty string.
+    """
 
     def __init__(
         self, op_node: OpNodeClient, engine: EngineClient, execution: RpcClient, blocks: PayloadBackfill, log: Logger
     ) -> None:
+        self.failure = ""
         self._op_node = op_node
         self._engine = engine
         self._execution = execution
@@ -56,6 +63,7 @@ class OpNodeRepair:
 
     async def backfill(self, below_number: int, read_block: BlockReader) -> None:
         """Push every block that the op-node lacks below `below_number`, as far as the other groups have them."""
+        self.failure = ""
         status = await self._op_node.status()
         head = None if status is None else status.head_number
         if status is not None and await self._needs_reset(status) and await self._op_node.reset():
@@ -70,6 +78,8 @@ class OpNodeRepair:
             for number in range(head + 1, last + 1):
                 envelope = await self._blocks.fetch(number)
                 if envelope is None or not await self._op_node.push_block(envelope):
+                    why = "no client in --peer-execution-urls has" if envelope is None else "it refuses"
+                    self.failure = f"{why} block {number}"
                     return
             head = await self._wait_for_import(last)
 
@@ -106,11 +116,7 @@ class OpNodeRepair:
 
     async def execution_hash_at(self, number: int) -> bytes | None:
         """Return the hash of the execution client's block, or None. Raises RpcNoResponse or WireError."""
-        try:
-            block = await self._execution.call("eth_getBlockByNumber", quantity(number), False)
-        except RpcRejected:  # it has pruned the block
-            return None
-        return to_bytes(block.get("hash"), 32, "hash") if isinstance(block, dict) else None
+        return await block_hash_at(self._execution, number)
 
     async def rewind(self, number: int, block_hash: bytes, read_block: BlockReader) -> RewindOutcome:
         """Set the execution client's head to that block, and reset the op-node so that it follows."""
@@ -120,36 +126,40 @@ class OpNodeRepair:
             return RewindOutcome.TIMED_OUT
         sent_at = loop.time()
         was_sequencing = False
+        self.failure = ""
         try:
             if status.head_hash == block_hash and await self._execution_head_number() > number:
                 return RewindOutcome.DONE  # it has left the later blocks by itself, after an L1 reorg
             await self._lower_execution_head(number, block_hash, read_block)
         except CALL_ERRORS as error:
+            self.failure = f"its execution client did not go back to block {number}: {error}"
             if loop.time() - sent_at < TIMEOUT_S_MIN:
                 self._log.warning("failed to rewind execution client", error=str(error))
                 return RewindOutcome.REJECTED
             self._log.warning("waiting for execution client to finish a slow rewind", block=number, error=str(error))
             # A build on the old head would move the execution client forward again.
             was_sequencing = bool(await self._op_node.active()) and await self._op_node.stop()
-            if not await self._wait_for_execution_rewind(number):
+            if not await self._wait_for_execution_rewind(block_hash):
                 return RewindOutcome.TIMED_OUT
         if not await self._op_node.reset():
             return RewindOutcome.REJECTED
         if not await self._wait_for_reset(status, number, block_hash, read_block):
             return RewindOutcome.TIMED_OUT
+        self.failure = ""
         if was_sequencing:
             await self._op_node.start(block_hash)  # a paused control loop would not; rejected if leadership has moved
         return RewindOutcome.DONE
 
     async def _lower_execution_head(self, number: int, block_hash: bytes, read_block: BlockReader) -> None:
         """Make an ancestor of the execution client's head its head. Raises one of `CALL_ERRORS` if that fails."""
-        target = ForkchoiceState(block_hash, ZERO_HASH, ZERO_HASH)
-        await self._engine.set_head(target)
-        if await self._execution_head_number() <= number:  # op-geth and op-reth keep their head
+        await self._engine.set_head(ForkchoiceState(block_hash, ZERO_HASH, ZERO_HASH))
+        if await self.execution_hash_at(number) != block_hash:  # it is on another branch, such as the target's sibling
+            await self._move_head(block_hash)
+        if await self._is_head(block_hash):  # op-geth and op-reth keep their head if the target is its ancestor
             return
         with contextlib.suppress(RpcRejected):  # the client may lack the debug API
             await self._execution.call("debug_setHead", quantity(number), timeout_s=STALL_S_MAX)
-        if await self._execution_head_number() <= number:  # op-reth accepts the call and does nothing
+        if await self._is_head(block_hash):  # op-reth accepts the call and does nothing
             return
         # Both clients do move to a block on another branch, so the target is made such a block.
         block = await read_block(number)
@@ -165,7 +175,7 @@ class OpNodeRepair:
             payload_id, version=self._op_node.payload_version(attributes.timestamp)
         )
         await self._switch_to(sibling)
-        await self._engine.set_head(target)
+        await self._move_head(block_hash)
 
     async def _first_new_block(self, first: int, read_block: BlockReader) -> Envelope:
         """Return the oldest committed block, from `first` on, that is not on the execution client's chain."""
@@ -178,14 +188,30 @@ class OpNodeRepair:
 
     async def _switch_to(self, block: Envelope) -> None:
         await self._engine.new_payload(block)
-        await self._engine.set_head(ForkchoiceState(block.payload.block_hash, ZERO_HASH, ZERO_HASH))
+        await self._move_head(block.payload.block_hash)
+
+    async def _move_head(self, block_hash: bytes) -> None:
+        """Make a block on another branch the head. Raises one of `CALL_ERRORS` if that fails.
+
+        op-reth takes a block for canonical until it has removed it from its disk. Meanwhile it responds with VALID, and
+        does not move.
+        """
+        for attempt in range(MOVE_ATTEMPTS_MAX):
+            await self._engine.set_head(ForkchoiceState(block_hash, ZERO_HASH, ZERO_HASH))
+            if await self._is_head(block_hash):
+                return
+            await asyncio.sleep(MOVE_RETRY_S * (attempt + 1))
+        raise WireError(f"it accepts {data(block_hash)} as its head, but does not move")
+
+    async def _is_head(self, block_hash: bytes) -> bool:
+        return await block_hash_at(self._execution, "latest") == block_hash
 
     async def _wait_for_reset(
         self, before: OpNodeStatus, number: int, block_hash: bytes, read_block: BlockReader
     ) -> bool:
         """Return whether the op-node leaves the discarded blocks. It begins its reset at the next L1 block."""
         waited_s = 0.0
-        while before.head_number > number:
+        while before.head_number >= number and before.head_hash != block_hash:
             await asyncio.sleep(POLL_S)
             status = await self._op_node.status()
             if self._op_node.is_resetting:
@@ -196,20 +222,20 @@ class OpNodeRepair:
             if status.head_hash != before.head_hash:
                 return True
             with contextlib.suppress(*CALL_ERRORS):  # a forkchoice update of the op-node may have undone the rewind
-                if await self._execution_head_number() > number:
+                if not await self._is_head(block_hash):
                     await self._lower_execution_head(number, block_hash, read_block)
         return True
 
     async def _execution_head_number(self) -> int:
         return to_int(await self._execution.call("eth_blockNumber"))
 
-    async def _wait_for_execution_rewind(self, number: int) -> bool:
-        """Return whether the execution client's head gets down to `number` within SLOW_REWIND_S_MAX."""
+    async def _wait_for_execution_rewind(self, block_hash: bytes) -> bool:
+        """Return whether that block becomes the execution client's head within SLOW_REWIND_S_MAX."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + SLOW_REWIND_S_MAX
         while loop.time() < deadline:
             with contextlib.suppress(RpcRejected, RpcNoResponse, WireError):  # it may be too busy to respond
-                if await self._execution_head_number() <= number:
+                if await self._is_head(block_hash):
                     return True
             await asyncio.sleep(POLL_S)
         return False
@@ -228,6 +254,15 @@ class OpNodeRepair:
             before, head = head, await self._head_number()
             waited_s = waited_s + POLL_S if head == before else 0.0
         return head
+
+
+async def block_hash_at(client: RpcClient, block: int | str) -> bytes | None:
+    """Return the hash of a client's block with this number or tag, or None. Raises RpcNoResponse or WireError."""
+    try:
+        found = await client.call("eth_getBlockByNumber", quantity(block) if isinstance(block, int) else block, False)
+    except RpcRejected:  # it has pruned the block
+        return None
+    return to_bytes(found.get("hash"), 32, "hash") if isinstance(found, dict) else None
 
 
 def sibling_attributes(envelope: Envelope) -> PayloadAttributes:

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
+from flashblocks.actors.conductor.peer_client import PeerClient
 from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import OLDEST_STATE_METHOD
@@ -18,6 +19,7 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int, to_object
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, REWIND_REFUSED, SERVER_ERROR, RpcError
 
+OLDEST_METHOD = "conductor_oldestState"
 CLIENT_S_MAX = 2.0
 PEER_S_MAX = 2.5
 PREVIOUS_RELEASE_BLOCKS_MAX = 120  # its clients rebuild 128 states, and the chain advances until the commit
@@ -38,7 +40,7 @@ class RewindCheck:
         node: str,
         state_selector: StateSelector,
         execution: RpcClient,
-        peers: Mapping[str, RpcClient],
+        peers: Mapping[str, PeerClient],
         log: Logger,
         *,
         genesis_number: int,
@@ -128,7 +130,7 @@ class RewindCheck:
             raise RpcNoResponse("it is missing from --peer-urls")
         try:
             params = quantity(number), data(block_hash), is_reorg
-            return to_int(await self.peers[node].call("conductor_oldestState", *params, timeout_s=PEER_S_MAX))
+            return to_int(await self.peers[node].call(OLDEST_METHOD, *params, timeout_s=PEER_S_MAX))
         except RpcRejected as error:
             if error.code == METHOD_NOT_FOUND:
                 return None

@@ -100,6 +100,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             "with the built-in one"
         ),
     ] = ""
+    builder_url: Annotated[
+        str,
+        Meta(
+            description="URL of the engine port of this group's op-rbuilder, to notice its death at once and to send "
+            "it the blocks that it has missed; not needed with the built-in builder"
+        ),
+    ] = ""
     jwt_secret_path: Annotated[
         str,
         Meta(

@@ -72,7 +72,10 @@ class BlockAdopter:
         if event.payload is None:
             return self._fail("the execution client does not have the block", permanent=True)
         state = self._context.raft_status.replicated_state
-        command = seal_command(state, self._request.epoch, self._context.node, envelope_from_bytes(event.payload))
+        envelope = envelope_from_bytes(event.payload)
+        if self._number == self._request.number and envelope.payload.block_hash != self._request.block_hash:
+            return self._fail("the execution client's block is not the op-node's head", permanent=False)
+        command = seal_command(state, self._request.epoch, self._context.node, envelope)
         if command is None:
             return self._fail("the block differs from its committed flashblocks", permanent=True)
         self._commands.append(command)

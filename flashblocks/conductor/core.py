@@ -41,7 +41,7 @@ from flashblocks.conductor.health import (
 )
 from flashblocks.conductor.health_poller import STEADY_TICK_S, TICK_DELAY_S, TICK_S, HealthPoller
 from flashblocks.conductor.lag import is_in_sync
-from flashblocks.conductor.op_node_sync import OpNodeSync, SyncResult
+from flashblocks.conductor.op_node_sync import OpNodeSync, SyncPhase, SyncResult
 from flashblocks.conductor.operations import OperationRunner, TransferQueue
 from flashblocks.conductor.operator_rewinds import OperatorRewinds
 from flashblocks.conductor.orphaned_origins import OrphanedOriginRecovery
@@ -71,6 +71,9 @@ class ConductorCore:
     """When the op-node's head was last found not to contradict the replicated state."""
     op_node_head: tuple[int, bytes] | None = None
     """The number and hash of the op-node's head, or None while the op-node does not respond."""
+    derived_head: tuple[int, bytes] | None = None
+    """The number and hash of the newest block that upstream's op-node has derived from L1."""
+    builder_state = events.BuilderState.UNKNOWN
 
     def __init__(
         self,
@@ -105,7 +108,6 @@ class ConductorCore:
         # Reported by the op-node.
         self.op_node_up = False
         self._op_node_resetting = False
-        """Whether it has no head at the moment, or one that may cause a rewind."""
         self.fork_schedule = ""
         """The fork activation times of the op-node's configuration."""
         self._unadopted_head_number = 0
@@ -143,6 +145,11 @@ class ConductorCore:
             if deadline is not None and deadline >= evaluated_at:
                 due_at = min(due_at, deadline + TICK_DELAY_S)
         return due_at
+
+    @property
+    def is_op_node_resetting(self) -> bool:
+        """Whether the op-node has no head at the moment, or one that may cause a rewind."""
+        return self._op_node_resetting
 
     @property
     def _is_idle_follower(self) -> bool:
@@ -206,6 +213,9 @@ class ConductorCore:
             case events.ExecutionModeEvent(mode):
                 if isinstance(self.sealer.strategy, UpstreamStrategy):
                     self.sealer.strategy.on_execution_mode(mode)
+            case events.BuilderStateEvent(state):
+                self.builder_state = state
+                self._excuse_partial_health(if_true=state is events.BuilderState.IN_SYNC)
             case events.LeadershipChangedEvent(leading):
                 self._on_leadership(leading)
             case events.OpNodeConnectionEvent(up):
@@ -372,6 +382,7 @@ class ConductorCore:
                 self._unadopted_head_number = 0
             self.watchdog.on_head(head_s)
             self.sealer.finalized_number = status.finalized_number
+            self.derived_head = (status.safe_number, status.safe_hash) if status.is_upstream else None
             self.fork_schedule = status.fork_schedule
             self._reorgs.on_op_node_status(status, self.epoch)
             if self.control.in_progress is None and event.request.operation_count == self.control.operation_count:
@@ -396,8 +407,7 @@ class ConductorCore:
             case events.RewindTargetResultEvent():
                 self._on_sync_result(self._sync.on_rewind_target(event))
             case events.RewindOpNodeResultEvent():
-                if isinstance(self.sealer.strategy, UpstreamStrategy):
-                    self.sealer.strategy.excuse_partial_health()  # the rewind may have had a block built
+                self._excuse_partial_health()  # the rewind may have had a block built
                 self._on_sync_result(self._sync.on_rewind_result(event))
             case events.AdoptBlocksResultEvent(request, ok, permanent):
                 if ok or permanent:
@@ -416,12 +426,14 @@ class ConductorCore:
         self._rollup_boost_up = event.up
         if event.up:
             self.sealer.on_rollup_boost_connected(is_upstream=event.is_upstream)
+            self._excuse_partial_health(if_true=self.builder_state is events.BuilderState.IN_SYNC)
             self.router.send_full_state()
         else:
             self.health.on_rollup_boost_health(now, None)
 
     def _on_rollup_boost_health(self, event: events.RollupBoostHealthEvent, now: float) -> None:
         self.poller.on_rollup_boost_health(event.request)
+        self._excuse_partial_health(if_true=self._sync.phase is SyncPhase.REWINDING)
         status = self.sealer.strategy.interpret_health(event, partial(self.health.is_recent, now))
         if event.no_flashblocks:
             self.watchdog.on_keepalive(now)
@@ -429,12 +441,28 @@ class ConductorCore:
             self.health.on_rollup_boost_health(now, status)
             self.watchdog.has_builder = status == ROLLUP_BOOST_HEALTHY
 
+    def _excuse_partial_health(self, *, if_true: bool = True) -> None:
+        if if_true and isinstance(self.sealer.strategy, UpstreamStrategy):
+            self.sealer.strategy.excuse_partial_health()
+
+    @property
+    def is_builder_unready(self) -> bool:
+        """Whether the builder is needed, and has a fault that rollup-boost may not report."""
+        strategy = self.sealer.strategy
+        if not isinstance(strategy, UpstreamStrategy):
+            return self.builder_state is events.BuilderState.BEHIND
+        has_fault = self.builder_state in (events.BuilderState.DOWN, events.BuilderState.BEHIND)
+        return has_fault and not strategy.withholds_flashblocks
+
     # Re-evaluation after an event
 
     def _advance(self, now: float) -> None:
         control = self.control
         self._evaluated_at = now
         self._resume_after_rewind()
+        if self._sync.phase is SyncPhase.REWINDING and self._sync.pushes_are_queued:
+            self.watchdog.on_op_node_resetting(now)  # its reset begins at the next L1 block
+            control.on_rewound(now)
         self.watchdog.no_flashblocks = self.sealer.strategy.is_stream_idle
         self.health.on_committed_head(now, self.context.raft_status.replicated_state.head_number)
         if self.op_node_head is not None and not self._is_on_other_branch():
@@ -446,6 +474,8 @@ class ConductorCore:
         self._operations.advance_transfers()
         if self._running:
             self._run_control_loop()
+        if control.paused and not control.active and control.in_progress is None:
+            self.sealer.seal_abandoned_block()
         if (finished := self.sealer.advance()) is not None:  # a conductor that is shutting down still seals
             self._operations.on_open_block_finished(finished.error)
         if self._running:
@@ -500,6 +530,8 @@ class ConductorCore:
             reason = UnhealthyReason.LAGGING  # a sequencer has until the chain counts as stalled
         elif self.context.raft_status.disk_slow:
             reason = UnhealthyReason.DISK_SLOW
+        elif self.is_builder_unready and health.readiness is Readiness.READY:
+            reason = UnhealthyReason.ROLLUP_BOOST_PARTIAL
         else:
             return health
         return Health(reason, min(health.readiness, READINESS_BY_REASON[reason], key=lambda readiness: readiness.value))

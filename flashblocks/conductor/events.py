@@ -202,6 +202,21 @@ class RollupBoostConnectionEvent(BaseEvent, frozen=True):
     is_upstream: bool = False
 
 
+class BuilderState(Enum):
+    """What the conductor knows of an external builder. It is UNKNOWN without `--builder-url`."""
+
+    UNKNOWN = "unknown"
+    DOWN = "down"
+    BEHIND = "behind"
+    IN_SYNC = "in sync"
+
+
+class BuilderStateEvent(BaseEvent, frozen=True):
+    """The state of the builder has changed."""
+
+    state: BuilderState
+
+
 class RollupBoostHealthEvent(BaseEvent, frozen=True):
     """A health report from rollup-boost.
 
@@ -374,6 +389,7 @@ class OverrideEndedEvent(BaseEvent, frozen=True):
 Event = (
     TickEvent
     | RunningChangedEvent
+    | BuilderStateEvent
     | StateChangedEvent
     | LeadershipChangedEvent
     | ProposalResultEvent

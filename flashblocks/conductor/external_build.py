@@ -97,6 +97,8 @@ def next_frame(state: ReplicatedState, block: PartialBlock) -> FlashblockFrame |
     open_block = state.open_block
     if block.base.parent_hash != state.head_hash:
         return None
+    if not has_hashes(block.diff.state_root):  # op-rbuilder still sends a hash, which belongs to no block
+        block = replace(block, diff=replace(block.diff, block_hash=OMITTED_HASH))
     if open_block is None:
         flashblock = Flashblock(
             with_payload_era(block.payload_id, state.era), 0, block.base, block.diff, block.metadata
@@ -113,8 +115,7 @@ def next_frame(state: ReplicatedState, block: PartialBlock) -> FlashblockFrame |
         diff, metadata = replace(block.diff, transactions=added), replace(block.metadata, receipts=receipts)
         flashblock = Flashblock(open_block.payload_id, len(open_block.entries), None, diff, metadata)
     frame = build_frame(flashblock, encode_body(flashblock), state.head_hash)
-    block_hash = frame.block_hash if has_hashes(block.diff.state_root) else OMITTED_HASH
-    return replace(frame, block_hash=block_hash, single_flashblock=False)  # only a validated payload seals a block
+    return replace(frame, single_flashblock=False)  # only a validated payload seals a block
 
 
 def repeats_open_block(state: ReplicatedState, block: PartialBlock) -> bool:

@@ -51,7 +51,7 @@ from flashblocks.conductor.events import (
     RewindTargetResultEvent,
 )
 from flashblocks.conductor.lag import FOLLOWER_BATCH_INTERVAL_S
-from flashblocks.conductor.reorgs import FORCED_REORG_REASON
+from flashblocks.conductor.reorgs import FORCED_REORG_REASON, has_derived_discarded_block
 from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.wire.engine import ENGINE_SYNC_GAP_BLOCKS
 
@@ -314,10 +314,16 @@ class OpNodeSync:
         if status is None:
             return self._fail()
         self._cache_head(status)
-        if status.head_hash in self._state.rewound_hashes or (self.rewind_pending and status.active):
+        follows_l1 = bool(self._state.rewinds) and self._state.rewinds[-1].reason == FORCED_REORG_REASON
+        is_derived = has_derived_discarded_block(status, self._state)
+        if is_derived and not follows_l1:
+            return self._fail()  # only `ReorgRecovery` can end this conflict
+        # Upstream's op-node drops its build only in a reset, which would hide the derived blocks from the adoption.
+        must_drop_build = self.rewind_pending and status.active and not (follows_l1 and status.is_upstream)
+        if self._has_left_chain(status) or must_drop_build:
             return self._rewind(status)
         self.rewind_pending = False
-        if self._is_stuck_on_other_branch(status):
+        if not is_derived and self._is_stuck_on_other_branch(status):
             self._search_timer.restart(self._context.now)
             return self._enter(SyncPhase.SEARCHING, FindRewindTargetAction(status.head_number, status.head_hash))
         if 0 < self._schedule.required_number <= status.head_number <= self._state.head_number:
@@ -344,7 +350,8 @@ class OpNodeSync:
             return
         if self.phase is SyncPhase.IDLE:  # otherwise the pass may have moved the head since
             self._cache_head(status)
-        if status.head_number < self._state.head_number or self._may_be_discarded(status):
+        is_behind = status.head_number < self._state.head_number
+        if is_behind or self._may_be_discarded(status) or self._is_on_sibling(status):
             self.request_pass()
 
     def _cache_head(self, status: OpNodeStatus) -> None:
@@ -429,11 +436,25 @@ class OpNodeSync:
             if isinstance(plan, PushBlocks) and plan.replaces_head and not status.active:
                 return self._push(plan, status.head_hash)
             return self._fail()
-        if status.head_hash in state.rewound_hashes or self._is_above_rewind(status):
+        if self._has_left_chain(status) or self._is_above_rewind(status):
             target = state.rewinds[-1 - self._progress.failed_rewinds]
             return self._enter(SyncPhase.REWINDING, RewindOpNodeAction(target.number, target.block_hash))
         # The op-node only has to drop the block that it is building.
         return self._enter(SyncPhase.REWINDING, RewindOpNodeAction(status.head_number, status.head_hash))
+
+    def _has_left_chain(self, status: OpNodeStatus) -> bool:
+        is_discarded = status.head_hash in self._state.rewound_hashes or self._is_on_sibling(status)
+        return is_discarded and not has_derived_discarded_block(status, self._state)
+
+    def _is_on_sibling(self, status: OpNodeStatus) -> bool:
+        """Return whether the head is a sibling of a rewind's target, as after a repair that was interrupted."""
+        state = self._state
+        return status.is_upstream and any(
+            each.number == status.head_number
+            and each.block_hash != status.head_hash
+            and state.is_canonical(each.number, each.block_hash)
+            for each in state.rewinds
+        )
 
     def _is_above_rewind(self, status: OpNodeStatus) -> bool:
         """Return whether nothing was sealed since a rewind, so that the op-node's later blocks would undo it."""

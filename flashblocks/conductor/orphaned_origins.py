@@ -21,10 +21,9 @@ from msgspec.structs import replace
 from flashblocks.conductor.actions import ProposeAction, QueryEngineHeadAction
 from flashblocks.conductor.context import RequestSlot, StepContext
 from flashblocks.conductor.events import EngineHeadEvent, OpNodeStatus
-from flashblocks.conductor.reorgs import REWIND_S_MAX
+from flashblocks.conductor.reorgs import ORPHANED_ORIGIN_REASON, REWIND_S_MAX
 from flashblocks.replicated_state.commands import Rewind
 
-ORPHANED_ORIGIN_REASON: Final = "an L1 reorg orphaned the origin of the next block"
 CONFIRMATION_S: Final = 0.5
 """How long the head must stay where it has moved. No status takes longer, so a late response cannot imitate a move."""
 HOLD_S_MAX: Final = 30.0

@@ -13,9 +13,22 @@ from flashblocks.conductor.actions import FindCommonAncestorAction, ProposeActio
 from flashblocks.conductor.context import RequestSlot, StepContext
 from flashblocks.conductor.events import CommonAncestorResultEvent, OpNodeStatus
 from flashblocks.replicated_state.commands import ChainRewound, Rewind
+from flashblocks.replicated_state.state import ReplicatedState
 
 REWIND_S_MAX: Final = 1.0
 FORCED_REORG_REASON: Final = "derivation from L1 forces a reorg"
+ORPHANED_ORIGIN_REASON: Final = "an L1 reorg orphaned the origin of the next block"
+
+
+def has_derived_discarded_block(status: OpNodeStatus, state: ReplicatedState) -> bool:
+    """Return whether the safe head is a block that op-batcher had sent to L1 before a rewind discarded it.
+
+    Derivation restores that block after every reset, unless L1 itself was reorganised.
+    """
+    is_discarded = status.safe_hash in state.rewound_hashes and not state.is_canonical(
+        status.safe_number, status.safe_hash
+    )
+    return status.is_upstream and is_discarded and state.rewinds[-1].reason != ORPHANED_ORIGIN_REASON
 
 
 class ReorgRecovery:
@@ -37,7 +50,8 @@ class ReorgRecovery:
         # A safe block should have been committed earlier.
         beyond = status.safe_number > state.head_number and not adopting
         contradicts = bool(status.safe_hash) and (beyond or known not in (None, status.safe_hash))
-        if not (self._enabled and contradicts) or status.head_hash in state.rewound_hashes:
+        is_yet_to_rewind = status.head_hash in state.rewound_hashes and not has_derived_discarded_block(status, state)
+        if not (self._enabled and contradicts) or is_yet_to_rewind:
             return
         if not self._slot.in_flight and epoch is not None:
             self._slot.send(FindCommonAncestorAction(min(status.safe_number, state.head_number + 1)))

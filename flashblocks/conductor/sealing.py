@@ -102,6 +102,8 @@ class _Job:
     has_appended: bool = False
     rejection: str | None = None
     """Why the op-node's payload is being replaced."""
+    is_abandoned: bool = False
+    """Whether an operator has stopped the sequencer inside this block, so that it gets no more transactions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +115,8 @@ class FinishResult:
 
 class Sealer:
     """Commit flashblocks and payloads. `control` is only read."""
+
+    _abandoned_retry_at = 0.0
 
     def __init__(
         self,
@@ -183,6 +187,12 @@ class Sealer:
         """Seal or withdraw the open block. `advance` returns the result."""
         self._jobs.append(_Job(self.epoch, None, None))
 
+    def seal_abandoned_block(self) -> None:
+        """Seal the published part of an open block whose sequencer was stopped, if it cannot be resumed."""
+        is_due = not self._jobs and self._context.now >= self._abandoned_retry_at
+        if is_due and self.strategy.builder_resumes and self.epoch is not None and self._state.open_block is not None:
+            self._jobs.append(_Job(self.epoch, None, None, is_abandoned=True))
+
     def on_engine_result(self, event: EngineResultEvent) -> None:
         """Continue the job whose call to the engine has ended."""
         if not self._engine_call.complete(event.request):
@@ -230,7 +240,8 @@ class Sealer:
 
     def _propose_streamed(self) -> None:
         epoch = self.epoch
-        if epoch is None or self._is_proposing or (self._jobs and self._jobs[0].has_appended):
+        is_closed = self._jobs and (self._jobs[0].has_appended or self._jobs[0].is_abandoned)
+        if epoch is None or self._is_proposing or is_closed:
             return
         if (frame := self.strategy.next_flashblock(epoch)) is not None:
             self._stream_proposal.send(self._append(epoch, frame))
@@ -244,8 +255,10 @@ class Sealer:
             self._end(job, NOT_LEADER)
         elif job.payload is not None and self._state.hash_at(job.payload.number) == job.payload.block_hash:
             self._end(job, None)
+        elif job.phase is Phase.QUEUED and job.is_abandoned and self._is_proposing:
+            return False
         elif job.phase is Phase.QUEUED and job.request is None:
-            self._build(job, no_tx_pool=not self.strategy.builder_resumes)
+            self._build(job, no_tx_pool=job.is_abandoned or not self.strategy.builder_resumes)
         elif job.phase is Phase.QUEUED:
             self._await_stream(job)
         elif job.phase is Phase.AWAITING_TIMESTAMP:
@@ -366,6 +379,10 @@ class Sealer:
     def _end(self, job: _Job, error: str | None) -> None:
         self._jobs.popleft()
         self._engine_call.abandon()
+        if job.is_abandoned:
+            self._abandoned_retry_at = self._context.now + (0.0 if error is None else self._block_time_s)
+            self._sync.expedite()
+            return
         if job.request is None:
             self._finish_result = FinishResult(error)
             return

@@ -47,12 +47,17 @@ def derive_stream_secret(secret: Secret | None) -> Secret | None:
 
     Its tokens authorize no commands, so they are safe to send to any upstream stream. It rotates with the JWT secret.
     """
-    return None if secret is None else lambda: _derive_stream_keys(keys_of(secret))
+    return None if secret is None else lambda: _derive_keys(keys_of(secret), b"a place at a stream of flashblocks")
+
+
+def derive_peer_secret(raft_password: Secret) -> Secret:
+    """Derive from the Raft password the secret with which conductors call each other. It rotates with the password."""
+    return lambda: _derive_keys(keys_of(raft_password), b"calls between conductors")
 
 
 @lru_cache(TOKEN_CACHE_SIZE)
-def _derive_stream_keys(keys: Keys) -> Keys:
-    derived = tuple(sha256(b"a place at a stream of flashblocks" + key).digest() for key in keys.accepted)
+def _derive_keys(keys: Keys, purpose: bytes) -> Keys:
+    derived = tuple(sha256(purpose + key).digest() for key in keys.accepted)
     return Keys(derived[0], derived)
 
 

@@ -97,6 +97,15 @@ def adopt(quorum: ChainBuilder, head: tuple[int, bytes], envelopes, standalone=N
     return result.ok
 
 
+def test_block_of_the_client_is_not_adopted_in_place_of_another_head_of_the_op_node() -> None:
+    source = ChainBuilder(epoch=3)
+    source.add_fallback_block()
+    quorum = ChainBuilder(epoch=3)
+    assert not adopt(quorum, (1, b"\x66" * 32), source.envelopes)
+    assert quorum.state_machine.state.head_number == 0
+    assert adopt(quorum, source.state_machine.head, source.envelopes)
+
+
 def test_readmission_reproduces_standalone_chain() -> None:
     blocks = ADOPTED_WITH_FLASHBLOCKS_MAX + 5
     quorum = chain_with_open_block()

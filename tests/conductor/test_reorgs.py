@@ -29,7 +29,16 @@ from flashblocks.wire.engine import envelope_to_bytes
 from tests.conductor.chain_builder import NODE, ChainBuilder
 from tests.conductor.test_core import OTHER, CoreHarness
 
-DERIVED_HASH = b"\x77" * 32
+
+def derived_chain() -> ChainBuilder:
+    derived = ChainBuilder(epoch=3)
+    derived.add_blocks(3)
+    for _ in range(2):
+        derived.add_fallback_block()
+    return derived
+
+
+DERIVED_HASH = derived_chain().state_machine.head[1]
 
 
 class ReorgHarness(CoreHarness):
@@ -93,10 +102,8 @@ def test_leader_rewinds_to_common_ancestor_and_adopts_derived_blocks(follows: bo
     )
     harness.dispatch(RewindOpNodeResultEvent(rewind, ok=True))
     harness.report_safe_head(harness.last_action(QueryOpNodeAction), 4, DERIVED_HASH)
-    derived = ChainBuilder(epoch=3)
-    derived.add_blocks(3)
+    derived = derived_chain()
     for number in (4, 5):
-        derived.add_fallback_block()
         fetch = harness.last_action(FetchBlockAction)
         assert fetch.number == number
         harness.dispatch(BlockFetchedEvent(fetch, envelope_to_bytes(derived.envelopes[number])))

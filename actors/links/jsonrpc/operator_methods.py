@@ -19,6 +19,7 @@ from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.jwt import TokenError, check_token
 from flashblocks.wire.keys import Secret
 
+FOR_OPERATORS = "is for operators"
 OPERATOR_NAMESPACES = ("admin_", "conductor_", "debug_", "flashblocks_", "miner_")
 READ_ONLY_METHODS = frozenset(
     {
@@ -110,7 +111,7 @@ def _wrap_operator_check(operators: Operators, name: str, method: Method) -> Met
     @wraps(method)
     async def call(*params: Any) -> Any:
         if (reason := operators.rejection(CALLER.get())) is not None:
-            raise RpcError(SERVER_ERROR, f"{name} is for operators: {reason}")
+            raise RpcError(SERVER_ERROR, f"{name} {FOR_OPERATORS}: {reason}")
         return await method(*params)
 
     return call
@@ -129,7 +130,7 @@ def _wrap_token_check(secret: Secret, name: str, method: Method) -> Method:
         try:
             check_token(secret, CALLER.get().authorization, time.time())
         except TokenError as error:
-            raise RpcError(SERVER_ERROR, f"{name} is for operators: {error}") from None
+            raise RpcError(SERVER_ERROR, f"{name} {FOR_OPERATORS}: {error}") from None
         return await method(*params)
 
     return call

@@ -10,13 +10,16 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import WireError
+from flashblocks.wire.keys import Secret
 
 
 class PayloadBackfill:
     """A source of payloads. They are not validated here; the engine that imports them does that."""
 
-    def __init__(self, urls: list[str], log: Logger, chain: ChainIdentity = UNKNOWN_CHAIN) -> None:
-        self._peers = ExecutionPeers(urls, partial(RpcClient, chain=chain))
+    def __init__(
+        self, urls: list[str], log: Logger, chain: ChainIdentity = UNKNOWN_CHAIN, jwt_secret: Secret | None = None
+    ) -> None:
+        self._peers = ExecutionPeers(urls, partial(RpcClient, chain=chain, jwt_secret=jwt_secret))
         self._log = log
 
     async def set_urls(self, urls: list[str]) -> None:

@@ -21,6 +21,10 @@ from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import data, quantity
 
 
+def hash_of(number: int) -> bytes:
+    return b"\x01" * 30 + number.to_bytes(2, "big")
+
+
 class FakeOpNode:
     """A fake op-node that accepts only the next block and rereads its engine's head only when reset."""
 
@@ -31,7 +35,7 @@ class FakeOpNode:
         self.defers_resets = False
 
     async def status(self) -> Any:
-        head = {"number": self.head, "hash": data(b"\x01" * 30 + self.head.to_bytes(2, "big")), "timestamp": 0}
+        head = {"number": self.head, "hash": data(hash_of(self.head)), "timestamp": 0}
         return {"unsafe_l2": head, "safe_l2": head}
 
     async def active(self) -> bool:
@@ -50,6 +54,10 @@ class FakeOpNode:
 
     async def block_number(self) -> str:
         return quantity(self.engine_head)
+
+    async def block(self, name: str, full: bool) -> Any:
+        number = self.engine_head if name == "latest" else int(name, 16)
+        return {"hash": data(hash_of(number))} if number <= self.engine_head else None
 
     async def set_head(self, number: str) -> None:
         self.engine_head = int(number, 16)
@@ -72,6 +80,7 @@ async def repair_for(op_node: FakeOpNode, top: int = 1000) -> AsyncIterator[OpNo
     methods: dict[str, Any] = {
         "engine_forkchoiceUpdatedV3": op_node.forkchoice,
         "eth_blockNumber": op_node.block_number,
+        "eth_getBlockByNumber": op_node.block,
         "debug_setHead": op_node.set_head,
         "optimism_syncStatus": op_node.status,
         "optimism_rollupConfig": op_node.rollup,
@@ -128,5 +137,5 @@ async def test_backfill_stops_at_block_no_peer_has() -> None:
 async def test_rewinds_upstream_op_node_through_its_engine() -> None:
     op_node = FakeOpNode(9, 9)
     async with repair_for(op_node) as repair:
-        assert await repair.rewind(7, b"\x07" * 32, read_block=None) is RewindOutcome.DONE
+        assert await repair.rewind(7, hash_of(7), read_block=None) is RewindOutcome.DONE
     assert (op_node.head, op_node.engine_head) == (7, 7)

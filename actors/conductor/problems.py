@@ -1,0 +1,116 @@
+"""The entries of a conductor's `problems` that concern its group's state and its callers, not the configuration."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import wraps
+from typing import Any, Final
+
+from flashblocks.actors.component.switches import MINER_METHODS
+from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.operator_methods import FOR_OPERATORS
+from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.conductor.core import ConductorCore
+from flashblocks.conductor.health import UnhealthyReason
+from flashblocks.conductor.sealing_strategies import UpstreamStrategy
+from flashblocks.tracing.logs import Logger
+from flashblocks.wire.jsonrpc import RpcError
+
+LASTING_S: Final = 10.0
+"""How long a group is unhealthy before that is a problem. It usually catches up sooner."""
+REFUSAL_S: Final = 300.0
+"""How long a refused caller is listed. op-batcher repeats a failed call every ten seconds."""
+REFUSED_CALLERS_MAX: Final = 8
+USUAL_CALLERS: Final = {"conductor_commitUnsafePayload": "op-node"} | dict.fromkeys(MINER_METHODS, "op-batcher")
+
+
+def describe_group(core: ConductorCore, unhealthy_s: float, repair_failure: str, builder: str | None) -> Iterator[str]:
+    """Yield a sentence for each reason why the group stays behind, or does not use its builder.
+
+    Args:
+        unhealthy_s: How long the group has had its current health.
+        repair_failure: Why the last attempt to repair the op-node failed, if it did.
+        builder: The problem of the builder, or None if it is not watched.
+    """
+    reason = core.control.health.unhealthy_reason if unhealthy_s >= LASTING_S else UnhealthyReason.NONE
+    if reason is UnhealthyReason.LAGGING:
+        yield _describe_lag(core, repair_failure)
+    if builder:
+        yield builder
+    strategy = core.sealer.strategy
+    if not isinstance(strategy, UpstreamStrategy):
+        return
+    if reason is UnhealthyReason.ROLLUP_BOOST_PARTIAL and builder is None:
+        yield (
+            "rollup-boost reports that the builder is down or behind; set the conductor's --builder-url, because "
+            "op-rbuilder without peers never catches up by itself"
+        )
+    if strategy.withholds_flashblocks:
+        cause = f"its execution mode is {strategy.execution_mode}"
+        if strategy.execution_mode in ("", "enabled"):
+            cause = "it prefers the fallback EL's blocks, as it does in dry_run or with --block-selection-policy"
+        yield f"only sealed blocks are published from rollup-boost, because {cause}"
+
+
+def _describe_lag(core: ConductorCore, repair_failure: str) -> str:
+    state = core.context.raft_status.replicated_state
+    number, block_hash = core.op_node_head or (core.health.head_number, b"")
+    if core.is_op_node_resetting:
+        cause = "it is in a reset"
+    elif core.derived_head is not None and core.derived_head[0] and not state.is_canonical(*core.derived_head):
+        cause = "it has derived other blocks from L1; start all conductors with --reorg-recovery-enabled to adopt them"
+    elif number > state.head_number or state.hash_at(number) not in (None, block_hash):
+        cause = "that block is not on the committed chain"
+    else:
+        cause = "it is catching up"
+    text = f"op-node is at block {number}, and the committed head is {state.head_number}: {cause}"
+    return f"{text}; {repair_failure}" if repair_failure else text
+
+
+class RefusedCallers:
+    """Remembers the callers that were refused a method which upstream's programs call without a token."""
+
+    def __init__(self, clock: Callable[[], float], log: Logger) -> None:
+        self._clock = clock
+        self._log = log
+        self._refused_at: dict[tuple[str, str], float] = {}  # by method and address
+
+    def watch(self, methods: Mapping[str, Method]) -> dict[str, Method]:
+        """Return the guarded `methods`, wrapped so that refusals are recorded."""
+        return {name: self._watch(name, each) if name in USUAL_CALLERS else each for name, each in methods.items()}
+
+    def _watch(self, name: str, method: Method) -> Method:
+        @wraps(method)
+        async def call(*params: Any) -> Any:
+            try:
+                return await method(*params)
+            except RpcError as error:
+                if FOR_OPERATORS in error.message:
+                    self._record(name, CALLER.get().address)
+                raise
+
+        return call
+
+    def _record(self, method: str, address: str) -> None:
+        self._expire()
+        is_new = (method, address) not in self._refused_at
+        if is_new and len(self._refused_at) >= REFUSED_CALLERS_MAX:
+            return
+        if is_new:
+            self._log.warning("refused a caller", problem=_describe_refusal(method, address))
+        self._refused_at[method, address] = self._clock()
+
+    def _expire(self) -> None:
+        self._refused_at = {key: at for key, at in self._refused_at.items() if self._clock() - at < REFUSAL_S}
+
+    def problems(self) -> list[str]:
+        """Return a sentence for each caller that was refused recently."""
+        self._expire()
+        return [_describe_refusal(*key) for key in self._refused_at]
+
+
+def _describe_refusal(method: str, address: str) -> str:
+    return (
+        f"{method} from {address} was refused; if that is your {USUAL_CALLERS[method]}, add it to the conductor's "
+        "--operator-addresses"
+    )
