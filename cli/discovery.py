@@ -5,11 +5,13 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
+import re
 import time
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
 
 from flashblocks.actors.cluster.endpoints import Endpoints, decode_endpoints, read_endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory
@@ -38,6 +40,32 @@ def add_name_option(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def add_conductor_option(parser: argparse.ArgumentParser, what: str) -> None:
+    """Add the ``--conductor`` option of the commands that also work without a cluster of `up`."""
+    text = f"{what}, if `up` has not started them (default: those of the running cluster)"
+    parser.add_argument("--conductor", metavar="URL,…", type=_parse_conductor_urls, default=(), help=text)
+
+
+def _parse_conductor_urls(text: str) -> tuple[str, ...]:
+    """Accept the value of `--peer-urls` too, whose entries are NAME=URL."""
+    urls = tuple(dict.fromkeys(re.sub(r"^[^=:/]*=", "", each.strip()) for each in text.split(",")))
+    if not all(is_url(url, ("http", "https")) for url in urls):
+        raise argparse.ArgumentTypeError(f"expected URLs such as http://127.0.0.1:8547, got {text!r}")
+    return urls
+
+
+def is_url(text: str, schemes: tuple[str, str]) -> bool:
+    """Return whether *text* is a URL with a host and one of these schemes."""
+    try:
+        url = urlsplit(text)
+        (url.hostname or "").encode("idna")
+        # The WebSocket client rejects a fragment, and a user name without a password.
+        is_rejected = "ws" in schemes and bool(url.fragment or (url.username is not None and url.password is None))
+        return url.scheme in schemes and bool(url.hostname) and url.port != 0 and not is_rejected
+    except ValueError:
+        return False
+
+
 def parse_name(text: str) -> str:
     """Return a cluster's name, unless it would stand for a path outside the run root."""
     if text in ("", ".", "..") or "/" in text or len(os.fsencode(text)) > NAME_BYTES_MAX:
@@ -54,7 +82,7 @@ def add_jwt_secret_option(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def find_cluster(name: str | None) -> RunDirectory:
+def find_cluster(name: str | None, *, has_conductor_option: bool = False) -> RunDirectory:
     """Return the running cluster *name*. Without a name, return the default cluster or the only one.
 
     Raises:
@@ -72,8 +100,9 @@ def find_cluster(name: str | None) -> RunDirectory:
     if hint := describe_missing_ray():
         raise CommandError(f"no cluster named {name!r} is known here{others}; {hint}")
     address = " --address auto" if watched_addresses() else ""
+    own = ", or pass --conductor URL for conductors that you run yourself" if has_conductor_option else ""
     raise CommandError(
-        f"no cluster named {name!r} is running{others}; start one with: flashblocks up --name {name}{address}"
+        f"no cluster named {name!r} is running{others}; start one with: flashblocks up --name {name}{address}{own}"
     )
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+from flashblocks.cli.discovery import is_url
 from flashblocks.cli.output import CommandError, is_output_lost, print_notice
 from flashblocks.wire.forwarded_for import is_loopback
 
@@ -34,20 +35,9 @@ def check_urls(options: argparse.Namespace) -> None:
         ("--rpc", options.rpc, ("http", "https")),
         ("--stream", options.stream, ("ws", "wss")),
     ):
-        if url is not None and not _is_url(url, schemes):
+        if url is not None and not is_url(url, schemes):
             article = "an" if option == "--rpc" else "a"
             raise CommandError(f"{option} must be {article} {schemes[0]}:// or {schemes[1]}:// URL", CANNOT_RUN_STATUS)
-
-
-def _is_url(text: str, schemes: tuple[str, str]) -> bool:
-    try:
-        url = urlsplit(text)
-        (url.hostname or "").encode("idna")
-        # The WebSocket client rejects a fragment, and a user name without a password.
-        is_rejected = "ws" in schemes and bool(url.fragment or (url.username is not None and url.password is None))
-        return url.scheme in schemes and bool(url.hostname) and url.port != 0 and not is_rejected
-    except ValueError:
-        return False
 
 
 def exit_status(verdict: str) -> int:

@@ -8,8 +8,8 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from flashblocks.actors.cluster.status import Status, parse_status
 from flashblocks.cli.discovery import (
+    add_conductor_option,
     add_jwt_secret_option,
     add_name_option,
     find_cluster,
@@ -34,29 +34,43 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     )
     add_jwt_secret_option(parser)
     add_name_option(parser)
+    add_conductor_option(parser, "RPC URL of the leader, or of all conductors that share --jwt-secret")
     parser.add_argument("--json", action="store_true", help="print the result of the rewind as JSON")
 
 
 def run(options: argparse.Namespace) -> int:
     """Request the rewind if --yes is given. Otherwise print what it would discard and exit with 1."""
-    run_directory = find_cluster(options.name)
+    if options.conductor:
+        from flashblocks.actors.component.chain_files import read_jwt_secret
+
+        try:
+            own_secret = read_jwt_secret(options.jwt_secret or "")
+        except (OSError, ValueError) as error:
+            raise CommandError(f"cannot use --jwt-secret {options.jwt_secret}: {error}") from None
+        if own_secret is None:
+            raise CommandError("--conductor needs --jwt-secret, with the JWT secret of the leader's host")
+        return asyncio.run(_rewind(options.conductor, own_secret, options, are_all=False))
+    run_directory = find_cluster(options.name, has_conductor_option=True)
     found = load_endpoints(run_directory)
     secret = read_cluster_secret(run_directory, found, options.jwt_secret)
     urls = [group.conductor.rpc for group in found.groups]
     return asyncio.run(_rewind(urls, secret, options))
 
 
-async def _rewind(urls: Sequence[str], secret: Secret, options: argparse.Namespace) -> int:
+async def _rewind(urls: Sequence[str], secret: Secret, options: argparse.Namespace, *, are_all: bool = True) -> int:
     from flashblocks.actors.links.jsonrpc.client import RpcClient
+    from flashblocks.cli.conductor_status import query_status
 
     clients = [RpcClient(url, jwt_secret=secret, timeout_s=RESPONSE_S_MAX) for url in urls]
     try:
-        statuses = await asyncio.gather(*map(_status, clients))
+        statuses = await asyncio.gather(*map(query_status, clients))
         responses = [(status, client) for status, client in zip(statuses, clients, strict=True) if status is not None]
         if not responses:
             raise CommandError("no conductor responded; check: flashblocks status")
         responses.sort(key=lambda each: (each[0].epoch, each[0].number or 0), reverse=True)
         newest = responses[0][0]
+        if not are_all and newest.leader and newest.leader not in (status.name for status, _ in responses):
+            raise CommandError(f"{newest.leader} leads; pass its URL, and the JWT secret of its host")
         sealed = newest.sealed or 0
         if not 0 <= options.block <= sealed:
             raise CommandError(f"cannot rewind to block {options.block}: the latest sealed block is {sealed}")
@@ -99,15 +113,6 @@ def _format_warning(block: int, sealed: int, opened: bool) -> str:
     blocks = f"{count} sealed block{'' if count == 1 else 's'}"
     what = " and ".join([*([blocks] if count else []), *(["the open block"] if opened else [])]) or "nothing"
     return f"This discards {what} after block {block}, including transactions that users saw confirmed."
-
-
-async def _status(client: Any) -> Status | None:
-    from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-
-    try:
-        return parse_status(await client.call("flashblocks_status"))
-    except (RpcRejected, RpcNoResponse):
-        return None
 
 
 async def _request_rewind(clients: Sequence[Any], block: int, reason: str) -> int:

@@ -17,7 +17,7 @@ import msgspec
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.cli.cluster_warnings import describe_clock_warnings, describe_host_warnings, describe_warnings
-from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
+from flashblocks.cli.discovery import add_conductor_option, add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import print_json, print_line, print_notice
 
 if TYPE_CHECKING:
@@ -32,6 +32,7 @@ MULTI_HOST_KEYS = ("hosts", "keeper", "listens", "remarks", "ray_address")
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks status`` to *parser*."""
     add_name_option(parser)
+    add_conductor_option(parser, "RPC URLs of the conductors to ask")
     parser.add_argument("--json", action="store_true", help="print the full status of every component as JSON")
 
 
@@ -49,7 +50,11 @@ def run(options: argparse.Namespace) -> int:
     )
     from flashblocks.cli.unfinished import describe_unfinished, find_unfinished
 
-    directory = find_cluster(options.name)
+    if options.conductor:
+        from flashblocks.cli.conductor_status import show_conductors
+
+        return 0 if asyncio.run(show_conductors(options.conductor, as_json=options.json)) else UNHEALTHY_STATUS
+    directory = find_cluster(options.name, has_conductor_option=True)
     disk = DiskGuard()
     endpoints = load_endpoints(directory, disk)
     unfinished = disk.call(lambda: find_unfinished(directory, endpoints), dict[str, str])

@@ -51,3 +51,12 @@ async def test_possible_rewind_is_requested_only_with_yes(rewinds, urls):
     assert await run(urls, 7, yes=False) == rewind.UNCONFIRMED_STATUS
     assert await run(urls, 7, yes=True) == 0
     assert rewinds == ["0x7"]
+
+
+async def test_follower_that_was_named_alone_points_to_the_leader(monkeypatch):
+    async def call(self, method):
+        return {"name": "b", "leader": "a", "epoch": 1, "number": 9, "sealed": 9}
+
+    monkeypatch.setattr(RpcClient, "call", call)
+    with pytest.raises(CommandError, match="a leads; pass its URL"):
+        await rewind._rewind([NEW], bytes(32), argparse.Namespace(block=8, yes=True), are_all=False)
