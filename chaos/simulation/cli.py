@@ -109,6 +109,8 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
 def _among_upstreams_programs(options: SimulationOptions, seed: int, kinds: tuple[str, ...]) -> SimulationOptions:
     random = Random(f"upstream {seed}")
     programs = UpstreamPrograms(client=random.choice(("op-geth", "op-reth")), reset_s=random.choice(RESET_DURATIONS_S))
+    if programs.client == "op-reth":
+        programs = msgspec.structs.replace(programs, builder="op-rbuilder")
     boosts = random.choice([fleet for fleet in UPSTREAM_FLEETS if all(fleet)])
     return msgspec.structs.replace(options, kinds=kinds, small_limits=True, upstream=programs, upstream_boosts=boosts)
 

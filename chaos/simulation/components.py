@@ -60,6 +60,11 @@ class GroupConfig(NamedTuple):
     secret_path: str
     """The file with `JWT_SECRET`, which is the Raft password too."""
 
+    @property
+    def has_op_rbuilder(self) -> bool:
+        """Whether the group's builder is a stand-in for op-rbuilder."""
+        return self.upstream is not None and self.upstream.builder == "op-rbuilder"
+
     def address(self, component: str, port: int, group: str = "") -> str:
         """Return the address of a component's port in this group, or in `group` if given."""
         return f"{group or self.name}/{component}:{port}"
@@ -85,6 +90,7 @@ def create_conductor(network: Network, group: GroupConfig, process: Process, dis
         rollup_boost_url=boost_url,
         rollup_boost_debug_url=group.address("rollup-boost", DEBUG_PORT) if group.upstream else "",
         rollup_boost_ws_url=group.address("rollup-boost", STREAM_PORT),
+        builder_url=group.address("builder", ENGINE_PORT) if group.has_op_rbuilder else "",
         execution_url=boost_url if group.upstream else group.address("fallback-el", ENGINE_PORT),
         peer_execution_urls=group.peer_addresses("fallback-el", ENGINE_PORT),
         block_time_s=int(group.config.block_time_s),

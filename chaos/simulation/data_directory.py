@@ -7,6 +7,7 @@ import math
 import os
 import shutil
 import stat
+import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -117,7 +118,12 @@ class DataDirectory:
     def open(self, process: Process, create: Callable[[], T]) -> T:
         """Make this the directory of a new process, and return the component that `create` makes in it."""
         process.disk = self
-        component = create()
+        try:
+            component = create()
+        except Exception as error:  # a real process would exit, which closes the files of the unfinished component
+            for frame, _ in traceback.walk_tb(error.__traceback__):
+                _release_files(SimpleNamespace(**frame.f_locals))
+            raise
         process.killing = partial(self.killing, component)
         return component
 

@@ -40,7 +40,7 @@ from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.observer import EDGE, EventRecorder
 from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.chaos.simulation.schedule import INGRESS, RPC_NODES
-from flashblocks.chaos.simulation.upstream_client import UpstreamClient
+from flashblocks.chaos.simulation.upstream_client import UpstreamClient, imitate_op_rbuilder
 from flashblocks.chaos.simulation.upstream_op_node import L1_CONFIRMATIONS, ReorganisingL1
 from flashblocks.chaos.simulation.wallets import Wallets
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
@@ -130,7 +130,7 @@ class ExecutionLayer:
         fallback_el = FallbackElSettings(**shared, peer_urls=peer_urls("fallback-el"), second_opinions=False)
         builder = BuilderSettings(
             **shared,
-            peer_urls=peer_urls("builder"),
+            peer_urls=[] if group.has_op_rbuilder else peer_urls("builder"),
             ws_port=STREAM_PORT,
             block_time_s=self.config.block_time_s,
             flashblock_time_ms=group.flashblock_ms,
@@ -138,7 +138,8 @@ class ExecutionLayer:
         )
         client_class = FallbackEl if group.upstream is None else partial(UpstreamClient, group.upstream)
         self._add(f"{group.name}/fallback-el", group.name, client_class, fallback_el, group.skew)
-        self._add(f"{group.name}/builder", group.name, _CorruptibleBuilder, builder, group.skew)
+        builder_class = _OpRbuilder if group.has_op_rbuilder else _CorruptibleBuilder
+        self._add(f"{group.name}/builder", group.name, builder_class, builder, group.skew)
 
     def add_rpc_nodes(self, streams: list[str]) -> None:
         """Register the ingress and the rpc-nodes, which read the proxies at `streams`."""
@@ -303,6 +304,12 @@ class _CorruptibleBuilder(Builder):
         diff = msgspec.structs.replace(flashblock.diff, state_root=flashblock.diff.state_root[::-1])
         flashblock = msgspec.structs.replace(flashblock, diff=diff)
         return build_frame(flashblock, encode_body(flashblock), frame.parent_hash)
+
+
+class _OpRbuilder(_CorruptibleBuilder):
+    def __init__(self, settings: BuilderSettings, log: Logger, platform: Platform) -> None:
+        super().__init__(settings, log, platform)
+        imitate_op_rbuilder(self)
 
 
 def _describe(block: ChainBlock) -> ObservedBlock:

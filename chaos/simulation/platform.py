@@ -75,7 +75,9 @@ def _over_the_wire(value: Any) -> Any:
 
 
 class RpcClient:
-    """Simulated JSON-RPC client of one port."""
+    """Simulated JSON-RPC client of one port. Its calls count as local, unless `remote_address` is set."""
+
+    remote_address = ""
 
     def __init__(
         self,
@@ -125,13 +127,14 @@ class RpcClient:
         """Do nothing; the simulated client holds no connection."""
 
     def _caller(self, headers: dict[str, str] | None) -> Caller:
-        if not headers and self._secret is None:
+        if not headers and self._secret is None and not self.remote_address:
             return LOCAL_CALLER
         # Servers check tokens against the system clock.
         sent = {**(headers or {}), **bearer_header(self._secret, time.time())}
         named = {name.lower(): value for name, value in sent.items()}
         forwarded_for, traceparent, authorization, user_agent = [named.get(name, "") for name in CALLER_HEADERS]
-        return Caller(LOCAL_CALLER.address, forwarded_for, traceparent, authorization, user_agent, not forwarded_for)
+        address, is_local = self.remote_address or LOCAL_CALLER.address, not (forwarded_for or self.remote_address)
+        return Caller(address, forwarded_for, traceparent, authorization, user_agent, is_local)
 
     def _request(self, timeout_s: float | None, *arguments: Any) -> Awaitable[Any]:
         limit_s = self.timeout_s if timeout_s is None else timeout_s
@@ -139,9 +142,10 @@ class RpcClient:
 
 
 class RpcServer(RpcDispatcher):
-    """Simulated JSON-RPC server on a port of its process. Every caller is local, and the port requires no JWT."""
+    """Simulated JSON-RPC server on a port of its process. The port requires no JWT."""
 
     accepts_batches = True
+    refuses_posts_with: HTTPStatus | None = None
 
     def __init__(
         self,
@@ -198,8 +202,9 @@ class RpcServer(RpcDispatcher):
         return _over_the_wire(result)
 
     async def _post(self, path: str, body: bytes) -> bytes:
-        if path not in self._paths.posts:
-            raise RpcError(HTTPStatus.NOT_FOUND, HTTPStatus.NOT_FOUND.phrase)
+        if self.refuses_posts_with is not None or path not in self._paths.posts:
+            status = self.refuses_posts_with or HTTPStatus.NOT_FOUND
+            raise RpcError(status, status.phrase)
         response = await self._paths.posts[path](body)
         if response.status != HTTPStatus.OK:
             raise RpcError(response.status, response.body.decode(errors="replace"))
@@ -327,7 +332,7 @@ class FrameServer:
     def publish(self, frame: Frame, *, known: bool = False) -> None:
         """Send a frame to every subscriber."""
         frame = self.corrupt(frame)
-        for peer in self.peers:
+        for peer in self.peers if frame else ():
             peer.to_client(frame)
 
     def send(self, peer: Connection, frame: Frame) -> None:

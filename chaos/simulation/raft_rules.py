@@ -13,7 +13,7 @@ from flashblocks.chaos.simulation.components import head_of
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.schedule import L1_REORG
 from flashblocks.conductor.catch_up import envelope_of
-from flashblocks.conductor.orphaned_origins import ORPHANED_ORIGIN_REASON
+from flashblocks.conductor.reorgs import ORPHANED_ORIGIN_REASON
 from flashblocks.conductor.sealing import WITHDRAWAL_REASON
 from flashblocks.raft.journal import VOTE_FILE, Journal
 from flashblocks.raft.membership import MemberChange

@@ -21,12 +21,12 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, Rp
 from flashblocks.actors.links.jsonrpc.server import CallRules, Probes
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rollup_boost.settings import Settings
-from flashblocks.chaos.simulation.upstream_client import FORKCHOICE
+from flashblocks.chaos.simulation.upstream_client import FORKCHOICE, ZERO_HASH
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.dialects import as_subblock
 from flashblocks.wire.engine import INVALID, VALID, Envelope, ForkchoiceState, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock, decode_body
-from flashblocks.wire.flashblock_json import encode_json
+from flashblocks.wire.flashblock_json import decode_json, encode_json
 from flashblocks.wire.frames import FlashblockFrame, Frame
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, RpcError
@@ -40,7 +40,7 @@ NEW_PAYLOAD: Final = "engine_newPayloadV4"
 
 
 class UpstreamRollupBoost:
-    """One process. With `hides_hashes`, it streams Subblocks, as in front of a builder that computes no state roots."""
+    """One process. With `hides_hashes`, it streams as in front of a builder that computes no state roots."""
 
     def __init__(self, settings: Settings, platform: Platform, *, hides_hashes: bool) -> None:
         self._now = platform.schedule_time
@@ -67,7 +67,7 @@ class UpstreamRollupBoost:
         self._debug_server = unchecked.rpc_server("", settings.debug_port, debug_methods)
         self._stream = unchecked.frame_server("", settings.ws_port)
         self._stream.speaks_frames = False
-        self._builder_stream = platform.frame_client(settings.builder_ws_url, self._on_frame)
+        self._builder_stream = platform.frame_client(settings.builder_ws_url, self._on_frame, on_foreign=self._on_json)
 
     async def start(self) -> None:
         """Bind the ports, and connect to the builder."""
@@ -106,12 +106,22 @@ class UpstreamRollupBoost:
             self._tasks.spawn(_try(_call(self._builder, method, *params)))
 
     def _on_frame(self, frame: Frame) -> None:
-        if not isinstance(frame, FlashblockFrame):
-            return
-        if (frame.payload_id, frame.index) == (self._payload_id, len(self._flashblocks)):
-            self._flashblocks.append(decode_body(frame.body))
-            text = encode_json(self._flashblocks[-1])
-            self._stream.publish((as_subblock(text) if self._hides_hashes else text).decode())
+        if isinstance(frame, FlashblockFrame):
+            text = encode_json(flashblock := decode_body(frame.body))
+            self._on_flashblock(flashblock, as_subblock(text) if self._hides_hashes else text)
+
+    def _on_json(self, message: str | bytes) -> None:
+        """Handle a flashblock of op-rbuilder. Without state roots it still sends a hash, which belongs to no block."""
+        flashblock = sent = decode_json(message)
+        if self._hides_hashes:
+            diff = msgspec.structs.replace(sent.diff, state_root=ZERO_HASH, block_hash=sent.diff.state_root)
+            sent = msgspec.structs.replace(sent, diff=diff)
+        self._on_flashblock(flashblock, encode_json(sent))
+
+    def _on_flashblock(self, flashblock: Flashblock, text: bytes) -> None:
+        if (flashblock.payload_id, flashblock.index) == (self._payload_id, len(self._flashblocks)):
+            self._flashblocks.append(flashblock)
+            self._stream.publish(text.decode())
 
     async def _forkchoice_updated(self, state: Any, attributes: Any = None) -> Any:
         forkchoice = msgspec.structs.replace(ForkchoiceState.from_json(state), era=0)

@@ -1,29 +1,44 @@
-"""A stand-in for op-geth and op-reth: our fallback EL, which executes the blocks, with their engine port.
+"""Stand-ins for op-geth, op-reth and op-rbuilder: our clients, which execute the blocks, with their engine port.
 
-`tests/upstream/test_contract.py` compares it with the real op-geth. Its op-reth follows that program's source only.
+`tests/upstream/test_contract.py` compares them with the real programs.
 """
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from http import HTTPStatus
 from typing import Any, Final, Literal
 
 import msgspec
 
+from flashblocks.actors.builder.actor import Builder
+from flashblocks.actors.execution.client import ExecutionClient
 from flashblocks.actors.fallback_el.actor import FallbackEl, Settings
+from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.platform import Platform
 from flashblocks.tracing.logs import Logger
-from flashblocks.wire.engine import VALID, ForkchoiceState
+from flashblocks.wire.engine import UNKNOWN_PAYLOAD, VALID, ForkchoiceState
+from flashblocks.wire.flashblock import decode_body
+from flashblocks.wire.flashblock_json import encode_json
+from flashblocks.wire.frames import FlashblockFrame, Frame
 from flashblocks.wire.hexadecimal import to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 FORKCHOICE: Final = "engine_forkchoiceUpdatedV3"
+GET_PAYLOAD_METHODS: Final = ("engine_getPayloadV4", "engine_getPayloadV5")
 ZERO_HASH: Final = bytes(32)
+REMOVAL_S: Final = 0.015
+"""How long op-reth takes to remove reorganised blocks from its disk, where it has all but the newest."""
+RESOLVE_S: Final = 0.001
 
 
 class UpstreamPrograms(msgspec.Struct, frozen=True, kw_only=True):
-    """The choice and the flags of upstream's execution client and op-node."""
+    """The choice and the flags of upstream's execution client, builder and op-node."""
 
     client: Literal["op-geth", "op-reth"] = "op-geth"
+    builder: Literal["built-in", "op-rbuilder"] = "built-in"
     client_apis: tuple[str, ...] = ("eth", "debug", "miner")
     has_admin_api: bool = True
     reset_s: float = 0.05
@@ -40,14 +55,46 @@ class UpstreamClient(FallbackEl):
 
     def __init__(self, programs: UpstreamPrograms, settings: Settings, log: Logger, platform: Platform) -> None:
         super().__init__(settings, log, platform)
-        self._is_reth = programs.client == "op-reth"
-        server = self.client.engine_server
-        self._update_forkchoice = server.methods[FORKCHOICE]
+        _EnginePort(self.client, programs.client_apis, is_reth=programs.client == "op-reth").install()
+
+
+def imitate_op_rbuilder(builder: Builder) -> None:
+    """Give a builder op-reth's engine port, which knows no eras, and a JSON stream. Create it without peers."""
+    _EnginePort(builder.client, ("miner",), is_reth=True).install()
+    methods = builder.client.engine_server.methods
+    update_forkchoice = methods[FORKCHOICE]
+
+    async def forkchoice_updated(state: Any, attributes: Any = None) -> Any:
+        return await update_forkchoice(state, attributes and {**attributes, "era": "0x0"})
+
+    def as_json(alter: Callable[[Frame], Frame], frame: Frame) -> str:
+        frame = alter(frame)
+        return encode_json(decode_body(frame.body)).decode() if isinstance(frame, FlashblockFrame) else ""
+
+    builder.client.engine_server.methods = {**methods, FORKCHOICE: forkchoice_updated}
+    stream: Any = builder.stream
+    stream.speaks_frames = False
+    stream.corrupt = partial(as_json, stream.corrupt)
+    stream.send = lambda peer, frame: None  # a new subscriber gets no earlier flashblocks
+
+
+class _EnginePort:
+    def __init__(self, client: ExecutionClient, apis: tuple[str, ...], *, is_reth: bool) -> None:
+        self._client = client
+        self._namespaces = {"engine", "eth", *({"debug", "miner"} & set(apis))}
+        self._is_reth = is_reth
+        self._update_forkchoice = client.engine_server.methods[FORKCHOICE]
+        self._on_disk_until: dict[bytes, float] = {}
+        self._resolving: set[str] = set()
+
+    def install(self) -> None:
+        server: Any = self._client.engine_server
         methods = {**server.methods, FORKCHOICE: self._forkchoice_updated, "debug_setHead": self._set_head}
         if self._is_reth:
-            del methods["eth_getBalance"]
-        namespaces = {"engine", "eth", *({"debug", "miner"} & set(programs.client_apis))}
-        server.methods = {name: method for name, method in methods.items() if name.partition("_")[0] in namespaces}
+            del methods["eth_getBalance"], methods["eth_getTransactionCount"]
+            methods |= {name: partial(self._get_payload, methods[name]) for name in GET_PAYLOAD_METHODS}
+        server.methods = {name: each for name, each in methods.items() if name.partition("_")[0] in self._namespaces}
+        server.refuses_posts_with = HTTPStatus.UNSUPPORTED_MEDIA_TYPE if self._is_reth else HTTPStatus.NOT_FOUND
 
     async def _move_head(self, block_hash: bytes, attributes: Any = None) -> Any:
         return await self._update_forkchoice(forkchoice(block_hash).to_json(), attributes)
@@ -55,20 +102,39 @@ class UpstreamClient(FallbackEl):
     async def _forkchoice_updated(self, state: Any, attributes: Any = None) -> Any:
         """Build on an ancestor of the head if asked to, but never make it the head."""
         wanted = to_bytes(state["headBlockHash"])
-        chain = self.client.live.chain
+        chain = self._client.live.chain
         head = chain.head
-        if all(chain.canonical_hash(number) != wanted for number in range(head.number)):
-            return await self._move_head(wanted, attributes)
+        now = asyncio.get_running_loop().time
+        ancestors = [chain.canonical_hash(number) for number in range(head.number)]
+        if wanted not in ancestors and self._on_disk_until.get(wanted, 0.0) <= now():
+            response = await self._move_head(wanted, attributes)
+            if self._is_reth and chain.canonical_hash(head.number) != head.hash:
+                removed = (
+                    each for number, each in enumerate([*ancestors, head.hash]) if each != chain.canonical_hash(number)
+                )
+                self._on_disk_until = dict.fromkeys(filter(None, removed), now() + REMOVAL_S)
+            return response
         if attributes is None:
             return {"payloadStatus": {"status": VALID, "latestValidHash": state["headBlockHash"]}, "payloadId": None}
         response = await self._move_head(wanted, attributes)
         await self._move_head(head.hash)
         return response
 
+    async def _get_payload(self, method: Method, identifier: str) -> Any:
+        """Fail the second of two concurrent calls: the first has removed the job, and not yet cached its payload."""
+        if identifier in self._resolving:
+            raise RpcError(UNKNOWN_PAYLOAD, "Unknown payload")
+        self._resolving.add(identifier)
+        try:
+            await asyncio.sleep(RESOLVE_S)
+            return await method(identifier)
+        finally:
+            self._resolving.remove(identifier)
+
     async def _set_head(self, number: str) -> None:
         if self._is_reth:
             return
-        chain = self.client.live.chain
+        chain = self._client.live.chain
         block_hash = chain.canonical_hash(to_int(number))
         if block_hash is None or block_hash == chain.head.hash:
             raise RpcError(SERVER_ERROR, "not allowed to rewind to a future block")

@@ -1,7 +1,7 @@
 """A stand-in for upstream's op-node v1.16.11 with p2p and `--syncmode=consensus-layer`, and an L1 that reorganises.
 
-It has upstream's defaults, and `tests/upstream/test_contract.py` compares it with the real program. It derives no block
-from L1, so its safe and finalized heads stay at the genesis block.
+It has upstream's defaults, and `tests/upstream/test_contract.py` compares it with the real program. It derives only the
+blocks that a test puts on L1, and finalizes none.
 """
 
 from __future__ import annotations
@@ -55,6 +55,8 @@ class ReorganisingL1(SimulatedL1):
 
     def __init__(self, genesis_time: int, block_time_s: int, late_s: float = 0.0) -> None:
         self.late_s = late_s
+        self.batches: list[Envelope] = []
+        """The blocks that op-batcher has sent, oldest first."""
         self._forks: list[int] = []
         super().__init__(b"upstream", genesis_time, block_time_s, late_s=late_s)
 
@@ -122,6 +124,7 @@ class UpstreamOpNode:
         self._peer_clients = [platform.rpc_client(each) for each in addresses.peer_client_urls]
         self._tasks = Tasks()
         self._l1_head = l1.head(self._now())
+        self._safe: L2BlockRef | None = None
         self._sealed_hash = b""
         self._payload_id: bytes | None = None
         self._must_reset = True
@@ -165,7 +168,8 @@ class UpstreamOpNode:
         if self.head is None:
             return dict.fromkeys(("unsafe_l2", "safe_l2", "finalized_l2"), ZERO_REFERENCE)
         genesis = self._config.genesis.to_json()
-        return {"unsafe_l2": self.head.to_json(), "safe_l2": genesis, "finalized_l2": genesis}
+        safe = genesis if self._safe is None else self._safe.to_json()
+        return {"unsafe_l2": self.head.to_json(), "safe_l2": safe, "finalized_l2": genesis}
 
     async def _output_at_block(self, number: str) -> None:
         if to_int(number) > self._config.genesis_number:  # not finalized
@@ -237,6 +241,7 @@ class UpstreamOpNode:
         while True:
             try:
                 await self._follow_l1()
+                await self._derive()
                 await self._import_queue()
                 await self._fill_gap()
                 if self._is_active and self._now() >= self._next_action_at:
@@ -263,7 +268,7 @@ class UpstreamOpNode:
 
     async def _reset(self) -> None:
         """Start from the engine's latest block, and walk back to one whose L1 origin is canonical."""
-        self.head = self._payload_id = None
+        self.head = self._safe = self._payload_id = None
         reset = self._unfinished_reset()
         await asyncio.sleep(self._reset_s)
         self._l1_head = self._l1.head(self._now())  # derivation starts anew, so earlier reorgs cause no second reset
@@ -295,6 +300,15 @@ class UpstreamOpNode:
             await self._engine.new_payload(envelope)
             await self._engine.set_head(forkchoice(envelope.payload.block_hash))
             self._set_head(block_ref_from_payload(envelope.payload))
+
+    async def _derive(self) -> None:
+        """Make the blocks on L1 safe. One that the engine's chain lacks replaces the unsafe blocks."""
+        for envelope in self._l1.batches if isinstance(self._l1, ReorganisingL1) else ():
+            block = block_ref_from_payload(envelope.payload)
+            if self._safe is None or self._safe.number < block.number:
+                if block.number > self._known_head.number or await self._read_block(quantity(block.number)) != block:
+                    await self._insert(envelope)
+                self._safe = block
 
     async def _import_queue(self) -> None:
         """Import what extends the head, whatever its L1 origin. Other blocks up to the next height are dropped."""

@@ -1,6 +1,7 @@
 """The stack of test doubles, on the virtual clock."""
 
 import asyncio
+from dataclasses import replace
 from functools import partial
 
 import structlog
@@ -8,18 +9,21 @@ import structlog
 from flashblocks.actors.builder import actor as builder
 from flashblocks.actors.conductor import actor as conductor
 from flashblocks.actors.fallback_el import actor as fallback_el
+from flashblocks.actors.rollup_boost.actor import RollupBoost
 from flashblocks.actors.rollup_boost.settings import Settings as BoostSettings
+from flashblocks.actors.rpc_node.actor import RpcNode
+from flashblocks.actors.rpc_node.settings import Settings as RpcNodeSettings
 from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.kernel import NULL_LOGGER
 from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.chaos.simulation.raft_node import SimulatedRaftNode
 from flashblocks.chaos.simulation.upstream_boost import UpstreamRollupBoost
-from flashblocks.chaos.simulation.upstream_client import UpstreamClient
+from flashblocks.chaos.simulation.upstream_client import UpstreamClient, imitate_op_rbuilder
 from flashblocks.chaos.simulation.upstream_op_node import OpNodeAddresses, ReorganisingL1, UpstreamOpNode
-from tests.upstream.stack import L1_BLOCK_TIME_S, VERIFIER, Stack
+from tests.upstream.stack import L1_BLOCK_TIME_S, REMOTE_ADDRESS, VERIFIER, Stack
 from tests.virtual_clock import LOCALHOST
 
-COMPONENTS = ("client", "builder", "rollup-boost", "op-node", "conductor")
+COMPONENTS = ("client", "builder", "rollup-boost", "op-node", "conductor", "rpc-node")
 PORTS = {"rpc": 1, "engine": 2, "ws": 3, "raft": 4, "debug": 5}
 
 
@@ -36,6 +40,12 @@ class CheckedConductor(conductor.Conductor):
 
         self.control.dispatch = dispatch_and_check
         await super().start()
+
+
+def create_client(rpc_client, owner, url, **options):
+    client = rpc_client(url, **options)
+    client.remote_address = "" if url.startswith(f"http://{owner}/") else REMOTE_ADDRESS
+    return client
 
 
 class DoubleStack(Stack):
@@ -57,6 +67,18 @@ class DoubleStack(Stack):
     async def kill(self, name):
         self._world.network.slots[name].kill()
 
+    def remote_client(self, name):
+        return create_client(self.platform.rpc_client, "another host", self.url(name))
+
+    def send_to_l1(self, envelope):
+        self._l1.batches.append(envelope)
+
+    def hang(self, name):
+        self._world.network.slots[name].process.pause()
+
+    async def l1_hash(self, number):
+        return self._l1.block(number).hash
+
     async def reorganise_l1(self, depth):
         self._l1.reorganise(self._l1.head_number(self.now()) - depth + 1)
 
@@ -72,25 +94,26 @@ class DoubleStack(Stack):
             case "conductor":
                 settings = conductor.Settings(**self.conductor_settings(owner))
                 log = structlog.get_logger().bind(conductor=owner)
+                platform = replace(platform, rpc_client=partial(create_client, platform.rpc_client, owner))
                 create_raft = partial(SimulatedRaftNode, network, process)
                 return disk.open(process, partial(CheckedConductor, settings, log, platform, create_raft))
+            case "builder" if self.options.builder == "op-rbuilder":
+                settings = builder.Settings(**self.builder_settings(owner) | {"peer_urls": []})
+                imitate_op_rbuilder(created := builder.Builder(settings, NULL_LOGGER, platform))
+                return created
             case "builder":
                 return builder.Builder(builder.Settings(**self.builder_settings(owner)), NULL_LOGGER, platform)
+            case "rpc-node":
+                return RpcNode(RpcNodeSettings(**self.rpc_node_settings(name)), NULL_LOGGER, platform)
             case "client":
                 ports = {"rpc_port": PORTS["rpc"], "engine_port": PORTS["engine"]}
                 settings = fallback_el.Settings(name=owner, genesis_path=self.genesis_path, **ports)
                 return UpstreamClient(self.options, settings, NULL_LOGGER, platform)
             case "rollup-boost":
-                settings = BoostSettings(
-                    name=owner,
-                    engine_port=PORTS["rpc"],
-                    ws_port=PORTS["ws"],
-                    debug_port=PORTS["debug"],
-                    l2_url=self.url(client, "engine"),
-                    builder_url=self.url(f"{owner}/builder", "engine"),
-                    builder_ws_url=self.url(f"{owner}/builder", "ws"),
-                )
-                return UpstreamRollupBoost(settings, platform, hides_hashes=False)
+                settings = BoostSettings(**self.rollup_boost_settings(owner))
+                if self.options.has_own_rollup_boost:
+                    return RollupBoost(settings, structlog.get_logger().bind(rollup_boost=owner), platform)
+                return UpstreamRollupBoost(settings, platform, hides_hashes=not self.options.has_state_roots)
         others = [each for each in (*self.groups, VERIFIER) if each != owner]
         peers = [[self.url(f"{each}/{program}") for each in others] for program in ("op-node", "client")]
         engine = self.url(client, "engine") if owner == VERIFIER else self.url(f"{owner}/rollup-boost")

@@ -7,6 +7,15 @@ import shutil
 from tests.upstream.stack import BLOCK_TIME_S
 
 
+async def wait_for_blocks(stack, count):
+    target = (await stack.head(await stack.leader()))["number"] + count
+
+    async def is_reached():
+        return (await stack.head(await stack.leader()))["number"] >= target
+
+    await stack.until(is_reached, f"block {target} is sealed", 60 + count * BLOCK_TIME_S)
+
+
 async def kill_leaders(stack, component, count):
     """Kill the leader's component at random moments of a block, and return the longest gap after each, in ms."""
     moments = random.Random(component)
@@ -22,16 +31,22 @@ async def kill_leaders(stack, component, count):
     return gaps_ms
 
 
-async def stop_the_chain(stack):
-    """Follow steps 1 and 2 of the how-to, stop the conductors, and return the head."""
+async def stop_the_chain(stack, *, is_op_conductor=False):
+    """Follow the how-to's first steps, of the switch or of the way back. Stop the conductors, and return the head."""
     leader = await stack.leader()
     for group in stack.groups:
         await stack.call(f"{group}/conductor", "conductor_pause")
+    if is_op_conductor:
+        await stack.call(f"{leader}/op-node", "admin_setRecoverMode", True)
+        await stack.wait_for_head(leader, (await stack.head(leader))["number"] + 2)
     await stack.call(f"{leader}/op-node", "admin_stopSequencer")
+    await stack.call(f"{leader}/op-node", "admin_setRecoverMode", False)
 
     async def agree():
+        status = None if is_op_conductor else await stack.status(leader)
         heads = [await stack.head(group) for group in stack.groups]
-        return len({head["hash"] for head in heads}) == 1 and heads[0]
+        is_sealed = status is None or (status["index"], status["sealed"]) == (None, heads[0]["number"])
+        return is_sealed and len({head["hash"] for head in heads}) == 1 and heads[0]
 
     head = await stack.until(agree, "every op-node has the same head")
     for group in stack.groups:

@@ -1,4 +1,7 @@
-"""Runs one test on the doubles, and also on the real programs if they are on the PATH."""
+"""Runs one test on the doubles, and also on the real programs if they are on the PATH.
+
+Each kind of stack comes twice: with op-geth and our builder, and with op-reth and op-rbuilder.
+"""
 
 import asyncio
 import inspect
@@ -8,18 +11,20 @@ from functools import partial
 import pytest
 
 from tests.upstream.double_stack import DoubleStack
-from tests.upstream.real_stack import PROGRAMS, RealStack
+from tests.upstream.real_stack import RealStack, private_network, required_programs
 from tests.upstream.stack import Options
 from tests.virtual_clock import World
 
-DOUBLES = pytest.param("doubles")
-REAL = pytest.param("real", marks=(pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(1200)))
+DOUBLES = "doubles"
+REAL = "real"
+MARKS = {DOUBLES: (), REAL: (pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(1200))}
+BUILDERS = {"op-geth": "built-in", "op-reth": "op-rbuilder"}
 
 
 async def run_on(stack, test):
     async with stack.cleanup:
         await stack.start_all()
-        await test(stack)
+        return await test(stack)
 
 
 def run_on_doubles(test, directory, options):
@@ -27,23 +32,32 @@ def run_on_doubles(test, directory, options):
     world.run(run_on(DoubleStack(world, directory, options), test))
 
 
+def run_on_real_programs(test, directory, options):
+    if missing := [each for each in required_programs(options) if shutil.which(each) is None]:
+        pytest.skip(f"no {', '.join(missing)} on the PATH")
+    try:
+        network = private_network()
+    except PermissionError:
+        pytest.skip("a network namespace needs root; try: unshare -rn pytest")
+    with network:
+        asyncio.run(run_on(RealStack(directory, options), test))
+
+
 def on_stacks(*kinds, **options):
     """Turn an async test whose first parameter is `stack` into one for each kind. Its conductors are not started."""
 
     def decorate(test):
-        def run(kind, tmp_path, **arguments):
-            if kind == "doubles":
-                run_on_doubles(partial(test, **arguments), tmp_path, Options(**options))
-            elif missing := [each for each in PROGRAMS if shutil.which(each) is None]:
-                pytest.skip(f"no {', '.join(missing)} on the PATH")
-            else:
-                asyncio.run(run_on(RealStack(tmp_path, Options(**options)), partial(test, **arguments)))
+        def run(kind, client, tmp_path, **arguments):
+            chosen = Options(**{"client": client, "builder": BUILDERS[client], **options})
+            (run_on_doubles if kind == DOUBLES else run_on_real_programs)(partial(test, **arguments), tmp_path, chosen)
 
-        names = ["kind", "tmp_path", *list(inspect.signature(test).parameters)[1:]]
+        names = ["kind", "client", "tmp_path", *list(inspect.signature(test).parameters)[1:]]
         run.__signature__ = inspect.Signature(
             [inspect.Parameter(each, inspect.Parameter.KEYWORD_ONLY) for each in names]
         )
         run.__doc__ = test.__doc__
-        return pytest.mark.parametrize("kind", kinds or (DOUBLES, REAL))(run)
+        clients = [options["client"]] if "client" in options else BUILDERS
+        stacks = [pytest.param(kind, client, marks=MARKS[kind]) for kind in kinds or MARKS for client in clients]
+        return pytest.mark.parametrize(("kind", "client"), stacks)(run)
 
     return decorate

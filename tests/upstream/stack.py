@@ -1,14 +1,17 @@
 """A stack as in docs/how-to/replace-op-conductor.md, made of test doubles or of the real programs.
 
-A group has upstream's op-node, rollup-boost and execution client, with our conductor and builder. The verifier has only
-an op-node and a client, and gets its blocks by gossip. Users send nine transactions per second.
+A group has upstream's op-node, rollup-boost and execution client, our conductor, and op-rbuilder or our builder. Each
+group has its own JWT secret, and conductors call each other from an address that is not local. The verifier has only an
+op-node and a client, and gets its blocks by gossip. Users send nine transactions per second.
 """
 
 import asyncio
 import contextlib
 import json
+from functools import cache
 from itertools import cycle, pairwise
 
+import rlp
 from msgspec import field
 from msgspec.structs import replace
 
@@ -16,16 +19,20 @@ from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import DEFAULT_CHAIN_ID, default_genesis, load_genesis
+from flashblocks.execution.block.payloads import envelope_from_block
+from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.primitives.signing import sign_transaction
+from flashblocks.op_node.references import BlockId
 from flashblocks.op_node.rollup import rollup_config_from_genesis
 from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.frames import FlashblockFrame, RewindFrame
-from flashblocks.wire.hexadecimal import data, quantity, to_int
+from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.keccak import keccak256
 
 VERIFIER = "verifier"
-SECRET = bytes(range(32))
+REMOTE_ADDRESS = "10.0.0.2"
+"""The address from which calls of other hosts arrive."""
 BLOCK_TIME_S = 2
 L1_BLOCK_TIME_S = 3
 WAIT_S_MAX = 90.0
@@ -33,19 +40,32 @@ RPC_ERRORS = (RpcRejected, RpcNoResponse)
 *USERS, SPARE_ACCOUNT = TEST_ACCOUNTS
 
 
+@cache
 def transfer(account, nonce):
     fields = {"to": account.address, "max_fee_per_gas": 10**10, "max_priority_fee_per_gas": 10**6}
     return data(sign_transaction(account.private_key, chain_id=DEFAULT_CHAIN_ID, nonce=nonce, **fields))
+
+
+def origin_of(l1_attributes):
+    """Return the L1 origin that a block's first transaction names."""
+    call_data = rlp.decode(l1_attributes[1:])[-1]
+    return BlockId(int.from_bytes(call_data[28:36]), call_data[100:132])
 
 
 class Options(UpstreamPrograms, frozen=True):
     groups: str = "abc"
     conductor: dict = field(default_factory=dict)
     """Settings that replace those of the how-to. None omits one."""
+    has_own_rollup_boost: bool = False
+    has_state_roots: bool = True
+    blocks_in_memory: int = 0
+    """How many of its newest blocks op-reth always loses when it is killed. With its defaults, it loses up to two."""
+    has_batcher: bool = False
+    """Whether op-batcher runs, L1 has deposits, and op-rbuilder adds a transaction of its own. Not for the doubles."""
 
 
 class Stack:
-    """Subclasses provide `address`, `start`, `kill` and `reorganise_l1`. A process is named like `a/op-node`."""
+    """Subclasses provide `address`, `start`, `kill`, and access to L1. A process is named like `a/op-node`."""
 
     def __init__(self, platform, directory, options):
         self.platform = platform
@@ -56,19 +76,32 @@ class Stack:
         self.flashblocks = {}
         """When each flashblock was first seen, by (epoch, number, index, transaction hashes)."""
         self.rewinds = {}  # by epoch
+        self.user_transactions = set()
+        self._origins = {}  # by block number
+        self._ends = {}  # how many transactions the block had after the latest flashblock with this (number, index)
+        self._places = {}  # the promised position of each flashblock's first transaction, if it is known
         self.cleanup = contextlib.AsyncExitStack()
         self._clients = {}
         self._decoder = ExternalStreamDecoder()
         self.genesis_path = str(directory / "genesis.json")
         self.rollup_path = str(directory / "rollup.json")
-        self.secret_path = str(directory / "jwt.hex")
+        self.password_path = str(directory / "raft-password")
 
     def create_chain(self, timestamp, l1_genesis):
         genesis = default_genesis(timestamp=timestamp, jovian_time=0)
         self.config = rollup_config_from_genesis(genesis, load_genesis(genesis)[1].hash, l1_genesis, BLOCK_TIME_S)
         (self.directory / "genesis.json").write_text(json.dumps(genesis))
         (self.directory / "rollup.json").write_text(json.dumps(self.config.to_json() | {"seq_window_size": 3600}))
-        (self.directory / "jwt.hex").write_text(SECRET.hex())
+        (self.directory / "raft-password").write_text(keccak256(b"raft").hex())
+        for owner in (*self.groups, VERIFIER):
+            (self.directory / f"jwt-{owner}.hex").write_text(keccak256(owner.encode()).hex())
+
+    def secret_path(self, name):
+        return str(self.directory / f"jwt-{name.partition('/')[0]}.hex")
+
+    def remote_url(self, name):
+        """Return the URL by which another host reaches a conductor."""
+        return self.url(name)
 
     def url(self, name, port="rpc", scheme="http"):
         return f"{scheme}://{self.address(name, port)}"
@@ -87,14 +120,17 @@ class Stack:
             "ws_port": self.port(name, "ws"),
             "raft_port": self.port(name, "raft"),
             "raft_peers": {each: self.address(f"{each}/conductor", "raft") for each in self.groups},
-            "raft_password_path": self.secret_path,
-            "jwt_secret_path": self.secret_path,
-            "peer_urls": {each: self.url(f"{each}/conductor") for each in self.groups},
+            "raft_password_path": self.password_path,
+            "jwt_secret_path": self.secret_path(name),
+            "peer_urls": {each: self.remote_url(f"{each}/conductor") for each in self.groups},
             "peer_execution_urls": [self.url(f"{each}/client") for each in self.groups if each != group],
             "op_node_url": self.url(f"{group}/op-node"),
             "execution_url": self.url(boost),
             "rollup_boost_ws_url": self.url(boost, "ws", "ws"),
             "rollup_boost_debug_url": self.url(boost, "debug"),
+            "builder_url": self.url(f"{group}/builder", "engine") if self.options.builder == "op-rbuilder" else None,
+            "operator_addresses": [REMOTE_ADDRESS] if self.options.has_batcher else None,
+            "reorg_recovery_enabled": "true" if self.options.has_batcher else None,
         }
         return {key: value for key, value in (settings | self.options.conductor).items() if value is not None}
 
@@ -104,11 +140,33 @@ class Stack:
         return {
             "name": group,
             "genesis_path": self.genesis_path,
-            "jwt_secret_path": self.secret_path,
+            "jwt_secret_path": self.secret_path(name),
             "rpc_port": self.port(name),
             "engine_port": self.port(name, "engine"),
             "ws_port": self.port(name, "ws"),
             "peer_urls": [self.url(f"{group}/client"), *(self.url(f"{each}/builder") for each in others)],
+        }
+
+    def rollup_boost_settings(self, group):
+        name = f"{group}/rollup-boost"
+        return {
+            "name": group,
+            "engine_port": self.port(name),
+            "debug_port": self.port(name, "debug"),
+            "ws_port": self.port(name, "ws"),
+            "l2_url": self.url(f"{group}/client", "engine"),
+            "builder_url": self.url(f"{group}/builder", "engine"),
+            "builder_ws_url": self.url(f"{group}/builder", "ws", "ws"),
+            "jwt_secret_path": self.secret_path(name),
+        }
+
+    def rpc_node_settings(self, name):
+        return {
+            "name": "rpc",
+            "port": self.port(name),
+            "genesis_path": self.genesis_path,
+            "stream_urls": [self.url(f"{group}/conductor", "ws", "ws") + "/ws" for group in self.groups],
+            "execution_urls": [self.url(f"{group}/client") for group in self.groups],
         }
 
     async def start_all(self):
@@ -121,9 +179,12 @@ class Stack:
             stream = self.platform.frame_client(url, self._on_frame, on_foreign=self._on_json)
             await stream.start()
             self.cleanup.push_async_callback(stream.close)
-        users = asyncio.create_task(self._send_transactions())
-        self.cleanup.push_async_callback(asyncio.wait, [users])
-        self.cleanup.callback(users.cancel)
+        self.run_in_background(self._send_transactions())
+
+    def run_in_background(self, coroutine):
+        task = asyncio.create_task(coroutine)
+        self.cleanup.push_async_callback(asyncio.wait, [task])
+        self.cleanup.callback(task.cancel)
 
     async def start_conductors(self):
         """Start the conductors, and return the group that leads once the chain is on time."""
@@ -134,7 +195,8 @@ class Stack:
 
     def client(self, name, port="rpc"):
         if (url := self.url(name, port)) not in self._clients:
-            self._clients[url] = self.platform.rpc_client(url, jwt_secret=SECRET, timeout_s=5.0)
+            secret = keccak256(name.partition("/")[0].encode())
+            self._clients[url] = self.platform.rpc_client(url, jwt_secret=secret, timeout_s=5.0)
             self.cleanup.push_async_callback(self._clients[url].close)
         return self._clients[url]
 
@@ -150,6 +212,17 @@ class Stack:
     async def block(self, owner, number):
         name = number if isinstance(number, str) else quantity(number)
         return await self.call(f"{owner}/client", "eth_getBlockByNumber", name, False)
+
+    async def payload(self, owner, number):
+        raw = await self.call(f"{owner}/client", "debug_getRawBlock", quantity(number))
+        return envelope_from_block(Block.from_rlp(to_bytes(raw)))
+
+    async def last_block_with_canonical_origin(self, highest):
+        """Return the number of the newest published block, up to `highest`, whose L1 origin no reorg has replaced."""
+        for number in range(highest, 0, -1):
+            if (origin := self._origins.get(number)) and await self.l1_hash(origin.number) == origin.hash:
+                return number
+        return 0
 
     async def set_execution_mode(self, mode):
         for group in self.groups:
@@ -226,11 +299,11 @@ class Stack:
     async def _send_transactions(self):
         async def send(group, account):
             with contextlib.suppress(*RPC_ERRORS):
-                boost = f"{group}/rollup-boost"  # which forwards to its client and its builder
-                first = to_int(await self.call(boost, "eth_getTransactionCount", data(account.address), "latest"))
-                for nonce in (first, first + 1):
-                    with contextlib.suppress(RpcRejected):
-                        await self.call(boost, "eth_sendRawTransaction", transfer(account, nonce))
+                first = await self.call(f"{group}/client", "eth_getTransactionCount", data(account.address), "latest")
+                for raw in (transfer(account, to_int(first) + each) for each in range(2)):
+                    self.user_transactions.add(data(keccak256(to_bytes(raw))))
+                    with contextlib.suppress(RpcRejected):  # rollup-boost forwards it to its client and its builder
+                        await self.call(f"{group}/rollup-boost", "eth_sendRawTransaction", raw)
 
         async with asyncio.TaskGroup() as tasks:
             for account in cycle(USERS):
@@ -252,8 +325,14 @@ class Stack:
         if isinstance(frame, RewindFrame):
             self.rewinds[frame.epoch] = frame
         elif isinstance(frame, FlashblockFrame):
-            hashes = tuple(data(keccak256(raw)) for raw in decode_body(frame.body).diff.transactions)
+            transactions = decode_body(frame.body).diff.transactions
+            hashes = tuple(data(keccak256(raw)) for raw in transactions)
+            if not frame.index:
+                self._origins[frame.number] = origin_of(transactions[0])
             self.flashblocks.setdefault((frame.epoch, frame.number, frame.index, hashes), self.now())
+            place = self._ends.get((frame.number, frame.index - 1)) if frame.index else 0
+            self._ends[frame.number, frame.index] = None if place is None else place + len(hashes)
+            self._places.setdefault((frame.epoch, frame.number, frame.index, frozenset(hashes)), place)
 
     def longest_gap_s(self, since):
         """Return the longest time without a new flashblock from `since` until now."""
@@ -268,12 +347,12 @@ class Stack:
         """Wait until every node has the same block above all that was published so far, and compare that chain with it.
 
         Returns:
-            The number of published transactions that no rewind has withdrawn, and those that are not in their place.
+            The published transactions that no rewind has withdrawn, and those of them that are not in their place.
         """
         published = {}
         for epoch, number, index, hashes in list(self.flashblocks):
             if not any(each.epoch > epoch and each.number < number for each in self.rewinds.values()):
-                published.setdefault(number, set()).add((index, hashes))
+                published.setdefault(number, []).append((self._places[epoch, number, index, frozenset(hashes)], hashes))
         last = max(published) + 1
 
         async def agree():
@@ -281,18 +360,17 @@ class Stack:
             return all(blocks) and len({block["hash"] for block in blocks}) == 1
 
         await self.until(agree, f"every node has the same block {last}")
-        count, broken = 0, []
+        promised, broken = {}, {}
         for number, flashblocks in published.items():
             sealed = (await self.block(VERIFIER, number))["transactions"]
-            promised = [each for _, hashes in sorted(flashblocks) for each in hashes]
-            count += len(set(promised))
-            if sorted(index for index, _ in flashblocks) == list(range(len(flashblocks))):
-                broken += [each for place, each in enumerate(promised) if sealed[place : place + 1] != [each]]
-            else:  # a flashblock was missed, or the block was built twice
-                broken += set(promised) - set(sealed)
-        return count, broken
+            for place, hashes in flashblocks:
+                promised |= dict.fromkeys(hashes)
+                # If an earlier flashblock was missed, only the order within this one is known.
+                first = next((at for at, each in enumerate(sealed) if each in hashes), 0) if place is None else place
+                broken |= {each: None for at, each in enumerate(hashes, first) if sealed[at : at + 1] != [each]}
+        return list(promised), list(broken)
 
     async def assert_nothing_lost(self):
-        count, broken = await self.broken_preconfirmations()
-        print(f"{count} published transactions, {len(self.rewinds)} rewinds, broken: {broken}")
-        assert count and not broken
+        promised, broken = await self.broken_preconfirmations()
+        print(f"{len(promised)} published transactions, {len(self.rewinds)} rewinds, broken: {broken}")
+        assert self.user_transactions.intersection(promised) and not broken

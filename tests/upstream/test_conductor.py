@@ -5,26 +5,21 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
+from flashblocks.actors.conductor.op_node_repair import sibling_attributes
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
-from flashblocks.conductor.orphaned_origins import ORPHANED_ORIGIN_REASON
+from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
+from flashblocks.chaos.simulation.upstream_client import forkchoice
+from flashblocks.conductor.reorgs import FORCED_REORG_REASON, ORPHANED_ORIGIN_REASON
 from flashblocks.replicated_state import state_machine
-from flashblocks.wire.hexadecimal import quantity, to_int
+from flashblocks.wire.hexadecimal import quantity, to_bytes, to_int
 from tests.upstream.double_stack import DoubleStack
+from tests.upstream.operations import stop_the_chain, wait_for_blocks
 from tests.upstream.runner import DOUBLES, REAL, on_stacks
 from tests.upstream.stack import BLOCK_TIME_S, L1_BLOCK_TIME_S, VERIFIER
 
 pytestmark = pytest.mark.extended
 
 WITHOUT_DEBUG = ("eth", "miner")
-
-
-async def wait_for_blocks(stack, count):
-    target = (await stack.head(await stack.leader()))["number"] + count
-
-    async def is_reached():
-        return (await stack.head(await stack.leader()))["number"] >= target
-
-    await stack.until(is_reached, f"block {target} is sealed", 60 + count * BLOCK_TIME_S)
 
 
 async def epoch(stack):
@@ -76,6 +71,7 @@ async def follow_l1_reorg(stack):
     await stack.until(has_a_late_origin, "several L1 origins have been used")
     before = await stack.head(await stack.leader())
     await stack.reorganise_l1(7)
+    kept = await stack.last_block_with_canonical_origin(before["number"])
 
     async def is_rewound():
         return stack.rewinds
@@ -84,7 +80,7 @@ async def follow_l1_reorg(stack):
     await stack.wait_until_steady()
     await stack.assert_nothing_lost()
     (rewind,) = stack.rewinds.values()
-    assert rewind.reason == ORPHANED_ORIGIN_REASON and before["number"] - 7 <= rewind.number < before["number"]
+    assert rewind.reason == ORPHANED_ORIGIN_REASON and rewind.number == kept < before["number"]
     assert (await stack.block(VERIFIER, before["number"]))["hash"] != before["hash"]
 
 
@@ -127,7 +123,7 @@ async def test_rewind_on_op_reth_with_slow_resets(stack):
     await rewind_two_blocks(stack)
 
 
-@on_stacks(DOUBLES)
+@on_stacks(DOUBLES, client="op-geth")
 async def test_op_reth_follows_a_rewind_to_the_genesis_block_with_the_new_chain(stack):
     stack.options = replace(stack.options, client="op-reth")
     await stack.kill("c/client")
@@ -141,6 +137,98 @@ async def test_op_reth_follows_a_rewind_to_the_genesis_block_with_the_new_chain(
     await wait_for_blocks(stack, 2)
     rebuilt = {(await stack.block(group, discarded["number"]))["hash"] for group in stack.groups}
     assert len(rebuilt) == 1 and discarded["hash"] not in rebuilt
+
+
+@on_stacks(DOUBLES, client="op-reth")
+async def test_rewind_causes_no_failover(stack):
+    leader = await stack.start_conductors()
+    for _ in range(4):
+        before = await epoch(stack)
+        await asyncio.sleep(0.7)
+        await stack.call(
+            f"{leader}/conductor", "conductor_rewind", hex((await stack.status(leader))["sealed"] - 1), None, "x"
+        )
+        assert (await stack.wait_until_steady(), await epoch(stack)) == (leader, before + 1)
+
+
+async def rewind_a_block_that_reaches_l1_afterwards(stack):
+    leader = await stack.start_conductors()
+    number = (await stack.head(leader))["number"]
+    discarded = await stack.payload(leader, number)
+    await stack.set_recover_mode(True)  # so that another block takes its place
+    await stack.call(f"{leader}/conductor", "conductor_rewind", quantity(number - 1), None, "test")
+    await stack.wait_until_steady()
+    await stack.set_recover_mode(False)
+    stack.send_to_l1(discarded)
+    return discarded.payload
+
+
+@on_stacks(DOUBLES, conductor={"reorg_recovery_enabled": True})
+async def test_discarded_block_that_reaches_l1_is_adopted_and_cannot_be_rewound_again(stack):
+    block = await rewind_a_block_that_reaches_l1_afterwards(stack)
+    await asyncio.sleep(L1_BLOCK_TIME_S)
+    leader = await stack.wait_until_steady()
+    assert [each.reason for each in stack.rewinds.values()] == ["test", FORCED_REORG_REASON]
+    assert to_bytes((await stack.block(leader, block.block_number))["hash"]) == block.block_hash
+    await stack.assert_nothing_lost()
+    with pytest.raises(RpcRejected, match=f"from L1 again; the oldest possible block is {block.block_number}"):
+        await stack.call(f"{leader}/conductor", "conductor_rewind", quantity(block.block_number - 1), None, "test")
+
+
+@on_stacks(DOUBLES, client="op-reth")
+async def test_discarded_block_that_reaches_l1_is_named_without_reorg_recovery(stack):
+    await rewind_a_block_that_reaches_l1_afterwards(stack)
+
+    async def is_named():
+        return "--reorg-recovery-enabled" in "".join((await stack.status("a"))["problems"])
+
+    await stack.until(is_named, "the conflict is listed")
+
+
+@on_stacks(groups="a")
+async def test_chain_continues_if_the_conductor_dies_while_the_client_is_on_the_sibling(stack):
+    await stack.start_conductors()
+    await wait_for_blocks(stack, 2)
+    target = (await stack.status("a"))["sealed"] - 2
+    await stack.call("a/conductor", "conductor_pause")
+    await stack.call("a/op-node", "admin_stopSequencer")
+    await stack.call("a/conductor", "conductor_rewind", quantity(target), None, "test")
+    await stack.kill("a/conductor")
+    block = await stack.payload("a", target)
+    engine = EngineClient(stack.client("a/rollup-boost"))
+    payload_id = await engine.start_build(forkchoice(block.payload.parent_hash), sibling_attributes(block))
+    await engine.new_payload(sibling := await engine.get_payload(payload_id))
+
+    async def is_on_sibling():
+        await engine.set_head(forkchoice(sibling.payload.block_hash))
+        await stack.call("a/op-node", "admin_resetDerivationPipeline")
+        await asyncio.sleep(2 * L1_BLOCK_TIME_S)
+        return to_bytes((await stack.head("a"))["hash"]) == sibling.payload.block_hash
+
+    await stack.until(is_on_sibling, "the op-node is on the sibling")
+    await stack.start("a/conductor")
+    await stack.call("a/conductor", "conductor_resume")
+    await stack.wait_until_steady()
+    assert to_bytes((await stack.block("a", target))["hash"]) == block.payload.block_hash
+
+
+@on_stacks()
+async def test_open_block_is_sealed_when_an_operator_stops_the_chain(stack):
+    number = await stack.wait_for_open_block(await stack.start_conductors())
+    head = await stop_the_chain(stack)
+    published = {each for _, height, _, hashes in stack.flashblocks if height >= number for each in hashes}
+    sealed = [await stack.block("a", each) for each in range(number, head["number"] + 1)]
+    assert published == {each for block in sealed for each in block["transactions"]}
+    assert not stack.rewinds
+
+
+@on_stacks(DOUBLES)
+async def test_hung_execution_client_is_not_taken_for_the_builder(stack):
+    leader = await stack.start_conductors()
+    await stack.wait_for_open_block(leader)
+    stack.hang(f"{leader}/client")
+    successor = await stack.wait_until_steady([each for each in stack.groups if each != leader])
+    assert (await stack.status(successor))["last_failover"]["failed_component"] == "fallback-el"
 
 
 @on_stacks(client_apis=WITHOUT_DEBUG)

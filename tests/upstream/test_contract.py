@@ -12,8 +12,11 @@ from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.chaos.simulation.upstream_client import forkchoice
 from flashblocks.execution.block.payloads import envelope_from_block
 from flashblocks.execution.primitives.header import Block
+from flashblocks.wire.flashblock_json import decode_json
+from flashblocks.wire.frames import APPLY_PATH
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
+from flashblocks.wire.payload_id import payload_id as expected_id
 from tests.upstream.runner import on_stacks
 from tests.upstream.stack import L1_BLOCK_TIME_S, VERIFIER
 
@@ -161,17 +164,24 @@ async def test_client_moves_its_head_back_only_for_set_head_or_another_branch(st
     sibling = await engine.get_payload(payload_id)
     assert await client_head(stack) == number
     await engine.new_payload(sibling)
-    for each in (sibling, target):
-        await engine.set_head(forkchoice(each.payload.block_hash))
-        assert (await stack.block("a", "latest"))["hash"] == data(each.payload.block_hash)
+    await engine.set_head(forkchoice(sibling.payload.block_hash))
+    assert (await stack.block("a", "latest"))["hash"] == data(sibling.payload.block_hash)
+
+    async def is_back():
+        await engine.set_head(forkchoice(target.payload.block_hash))
+        return (await stack.block("a", "latest"))["hash"] == data(target.payload.block_hash)
+
+    is_reth = stack.options.client == "op-reth"  # which may accept the update, and not move until it is repeated
+    assert await (stack.until(is_back, "the client is back at the target") if is_reth else is_back())
     await stack.call(BOOST, "debug_setHead", quantity(number - 2))
-    assert await client_head(stack) == number - 2
+    lowest = number - 1 if is_reth else number - 2
+    assert await client_head(stack) == lowest
 
     assert (await stack.head("a"))["number"] == number, "the op-node does not notice"
     await stack.call(OP_NODE, "admin_resetDerivationPipeline")
 
     async def has_followed():
-        return (await stack.head("a"))["number"] == number - 2
+        return (await stack.head("a"))["number"] == lowest
 
     await stack.until(has_followed, "the op-node has reread the head", 10 * L1_BLOCK_TIME_S)
 
@@ -219,3 +229,41 @@ async def test_rollup_boost_health_and_payload_follow_the_mode_and_no_tx_pool(st
     await stack.set_execution_mode("disabled")
     await settle()
     assert await health(stack) == 200
+
+
+@on_stacks(client="op-reth", groups="a")
+async def test_reth_refuses_our_paths_with_415_and_has_no_nonces_on_its_engine_port(stack):
+    for name in ("a/client", "a/builder"):
+        engine = stack.client(name, "engine")
+        assert (await error_of(engine.post_binary(APPLY_PATH, b"\0"))).code == 415
+        assert (await error_of(engine.call("eth_getTransactionCount", data(bytes(20))))).code == METHOD_NOT_FOUND
+
+
+@on_stacks(client="op-reth", groups="a")
+async def test_op_rbuilder_starts_at_index_0_with_the_forced_transactions_and_fetches_no_block(stack):
+    await stack.start_sequencer_without_conductor("a")
+    await stack.wait_for_head("a", 3)
+    await stack.kill("a/builder")
+    await stack.wait_for_head("a", 6)
+    await stack.start("a/builder")
+    await stack.wait_for_head("a", (await stack.head("a"))["number"] + 3)
+    await stop_sequencer(stack)
+    number = to_int(await stack.call("a/builder", "eth_blockNumber"))
+    assert number < 6
+
+    messages = []
+    stream = stack.platform.frame_client(stack.url("a/builder", "ws", "ws"), None, on_foreign=messages.append)
+    await stream.start()
+    stack.cleanup.push_async_callback(stream.close)
+    await asyncio.sleep(1)
+    block = envelope_from_block(await read_block(stack, number + 1))
+    attributes = replace(sibling_attributes(block), no_tx_pool=False)
+    engine = EngineClient(stack.client("a/builder", "engine"))
+    payload_id = await engine.start_build(forkchoice(block.payload.parent_hash), attributes)
+
+    async def first_flashblock():
+        return messages and decode_json(messages[0])
+
+    first = await stack.until(first_flashblock, "the builder streams")
+    assert (first.payload_id, first.index, first.diff.transactions) == (payload_id, 0, attributes.transactions)
+    assert payload_id == expected_id(block.payload.parent_hash, attributes)
