@@ -46,7 +46,8 @@ EXEMPT = {
     "flashblocks up --groups 3 --rollup-boost ./rollup-boost --detach": NEEDS_ROLLUP_BOOST,
     "flashblocks run conductor --raft-peers $RAFT_PEERS --raft-password-path raft-password "
     "--start-block $NUMBER:$HASH --jwt-secret-path jwt.hex --host $ADDRESS --peer-urls $PEER_URLS "
-    "--peer-execution-urls $CLIENT_URLS --rollup-boost-debug-url http://127.0.0.1:5555": NEEDS_ROLLUP_BOOST,
+    "--peer-execution-urls $CLIENT_URLS --rollup-boost-debug-url http://127.0.0.1:5555 "
+    "--builder-url $BUILDER_URL --operator-addresses $BATCHER_ADDRESS": NEEDS_ROLLUP_BOOST,
     'flashblocks audit --stream "$STREAM_URL" --rpc "$RPC_URL" --key-file KEY --tps 10 '
     '--fault "docker kill sequencer-0" --recover "docker start sequencer-0" --count 10 --report out.html': (
         "needs Docker; see tests/cli/test_audit_drill.py"
