@@ -267,7 +267,7 @@ def _add_multi_host_options(group: argparse._ArgumentGroup, defaults: ClusterOpt
         dest="round_trip_ms",
         type=int,
         metavar="MS",
-        help="longest round-trip time between sequencer hosts, in milliseconds; Raft's timeouts scale with it "
+        help="scale Raft's timeouts for this round trip between sequencer hosts, in milliseconds; 0 measures it "
         f"(default: as before in --data-dir, else {defaults.round_trip_ms})",
     )
 

@@ -1,7 +1,9 @@
 """When a member starts an election. PySyncObj then requests and counts the votes.
 
 Elections start with a pre-vote, so that a node returning from a partition does not depose a healthy leader. When the
-leader's connection breaks, the remaining members start elections immediately, in staggered order.
+leader's connection breaks, the remaining members start elections immediately, in staggered order. Every wait allows
+for the round trips of the exchange that it awaits, so that the first candidate wins with one pre-vote and one vote.
+The others offer it their pre-votes when they lose the leader, because its request would take another round trip.
 
 A log without stored members may have been written by fewer voters than are configured now, so a majority of them need
 not have its newest entries. The first election on such a log therefore waits for the pre-votes of all voters.
@@ -33,8 +35,12 @@ LOW_PRIORITY_DELAY_S: Final = 0.25
 """Extra delay before a low-priority member starts an election; about the time another member needs to win."""
 PREVOTE_HOLD_S: Final = 0.05
 """How long a granted pre-vote excludes other candidates; about the length of an election on a busy machine."""
+ELECTION_ROUND_TRIPS: Final = 2
+"""The pre-vote and the vote, by which both of these waits grow."""
 UNANIMOUS_ELECTION_S_MAX: Final = 20.0
 """How long after its start a node whose log has no stored members waits for all voters, before a majority suffices."""
+OFFER_ROUND: Final = -1
+"""The round of a pre-vote that was granted without a request. Earlier releases ignore it, like any stale round."""
 NEVER: Final = float("inf")
 
 
@@ -62,6 +68,18 @@ class Elections:
         self._started_at = self._deadline = clock()
         self._leader_contact_at = -math.inf
         self._deferred_for_contact_at: float | None = None  # the last leader contact for which this member has deferred
+        self._offers: dict[str, tuple[Message, float]] = {}  # the last of each member, and when it came
+        self._early_request: tuple[Peer, Message, float] | None = None
+        """The first recent request for a pre-vote that came while the leader seemed alive, and when it came."""
+
+    def set_timeouts(self, settings: RaftSettings) -> None:
+        """Use the timeouts of these settings from now on."""
+        self._settings = settings
+        self.pre_votes.hold_s = PREVOTE_HOLD_S + ELECTION_ROUND_TRIPS * self._round_trip_s
+
+    @property
+    def _round_trip_s(self) -> float:
+        return self._settings.round_trip_ms / 1000
 
     def start(self) -> None:
         """Schedule the first pre-vote. It is not disruptive, so it need not wait a full election timeout."""
@@ -105,6 +123,15 @@ class Elections:
         rank = election_rank(self._settings.node_id, node.id, names)
         soon = clock() + rank * self._settings.election_stagger_s
         self._library.election_deadline = min(self._deadline, soon)
+        if (request := self._recent_early_request()) is not None:
+            self.on_pre_vote(*request)
+        if rank and not self._rejoin.is_active and self._settings.node_id in self._membership.voters:
+            first = min(self._library.connected & self._library.other_voters - {node}, key=lambda peer: peer.id)
+            self._library.transport.send(first, self._describe_log("pre_vote_granted", OFFER_ROUND))
+
+    def _recent_early_request(self) -> tuple[Peer, Message] | None:
+        early = self._early_request
+        return early[:2] if early is not None and clock() - early[2] < self.pre_votes.hold_s else None
 
     def _may_start_election(self, now: float) -> bool:
         """Return whether PySyncObj may start an election in this tick: the deadline passed and a pre-vote was won.
@@ -125,7 +152,7 @@ class Elections:
             return True
         if self.low_priority and self._deferred_for_contact_at != self._leader_contact_at:
             self._deferred_for_contact_at = self._leader_contact_at
-            self._library.election_deadline = now + LOW_PRIORITY_DELAY_S
+            self._library.election_deadline = now + LOW_PRIORITY_DELAY_S + ELECTION_ROUND_TRIPS * self._round_trip_s
             return False
         if self.is_quorum_connected():
             self._request_pre_votes(now)
@@ -139,19 +166,17 @@ class Elections:
 
     def _request_pre_votes(self, now: float) -> None:
         round_number = self.pre_votes.start_round(now, self._settings.node_id)
-        self._library.election_deadline = now + random.uniform(*prevote_retry_s(self.pre_votes.rounds))
-        _, last_index, last_term = self._journal[-1]
+        self._library.election_deadline = (
+            now + self._round_trip_s + random.uniform(*prevote_retry_s(self.pre_votes.rounds))
+        )
         for node in self._library.other_voters:
-            self._library.transport.send(
-                node,
-                {
-                    "type": "pre_vote",
-                    "term": self._library.term,
-                    "last_log_index": last_index,
-                    "last_log_term": last_term,
-                    "round": round_number,
-                },
-            )
+            self._library.transport.send(node, self._describe_log("pre_vote", round_number))
+        self._count_offers()
+
+    def _describe_log(self, kind: str, round_number: int) -> Message:
+        _, last_index, last_term = self._journal[-1]
+        position = {"last_log_index": last_index, "last_log_term": last_term}
+        return {"type": kind, "term": self._library.term, **position, "round": round_number}
 
     def on_pre_vote(self, node: Peer, message: Message) -> None:
         """Grant a pre-vote if this member knows no live leader, and the candidate's log is complete."""
@@ -159,10 +184,16 @@ class Elections:
         if message["term"] < term:
             self._library.transport.send(node, {"type": "higher_term", "term": term})
             return
-        complete = is_log_up_to_date(message["last_log_term"], message["last_log_index"], self._journal)
-        free = not self._rejoin.is_active and not self._has_live_leader()
-        if complete and free and self.pre_votes.try_grant(node.id, clock()):
+        last_term, last_index = message["last_log_term"], message["last_log_index"]
+        if not is_log_up_to_date(last_term, last_index, self._journal) or self._rejoin.is_active:
+            return
+        is_longer = is_log_up_to_date(last_term, last_index - 1, self._journal)
+        if self._has_live_leader():
+            if self._recent_early_request() is None:  # a candidate near the leader notices its death first
+                self._early_request = node, message, clock()
+        elif self.pre_votes.try_grant(node.id, clock(), has_longer_log=is_longer):
             self._library.transport.send(node, {"type": "pre_vote_granted", "round": message["round"]})
+            self._library.election_deadline = max(self._library.election_deadline, clock() + self.pre_votes.hold_s)
 
     def _has_live_leader(self) -> bool:
         if self._library.role == LEADER:
@@ -172,11 +203,25 @@ class Elections:
 
     def on_pre_vote_granted(self, node: Peer, message: Message) -> None:
         """Count a pre-vote, and let the next tick start the election if it wins the round."""
-        leading = self._library.role == LEADER
-        if not leading and self.pre_votes.record_grant(
-            node.id, message["round"], self._leader_contact_at, unanimous=self._needs_all_voters()
-        ):
-            self._library.election_deadline = 0.0
+        if message["round"] == OFFER_ROUND:
+            self._offers[node.id] = message, clock()
+            self._count_offers()
+        else:
+            self._count_grant(node.id, message["round"])
+
+    def _count_offers(self) -> None:
+        """Count the recent offers of the members that would grant a request, if this member is asking for any."""
+        _, last_index, last_term = self._journal[-1]
+        for name, (offer, received_at) in self._offers.items():
+            is_current = offer["term"] == self._library.term and clock() - received_at < self.pre_votes.hold_s
+            if is_current and (last_term, last_index) >= (offer["last_log_term"], offer["last_log_index"]):
+                self._count_grant(name, self.pre_votes.open_round)
+
+    def _count_grant(self, name: str, round_number: int | None) -> None:
+        if self._library.role != LEADER and round_number is not None:
+            unanimous = self._needs_all_voters()
+            if self.pre_votes.record_grant(name, round_number, self._leader_contact_at, unanimous=unanimous):
+                self._library.election_deadline = 0.0
 
     def _needs_all_voters(self) -> bool:
         is_first_election = self._leader_contact_at < self._started_at

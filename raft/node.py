@@ -46,6 +46,8 @@ from flashblocks.wire.protocol import PROTOCOL
 TRANSFER_RETRY_S: Final = 0.002
 """Interval at which a transfer checks whether its target has caught up and whether leadership has moved."""
 TRANSFER_RESEND_S: Final = 0.1
+TRANSFER_ROUND_TRIPS: Final = 3
+"""What a transfer takes besides its timeout: the last commit, the request, the vote and the first heartbeat."""
 UNKNOWN_REASONS: Final = {syncobj.DISCARDED: "discarded"}
 
 _log = logging.getLogger(__name__)
@@ -148,6 +150,7 @@ class RaftNode:
             self._journal = self._consensus = None
             raise
         self._thread = self._start_thread(self._consensus)
+        self._consensus.stalls.start()
 
     def _start_thread(self, consensus: Consensus) -> threading.Thread:
         def run() -> None:
@@ -169,6 +172,8 @@ class RaftNode:
         self._thread = None
         if thread is None:
             return
+        assert self._consensus is not None
+        self._consensus.stalls.stop()
         self._stop.set()  # noticed within a tick; waking the thread could write to a descriptor that it just closed
         await asyncio.to_thread(thread.join)
         self._resolve_outstanding(UnknownOutcome("closed"))
@@ -276,7 +281,17 @@ class RaftNode:
     @property
     def disk_slow(self) -> bool:
         """Whether this node's disk is slow enough to delay every flashblock that it commits as leader."""
-        return self._running and self._journal is not None and self._journal.slow
+        return self._running and self._journal is not None and self._journal.is_slow(self.stall_s)
+
+    @property
+    def stall_s(self) -> float:
+        """How long this process has recently had to wait for a CPU; 0 on a host that keeps up."""
+        return 0.0 if self._consensus is None else self._consensus.stalls.stall_s
+
+    @property
+    def is_starved_alone(self) -> bool:
+        """Whether this node lacks CPU time, while other voters do not."""
+        return self._consensus is not None and self._consensus.stalls.is_starved_alone
 
     def clock_offsets(self) -> ClockTimes | None:
         """Return how far this member's clocks are ahead of the quorum's time, or None until that is known."""
@@ -312,7 +327,8 @@ class RaftNode:
             return Rejected(RejectionReason.TRANSFERRING, "a leadership transfer is already in progress")
         self._transferring = True
         try:
-            return await self._transfer(target, timeout_s)
+            assert self._consensus is not None
+            return await self._transfer(target, timeout_s + TRANSFER_ROUND_TRIPS * self._consensus.round_trip_s)
         finally:
             self._transferring = False
 

@@ -38,7 +38,7 @@ PREVOTE_FAST_ROUNDS: Final = 3
 PREVOTE_DOUBLINGS_MAX: Final = 3
 """How often the retry delay doubles after the fast rounds have failed, up to a delay of 0.64 s.
 
-Responses take a round trip, which between distant hosts is longer than the fast rounds wait.
+Until it is measured, a round trip may be longer than the fast rounds wait.
 """
 
 
@@ -75,6 +75,10 @@ def is_well_formed(message: Message, own_term: int = 0) -> bool:
         return False
     if message.get("term", 0) - own_term > TERM_STEP_MAX:
         return False
+    if kind == "pre_vote_granted" and message["round"] < 0:  # an offer, which has the fields of a request
+        return is_well_formed({**message, "type": "pre_vote"}, own_term)
+    if kind == "time":
+        return type(message.get("stall_s", 0.0)) is float
     if kind == "next_node_idx":
         return message.get("head") is None or _types(message["head"]) == (int, bytes)
     return kind != "append_entries" or _is_well_formed_append(message)
@@ -163,7 +167,7 @@ class PreVotes:
 
     def __init__(self, members: int, hold_s: float) -> None:
         self.members = members
-        self._hold_s = hold_s
+        self.hold_s = hold_s
         self._granted_to = ""
         self._granted_at = -math.inf
         self._node_id = ""
@@ -184,6 +188,11 @@ class PreVotes:
         self._won = False
         return self._round
 
+    @property
+    def open_round(self) -> int | None:
+        """The round for which this node is collecting pre-votes, or None."""
+        return self._round if self._granted else None
+
     def record_grant(self, node: str, round_: int, leader_contact_at: float, *, unanimous: bool = False) -> bool:
         """Count a granted pre-vote and return True only if it completes a majority or, if `unanimous`, all members."""
         if round_ != self._round or self._won or leader_contact_at > self._started_at:
@@ -192,17 +201,17 @@ class PreVotes:
         self._won = len(self._granted) >= (self.members if unanimous else self.members // 2 + 1)
         return self._won
 
-    def try_grant(self, candidate: str, now: float) -> bool:
+    def try_grant(self, candidate: str, now: float, *, has_longer_log: bool = False) -> bool:
         """Grant this node's pre-vote to a candidate; return False while another candidate holds it.
 
-        If two candidates ask each other, the one whose name sorts first proceeds and the other withdraws.
+        If two candidates ask each other, the one with the longer log proceeds, or else the one whose name sorts first.
         """
-        if now - self._started_at < self._hold_s and self._granted:
-            if self._won or candidate > self._node_id:
+        if now - self._started_at < self.hold_s and self._granted:
+            if self._won or (candidate > self._node_id and not has_longer_log):
                 return False
             self._granted = set()
             self._round += 1
-        if candidate != self._granted_to and now - self._granted_at < self._hold_s:
+        if candidate != self._granted_to and now - self._granted_at < self.hold_s:
             return False
         self._granted_to = candidate
         self._granted_at = now
@@ -214,7 +223,10 @@ class PreVotes:
         self.rounds = 0
 
     def consume_win(self) -> bool:
-        """Return whether a round was won and not yet used, and mark it as used."""
+        """Return whether a round was won and not yet used, and end it, so that a late grant cannot win it again."""
         won = self._won
-        self._won = False
+        if won:
+            self._won = False
+            self._granted = set()
+            self._round += 1
         return won

@@ -16,8 +16,8 @@ from flashblocks.wire.keys import Secret, keys_of
 PASSWORD_BYTES_MIN: Final = 32
 MEMBERS_MAX: Final = 9
 
-# The default timeouts were measured between nearby hosts and are too short for distant ones. Each timeout grows by the
-# round trips of the exchange that it waits for, plus one for a retransmitted packet.
+# The default timeouts were measured between nearby hosts and are too short for distant or starved ones (`delays.py`).
+# Each timeout grows by the round trips of the exchange that it waits for, plus one for a retransmitted packet.
 ROUND_TRIPS_PER_TIMEOUT: Final = {
     "raft_min_timeout_s": 2.0,  # a lost heartbeat is retransmitted after more than a round trip
     "raft_max_timeout_s": 3.0,  # one more than the minimum, so that split votes are rare
@@ -81,6 +81,9 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     wall_time: Callable[[], float] = time.time
     schedule_time: Callable[[], float] = time.time
     """With `wall_time`, the clocks that the members compare (`clocks.py`). Both must be thread-safe."""
+
+    round_trip_ms: int = 0
+    """The round trip for which the timeouts are scaled. With 0, the member measures it."""
 
     raft_min_timeout_s: float = 0.3
     raft_max_timeout_s: float = 0.4
@@ -216,13 +219,9 @@ def library_options(settings: RaftSettings) -> dict[str, Any]:
 
 
 def scale_for_round_trip(settings: RaftSettings, round_trip_ms: int) -> RaftSettings:
-    """Return the settings with timeouts scaled for the given round-trip time between hosts."""
-    return msgspec.structs.replace(settings, **timeouts_for_round_trip(round_trip_ms))
-
-
-def timeouts_for_round_trip(round_trip_ms: int) -> dict[str, float]:
-    """Return the distance-dependent `RaftSettings` timeouts, in seconds, for the longest round trip between hosts."""
-    defaults = {field.name: field.default for field in msgspec.structs.fields(RaftSettings)}
-    return {
-        name: round(defaults[name] + trips * round_trip_ms / 1000, 3) for name, trips in ROUND_TRIPS_PER_TIMEOUT.items()
+    """Return the settings with timeouts that also allow for this round trip between members."""
+    timeouts = {
+        name: round(getattr(settings, name) + trips * round_trip_ms / 1000, 3)
+        for name, trips in ROUND_TRIPS_PER_TIMEOUT.items()
     }
+    return msgspec.structs.replace(settings, round_trip_ms=round_trip_ms, **timeouts)

@@ -178,6 +178,11 @@ class Library:
                 f"PySyncObj {VERSION} lacks the private names {', '.join(missing)}; install version 0.3.17"
             )
 
+    def set_timeouts(self, settings: RaftSettings) -> None:
+        """Use the timeouts of these settings from now on."""
+        for name, value in library_options(settings).items():
+            setattr(self.syncobj.conf, name, value)
+
     def use_snapshots(self, store: SnapshotStore) -> None:
         """Replace the library's pickled snapshots. The caller restores the state from this store at startup."""
         self.syncobj._SyncObj__serializer = store

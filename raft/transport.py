@@ -149,6 +149,10 @@ class Transport:
         self._members = members
         self._version = version
 
+    def set_timeouts(self, settings: RaftSettings) -> None:
+        """Use the timeouts of these settings from now on."""
+        self._settings = settings
+
     def set_leader(self, leader: str | None) -> None:
         """Set the current leader. Links to the leader carry constant traffic and get a shorter idle timeout."""
         if leader == self._self_id != self._leader:

@@ -23,6 +23,10 @@ class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
     incompatible: dict[str, str] = {}  # the reasons, by peer
     certificate_authority: str = ""
     outdated_links: list[str] = []
+    round_trip_ms: int | None = None  # measured, to the most distant voter
+    round_trip_override_ms: int = 0
+    stall_ms: int = 0
+    election_timeout_ms: int = 0
 
 
 class Failover(msgspec.Struct, frozen=True, kw_only=True):

@@ -223,7 +223,7 @@ _ALIASES: Mapping[str, Mapping[str, Alias]] = {
 
 RAFT_ALWAYS_SYNCS = "Raft always syncs entries to disk before acknowledging them"
 _RAFT_LOG = "the Raft journal is compacted automatically, by entry count, size and age"
-_RAFT_TIMEOUTS = "Raft timeouts are tuned for a local network and scale with --round-trip-ms"
+_RAFT_TIMEOUTS = "Raft timeouts follow the measured round trip, or --round-trip-ms"
 _EXECUTION_PEERS = "execution clients have no p2p peers; blocks are distributed by the conductors"
 _ALWAYS_CHECKED = "rollup-boost is always health-checked, at --rollup-boost-url"
 _METRICS_ALWAYS_SERVED = "metrics are always served at /metrics on the RPC port"

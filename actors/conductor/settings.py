@@ -141,7 +141,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         int,
         Meta(
             description="Longest network round trip between two conductors, in milliseconds; Raft timeouts grow with "
-            "it, and 0 suits a local network"
+            "it, and with 0 the conductors measure it"
         ),
     ] = 0
     paused: Annotated[

@@ -43,6 +43,9 @@ UPSTREAM_FLEETS: Final[tuple[tuple[Dialect | None, ...], ...]] = (
 """The rollup-boosts of the seeds that have upstream's: see `SimulationOptions.upstream_boosts`."""
 UPSTREAM_STACK_PERIOD: Final = 5
 RESET_DURATIONS_S: Final = (0.05, 0.05, 1.0, 7.0)
+REGIONS_PERIOD: Final = 7
+REGION_LAYOUTS: Final = ((0, 0, 1, 1, 2), (1, 2, 0, 1, 2), (1, 2, 3, 4, 5))
+ROUND_TRIPS_MS: Final = (30, 80, 80)
 SHOWN_VIOLATIONS_MAX: Final = 20
 
 
@@ -82,6 +85,13 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
 
     def options_for(self, seed: int) -> SimulationOptions:
         """Return the options with which `seed` is simulated."""
+        options = self._options_in_one_region(seed)
+        if self.mutant or seed % REGIONS_PERIOD != REGIONS_PERIOD - 1:
+            return options
+        choose = Random(f"regions {seed}").choice
+        return msgspec.structs.replace(options, regions=choose(REGION_LAYOUTS), round_trip_ms=choose(ROUND_TRIPS_MS))
+
+    def _options_in_one_region(self, seed: int) -> SimulationOptions:
         is_upstreams_turn = not self.mutant and seed % UPSTREAM_STACK_PERIOD == UPSTREAM_STACK_PERIOD - 2
         if is_upstreams_turn or any(kind in UPSTREAM_KINDS for kind in self.kinds):
             options = MUTANTS[self.mutant].options if self.mutant else SimulationOptions()
@@ -264,7 +274,8 @@ def format_run(run: SimulationRun) -> str:
     lines = [
         f"seed {run.seed}: {shape.groups} groups, blocks of {shape.block_s} s, flashblocks of {shape.flashblock_ms} ms"
         f"{', development chain' * run.options.rewindable}{', pruned' * run.options.pruned}"
-        f"{', upstream rollup-boost' * any(run.options.upstream_boosts)}{programs}",
+        f"{', upstream rollup-boost' * any(run.options.upstream_boosts)}{programs}"
+        f"{f', regions {run.options.round_trip_ms} ms apart' * bool(run.options.regions)}",
         *(f"  {plan}" for plan in run.schedule),
         f"{'PASS' if run.passed else 'FAIL'}: {report.flashblocks} flashblocks, {report.blocks} blocks, "
         f"{report.transactions} transactions, {run.leaders} epochs; {run.simulated_s:.1f} s in {run.cpu_s:.3f} s",

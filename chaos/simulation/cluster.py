@@ -122,6 +122,10 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     small_limits: bool = False
     """Whether the chain stores and the sync use the depths of `limits` instead of the production ones."""
     pruned: bool = False
+    regions: tuple[int, ...] = ()
+    """For each group in turn, its region. The edge is in region 0."""
+    round_trip_ms: int = 0
+    """Between two regions."""
     upstream_boosts: tuple[Dialect | None, ...] = (None,)
     """For each group in turn, the dialect of upstream's rollup-boost, or None for ours."""
     upstream: UpstreamPrograms | None = None
@@ -159,6 +163,8 @@ class SimulatedCluster:
         self.network = Network(self.clock)
         self.history: list[HistoryEvent] = []
         self.groups = [f"sequencer-{number}" for number in range(self.shape.groups)]
+        self.network.regions = dict(zip(self.groups, itertools.cycle(options.regions)))
+        self.network.round_trip_s = options.round_trip_ms / 1000
         self.skews: dict[str, list[float]] = {group: [float(GENESIS_TIME_S)] for group in self.groups}
         self._parts = parts or ClusterParts()
         self._options = options

@@ -144,6 +144,10 @@ class Network:
         self.slots: dict[str, ComponentSlot] = {}
         self.cut: dict[tuple[str, str], float] = {}
         self.impairments: dict[tuple[str, str], PathImpairment] = {}
+        self.regions: dict[str, int] = {}
+        """The region of each host. The others are in region 0."""
+        self.round_trip_s = 0.0
+        """Between two regions."""
         self.connections: dict[Connection, None] = {}
         self._lifelines: dict[str, list[tuple[Process, Callable[[bool], None], list[bool]]]] = {}
         self._serving: dict[Process, dict[_Call, None]] = {}
@@ -158,11 +162,15 @@ class Network:
         draw = self.clock.draw
         if source == target:
             return LOCAL_S_MIN + LOCAL_S_SPREAD * draw()
-        delay = REMOTE_S_MIN + REMOTE_S_SPREAD * draw()
+        delay = REMOTE_S_MIN + REMOTE_S_SPREAD * draw() + self.distance_s(source, target)
         if draw() < STRAGGLER_SHARE:
             delay += STRAGGLER_S_MAX * draw()
         impairment = self.impairments.get((source, target)) if self.impairments else None
         return delay if impairment is None else delay + impairment.delay_s_max * draw()
+
+    def distance_s(self, source: str, target: str) -> float:
+        """Return the one-way delay between the regions of two hosts."""
+        return 0.0 if self.regions.get(source, 0) == self.regions.get(target, 0) else self.round_trip_s / 2
 
     def is_cut(self, source: str, target: str) -> bool:
         """Return whether the path from `source` to `target` is cut."""
@@ -414,6 +422,8 @@ class Connection:
         other = self.server if dead is self.client else self.client
         if self.network.is_cut(dead.host, other.host):
             self.network.clock.after(LINK_SILENCE_S, None, self.break_now)
+        elif distance_s := self.network.distance_s(dead.host, other.host):
+            self.network.clock.at(max(self.network.clock.now + distance_s, *self._due.values()), None, self.break_now)
         else:
             self.break_now()
 

@@ -67,7 +67,7 @@ class ScriptedTransport:
         pass
 
     setOnReadonlyNodeConnectedCallback = setOnReadonlyNodeDisconnectedCallback = setOnUtilityMessageCallback = _ignore
-    destroy = maintain_links = _ignore
+    destroy = maintain_links = set_timeouts = _ignore
 
     def set_leader(self, leader) -> None:
         self.leader = leader

@@ -114,7 +114,7 @@ class SimulatedTransport:
         pass
 
     setOnReadonlyNodeConnectedCallback = setOnReadonlyNodeDisconnectedCallback = setOnUtilityMessageCallback = _ignore
-    tryGetReady = waitReady = destroy = set_membership = set_leader = _ignore
+    tryGetReady = waitReady = destroy = set_membership = set_leader = set_timeouts = _ignore
 
     def addNode(self, node) -> None:
         self.peers[node.id] = node

@@ -198,13 +198,13 @@ class TestLog:
             with monkeypatch.context() as context:
                 context.setattr(f"flashblocks.raft.journal.{calls}", slow)
                 for write in range(SLOW_WRITES):
-                    assert not journal.slow
+                    assert not journal.is_slow()
                     journal.add(b"x", journal.last_index + 1, 1)
                     journal.sync()
-                    assert journal.slow == (write == SLOW_WRITES - 1)
+                    assert journal.is_slow() == (write == SLOW_WRITES - 1)
             journal.add(b"x", journal.last_index + 1, 1)
             journal.sync()
-            assert not journal.slow
+            assert not journal.is_slow()
         journal._destroy()
 
     def test_reopened_journal_syncs_writes_of_killed_process(self, tmp_path, monkeypatch):
@@ -502,7 +502,7 @@ def test_failed_sync_drops_the_pages_that_the_disk_may_not_have(tmp_path, monkey
 
 def test_vote_and_sync_mark_fill_exactly_one_sector(tmp_path):
     journal = open_journal(tmp_path)
-    assert (journal.getRaftCommitIndex(), journal.entry_bytes, journal.slow) == (1, 0, False)
+    assert (journal.getRaftCommitIndex(), journal.entry_bytes, journal.is_slow()) == (1, 0, False)
     journal.setCurrentTerm(3, "x" * 64)
     journal.sync()
     journal._destroy()

@@ -6,14 +6,12 @@ import pytest
 
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.raft.settings import (
-    ROUND_TRIPS_PER_TIMEOUT,
     RaftSettings,
     RaftSettingsError,
     library_options,
     read_password,
     scale_for_round_trip,
     split_address,
-    timeouts_for_round_trip,
 )
 
 VALID_FIELDS = {
@@ -109,7 +107,7 @@ def settings() -> RaftSettings:
 
 def test_zero_round_trip_keeps_default_timeouts() -> None:
     default = settings()
-    assert {name: getattr(default, name) for name in ROUND_TRIPS_PER_TIMEOUT} == timeouts_for_round_trip(0)
+    assert scale_for_round_trip(default, 0) == default
 
 
 @pytest.mark.parametrize("round_trip_ms", [0, 1, 10, 100, 300, 1000])
@@ -120,8 +118,8 @@ def test_scaled_timeouts_are_consistent_for_any_round_trip(round_trip_ms: int) -
 
 
 def test_timeouts_at_100_ms_round_trip() -> None:
-    assert timeouts_for_round_trip(100)["raft_min_timeout_s"] == 0.5
-    assert timeouts_for_round_trip(100)["raft_max_timeout_s"] == 0.7
+    scaled = scale_for_round_trip(settings(), 100)
+    assert (scaled.raft_min_timeout_s, scaled.raft_max_timeout_s) == (0.5, 0.7)
     assert ClusterOptions().round_trip_ms == 0
 
 

@@ -89,6 +89,7 @@ def test_leader_sleeps_until_a_heartbeat_or_a_response_is_overdue(tmp_path, monk
         world.proposes = False
         consensus = wait_for_claimed_leader(world).consensus
         responded_at = consensus.library.responded_at
+        consensus._settings = consensus._configured  # without the round trip that it has measured
         now = consensus._appended_at
         responded_at.update(dict.fromkeys(responded_at, now))
         waits_s = [consensus._leader_wait_s(now + after_s) for after_s in (0.0, 0.04, 0.06, 0.29, 0.31)]
