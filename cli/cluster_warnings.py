@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from flashblocks.cli.snapshot import Snapshot
 
 CLOCK_WARNING_S = 0.5
+STALL_WARNING_MS = 150
 GCS_S_MAX = 3.0
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
@@ -58,6 +59,19 @@ def describe_clock_warnings(snapshot: Snapshot) -> list[str]:
                 "synchronize it with chrony or systemd-timesyncd"
             )
     return lines
+
+
+def describe_stalls(snapshot: Snapshot) -> list[str]:
+    """Return a line if conductors are starved of CPU."""
+    statuses = {group.name: snapshot.status(group, "conductor") for group in snapshot.endpoints.groups}
+    stalls_ms = {name: each.raft.stall_ms for name, each in statuses.items() if each is not None}
+    starved = [name for name, stall_ms in stalls_ms.items() if stall_ms >= STALL_WARNING_MS]
+    if not starved:
+        return []
+    return [
+        f"WARNING: {', '.join(starved)}: starved of CPU, with stalls of up to {max(stalls_ms.values())} ms; "
+        "flashblocks are late, and hangs are detected later"
+    ]
 
 
 def _is_gcs_responding(address: str) -> bool:

@@ -16,7 +16,12 @@ import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.component.host_health import with_host_problems
-from flashblocks.cli.cluster_warnings import describe_clock_warnings, describe_host_warnings, describe_warnings
+from flashblocks.cli.cluster_warnings import (
+    describe_clock_warnings,
+    describe_host_warnings,
+    describe_stalls,
+    describe_warnings,
+)
 from flashblocks.cli.discovery import add_conductor_option, add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import print_json, print_line, print_notice
 
@@ -64,7 +69,7 @@ def run(options: argparse.Namespace) -> int:
     ]
     no_secret = Path(os.devnull) if disk.has_timed_out else None
     snapshot, voters, advancing = asyncio.run(_inspect(directory.endpoints, endpoints, no_secret))
-    warnings += describe_clock_warnings(snapshot)
+    warnings += [*describe_clock_warnings(snapshot), *describe_stalls(snapshot)]
 
     def with_data_dir(function: Callable[[str], T]) -> T:
         return disk.call(lambda: function(endpoints.data_dir), lambda: function(os.devnull))
@@ -102,6 +107,7 @@ def run(options: argparse.Namespace) -> int:
             *describe_problems(snapshot),
             describe_upgrades(snapshot, time.time()),
             *describe_voters(snapshot, voters),
+            *describe_round_trip(snapshot),
             *describe_versions(snapshot),
             *describe_incompatible_peers(snapshot),
             *describe_lag(snapshot),
@@ -179,3 +185,16 @@ def describe_voters(snapshot: Snapshot, voters: list[str] | None) -> list[str]:
     if unknown := [name for name in voters if name not in groups]:
         text += f"; voting without a group here: {', '.join(unknown)}"
     return [text]
+
+
+def describe_round_trip(snapshot: Snapshot) -> list[str]:
+    """Return a line with the measured round trip and its override, on multiple hosts or if there is an override."""
+    statuses = (snapshot.status(group, "conductor") for group in snapshot.endpoints.groups)
+    members = [each.raft for each in statuses if each is not None and each.raft.round_trip_ms is not None]
+    override_ms = max((each.round_trip_override_ms for each in members), default=0)
+    if not members or not (snapshot.endpoints.hosts or override_ms):
+        return []
+    measured_ms = max(each.round_trip_ms or 0 for each in members)
+    source = f", overridden by --round-trip {override_ms}" if override_ms else ""
+    timeout_ms = max(each.election_timeout_ms for each in members)
+    return [f"longest round trip: {measured_ms} ms measured{source}; election timeout: {timeout_ms} ms"]

@@ -54,7 +54,7 @@ from flashblocks.conductor import events
 from flashblocks.raft.channel import check_tls_policy
 from flashblocks.raft.leader_loss import LeaderLoss
 from flashblocks.raft.node import RaftCallbacks, RaftNode
-from flashblocks.raft.settings import RaftSettings, read_password, scale_for_round_trip, split_address
+from flashblocks.raft.settings import RaftSettings, read_password, split_address
 from flashblocks.replicated_state.commands import StateChange
 from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.wire.frames import Frame, RewindFrame
@@ -463,7 +463,7 @@ def _start_block(settings: Settings) -> tuple[int, bytes]:
 def build_raft_settings(settings: Settings, platform: Platform = REAL_PLATFORM) -> RaftSettings:
     """Return the settings of a conductor's Raft node."""
     start_number, start_hash = _start_block(settings)
-    base_settings = RaftSettings(
+    return RaftSettings(
         node_id=settings.name,
         peers=settings.raft_peers,
         joining_peers=settings.raft_joining_peers,
@@ -476,5 +476,5 @@ def build_raft_settings(settings: Settings, platform: Platform = REAL_PLATFORM) 
         listen=f"{settings.raft_host or settings.host}:{settings.raft_port}",
         wall_time=platform.wall_time,
         schedule_time=platform.schedule_time,
+        round_trip_ms=settings.round_trip_ms,
     )
-    return scale_for_round_trip(base_settings, settings.round_trip_ms)

@@ -42,7 +42,7 @@ from flashblocks.replicated_state.commands import Accepted, ChainRewound, Claim,
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.engine import Envelope, envelope_to_bytes
 from flashblocks.wire.external_stream import ExternalStreamDecoder
-from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame
+from flashblocks.wire.frames import CONNECTION_LOST, FlashblockFrame, Frame, HealthFrame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
@@ -521,7 +521,10 @@ class ControlLoop:
             self.dispatch(events.FlashblockSubmittedEvent(frame))
         elif isinstance(frame, HealthFrame):
             self._diagnosis.rollup_boost_detail = frame.detail
-            self.dispatch(events.RollupBoostHealthEvent(frame.status, no_flashblocks=frame.stream_idle))
+            is_lost = frame.detail.endswith(CONNECTION_LOST)
+            self.dispatch(
+                events.RollupBoostHealthEvent(frame.status, no_flashblocks=frame.stream_idle, lost_client=is_lost)
+            )
 
     async def _query_rollup_boost(self, request: actions.QueryRollupBoostAction) -> None:
         if self._rollup_boost.is_upstream and self._rollup_boost.debug is not None:

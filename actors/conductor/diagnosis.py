@@ -98,6 +98,8 @@ class Diagnosis:
                 return BUILDER, self._reported_reason()
             case UnhealthyReason.DISK_SLOW:
                 return CONDUCTOR, "slow disk"
+            case UnhealthyReason.STARVED:
+                return CONDUCTOR, "starved of CPU"
             case UnhealthyReason.WRONG_CLOCK:
                 return CONDUCTOR, "wrong clock"
             case UnhealthyReason.NO_PROGRESS | UnhealthyReason.CHAIN_STALLED:
@@ -109,6 +111,8 @@ class Diagnosis:
         return OP_NODE, _OP_NODE_REASONS[reason]
 
     def _stall(self) -> tuple[str, str]:
+        if self._core.context.raft_status.starved_alone:
+            return self._failure(UnhealthyReason.STARVED)
         if self._core.context.raft_status.disk_slow:
             return self._failure(UnhealthyReason.DISK_SLOW)
         for component in self._clients:

@@ -45,7 +45,7 @@ class StateSelector:
         standalone = self.standalone
         is_raft_leader = raft.is_leader
         clock_wrong = not self.override_active and self._clock.is_wrong()  # an override has no quorum to compare with
-        if not (is_raft_leader or standalone or raft.disk_slow or clock_wrong):
+        if not (is_raft_leader or standalone or raft.disk_slow or raft.stall_s or clock_wrong):
             if (
                 self._cached_follower_status is None
                 or self._cached_follower_status.replicated_state is not raft.replicated_state
@@ -62,6 +62,8 @@ class StateSelector:
             epoch_min=self._epoch_min(),
             voters=self._voters() if is_raft_leader else (),
             disk_slow=raft.disk_slow,
+            stall_s=raft.stall_s,
+            starved_alone=raft.is_starved_alone,
             clock_wrong=clock_wrong,
             overridden=self.override_active,
             standalone_chain=None if standalone is None else standalone.chain,

@@ -6,6 +6,7 @@ A client that starts building or validating must not pay that in its first block
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from contextlib import suppress
 
@@ -25,6 +26,8 @@ from flashblocks.wire.engine import PayloadAttributes
 INTERPRETER_LOAD_DELAY_S = 20.0
 IDLE_CPU_SHARE_MAX = 0.07
 """A process that uses less than this fraction of a CPU second counts as idle. A test suite needs about 0.1."""
+LOAD_PER_PROCESSOR_MAX = 2.0
+"""Above this load average, a process may use little CPU time only because it gets little."""
 
 
 def warm_up(chain: Chain, platform: Platform = REAL_PLATFORM) -> None:
@@ -76,8 +79,12 @@ async def load_interpreter_when_idle(platform: Platform = REAL_PLATFORM) -> None
         return
     await asyncio.sleep(INTERPRETER_LOAD_DELAY_S)
     used_s = float("-inf")
-    while time.process_time() - used_s > IDLE_CPU_SHARE_MAX:
+    while time.process_time() - used_s > IDLE_CPU_SHARE_MAX or _is_overloaded():
         used_s = time.process_time()
         await asyncio.sleep(1.0)
     with suppress(MemoryError):  # its first use tries again
         await asyncio.to_thread(backend.load_interpreter)
+
+
+def _is_overloaded() -> bool:
+    return os.getloadavg()[0] > LOAD_PER_PROCESSOR_MAX * (os.cpu_count() or 1)

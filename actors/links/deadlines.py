@@ -1,6 +1,9 @@
 """Timeouts for futures that nearly always complete in time, using one shared timer.
 
 `asyncio.timeout` would create one timer per future.
+
+If that timer runs late twice in a row, the process is starved of CPU, and so are its peers on the same host. The
+deadlines are then extended, because a call that is given up and repeated would only add to their work.
 """
 
 from __future__ import annotations
@@ -12,6 +15,9 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 SCAN_INTERVAL_S_MIN = 0.01  # limits the number of scans when many deadlines expire in quick succession
+STALL_S_MIN = 0.02
+EXTENSION_STALLS = 30
+EXTENSION_S_MAX = 5.0
 
 
 class Deadlines:
@@ -21,6 +27,7 @@ class Deadlines:
         self._due: dict[asyncio.Future[Any], float] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._last_stall_s = 0.0
 
     async def wait(self, future: asyncio.Future[T], due: float) -> T:
         """Await `future`, failing it with TimeoutError if it is still pending at `due` (event loop time)."""
@@ -39,10 +46,15 @@ class Deadlines:
         self._loop, self._timer = loop, loop.call_at(due, self._expire_overdue, loop)
 
     def _expire_overdue(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._timer, now, soonest = None, loop.time(), math.inf
+        assert self._timer is not None
+        now, soonest = loop.time(), math.inf
+        late_s = now - self._timer.when()
+        stall_s = min(self._last_stall_s, late_s)
+        self._timer, self._last_stall_s = None, late_s
+        extension_s = min(EXTENSION_STALLS * stall_s, EXTENSION_S_MAX) if stall_s >= STALL_S_MIN else 0.0
         for future, due in self._due.items():
-            if due > now:
-                soonest = min(soonest, due)
+            if due + extension_s > now:
+                soonest = min(soonest, due + extension_s)
             elif not future.done():
                 future.set_exception(TimeoutError())
         if soonest < math.inf:

@@ -27,7 +27,7 @@ from flashblocks.conductor.actions import Action, ScheduleTickAction, SetElectio
 from flashblocks.conductor.adoption import AdoptionEvent
 from flashblocks.conductor.catch_up import may_be_discarded
 from flashblocks.conductor.context import NEVER, StepContext
-from flashblocks.conductor.control_table import RECOVERY_WAIT_S_MAX, RESET_WAIT_S_MAX, ControlState
+from flashblocks.conductor.control_table import MINORITY_REASONS, RECOVERY_WAIT_S_MAX, RESET_WAIT_S_MAX, ControlState
 from flashblocks.conductor.epoch_claim import EpochClaimer
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.health import (
@@ -46,6 +46,7 @@ from flashblocks.conductor.operations import OperationRunner, TransferQueue
 from flashblocks.conductor.operator_rewinds import OperatorRewinds
 from flashblocks.conductor.orphaned_origins import OrphanedOriginRecovery
 from flashblocks.conductor.override import LeaderOverride
+from flashblocks.conductor.patience import Patience
 from flashblocks.conductor.reorgs import ReorgRecovery
 from flashblocks.conductor.sealing import Sealer
 from flashblocks.conductor.sealing_strategies import UpstreamStrategy
@@ -74,6 +75,7 @@ class ConductorCore:
     derived_head: tuple[int, bytes] | None = None
     """The number and hash of the newest block that upstream's op-node has derived from L1."""
     builder_state = events.BuilderState.UNKNOWN
+    _rollup_boost_lost_client = False
 
     def __init__(
         self,
@@ -127,6 +129,10 @@ class ConductorCore:
     @cached_property
     def _operator_rewinds(self) -> OperatorRewinds:
         return OperatorRewinds(self.context)
+
+    @cached_property
+    def _patience(self) -> Patience:
+        return Patience()
 
     @property
     def epoch(self) -> int | None:
@@ -309,12 +315,14 @@ class ConductorCore:
             fallback = isinstance(change, commands.BlockSealed) and change.fallback
             self.watchdog.on_commit(now, own=change.node == self.context.node, fallback=fallback)
             self.control.on_commit()
+            self._patience.on_commit(now)
         if isinstance(change, commands.BlockSealed | commands.SnapshotRestored):
             self._sync.request_pass()
 
     def _on_epoch_claimed(self, change: commands.EpochClaimed | commands.ChainRewound, now: float) -> None:
         own = change.epoch == self.epoch
         self.watchdog.on_claim(now, own)
+        self._patience.on_claim(now)
         if not own:
             self.control.on_other_claim(now, change.node)
             return
@@ -435,6 +443,8 @@ class ConductorCore:
         self.poller.on_rollup_boost_health(event.request)
         self._excuse_partial_health(if_true=self._sync.phase is SyncPhase.REWINDING)
         status = self.sealer.strategy.interpret_health(event, partial(self.health.is_recent, now))
+        if event.request is None:
+            self._rollup_boost_lost_client = event.lost_client
         if event.no_flashblocks:
             self.watchdog.on_keepalive(now)
         if status is not None and self._rollup_boost_up:
@@ -468,6 +478,9 @@ class ConductorCore:
         if self.op_node_head is not None and not self._is_on_other_branch():
             self._on_committed_chain_at = now
         control.on_health(self._evaluate_health(now))
+        raft_status = self.context.raft_status
+        shared_stall_s = 0.0 if raft_status.starved_alone else raft_status.stall_s
+        self._patience.on_health(now, shared_stall_s, is_healthy=control.health.healthy and control.active)
         awaits_reset = self._op_node_resetting and self.watchdog.claims_without_commit > 1
         control.recovery_wait_s = RESET_WAIT_S_MAX if awaits_reset else RECOVERY_WAIT_S_MAX
         self._update_election_priority()
@@ -492,7 +505,17 @@ class ConductorCore:
             self.poller.poll_rollup_boost()
         if self.op_node_up:
             self._sync.advance()
-        self._operations.run_control_table(may_begin=not self.override.holds_control_loop)
+        may_transfer = self._has_certain_fault or self._patience.is_exhausted(self.context.now)
+        self._operations.run_control_table(may_begin=not self.override.holds_control_loop, may_transfer=may_transfer)
+
+    @property
+    def _has_certain_fault(self) -> bool:
+        """Whether this group should not lead for a reason that a lack of CPU time cannot explain."""
+        control = self.control
+        has_lost_client = self._rollup_boost_lost_client or self.builder_state is events.BuilderState.DOWN
+        is_connected = self.op_node_up and self._rollup_boost_up and not has_lost_client
+        is_in_minority = control.health.unhealthy_reason in MINORITY_REASONS
+        return not is_connected or is_in_minority or control.paused or control.stopped
 
     def _resume_after_rewind(self) -> None:
         if self._rewind_was_pending and not self._sync.rewind_pending:
@@ -528,6 +551,8 @@ class ConductorCore:
             reason = UnhealthyReason.LAGGING
         elif self._op_node_resetting and not (self.control.leader and self.control.active):
             reason = UnhealthyReason.LAGGING  # a sequencer has until the chain counts as stalled
+        elif self.context.raft_status.starved_alone:
+            reason = UnhealthyReason.STARVED
         elif self.context.raft_status.disk_slow:
             reason = UnhealthyReason.DISK_SLOW
         elif self.is_builder_unready and health.readiness is Readiness.READY:

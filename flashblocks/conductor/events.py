@@ -31,6 +31,10 @@ class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
     """All other members; may be empty on a follower."""
     disk_slow: bool = False
     """Whether this node's disk is slow enough to delay every flashblock."""
+    stall_s: float = 0.0
+    """How long this process has recently had to wait for a CPU; 0 on a host that keeps up."""
+    starved_alone: bool = False
+    """Whether other voters have no such stall."""
     clock_wrong: bool = False
     """Whether this node's clock is too far from the quorum's time for it to lead."""
     overridden: bool = False
@@ -225,12 +229,14 @@ class RollupBoostHealthEvent(BaseEvent, frozen=True):
         request: The query that this responds to, or None for an unsolicited report.
         no_flashblocks: The block being built has no flashblocks. Set only in unsolicited reports.
         engine_head_number: The fallback EL's head, if it responded although upstream's rollup-boost reports 503.
+        lost_client: The status is due to a client's closed connection. Set only in unsolicited reports.
     """
 
     status: int | None
     request: actions.QueryRollupBoostAction | None = None
     no_flashblocks: bool = False
     engine_head_number: int | None = None
+    lost_client: bool = False
 
 
 class ExecutionModeEvent(BaseEvent, frozen=True):

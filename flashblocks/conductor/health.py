@@ -33,6 +33,7 @@ class UnhealthyReason(Enum):
     OTHER_FORKS = "sequencer is not healthy: a majority has other fork times"
     WRONG_CLOCK = "sequencer is not healthy: its clock differs from the majority's"
     DISK_SLOW = "sequencer is not healthy: its disk is slow"
+    STARVED = "sequencer is not healthy: it is starved of CPU"
     ROLLUP_BOOST_DOWN = "cannot connect to rollup boost endpoint"
     ROLLUP_BOOST_UNHEALTHY = "rollup boost is not healthy"
     ROLLUP_BOOST_PARTIAL = "rollup boost is partially healthy"
@@ -64,6 +65,7 @@ READINESS_BY_REASON: Final = {
     UnhealthyReason.OTHER_FORKS: Readiness.UNABLE,
     UnhealthyReason.WRONG_CLOCK: Readiness.UNABLE,
     UnhealthyReason.DISK_SLOW: Readiness.WITHOUT_BUILDER,
+    UnhealthyReason.STARVED: Readiness.WITHOUT_BUILDER,
     UnhealthyReason.ROLLUP_BOOST_DOWN: Readiness.UNABLE,
     UnhealthyReason.ROLLUP_BOOST_UNHEALTHY: Readiness.UNABLE,
     UnhealthyReason.ROLLUP_BOOST_PARTIAL: Readiness.WITHOUT_BUILDER,

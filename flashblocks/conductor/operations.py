@@ -48,7 +48,7 @@ class OperationRunner:
         self._start_slot: RequestSlot[actions.StartSequencerAction] = RequestSlot(context)
         self._stop_slot: RequestSlot[actions.StopSequencerAction] = RequestSlot(context)
 
-    def run_control_table(self, *, may_begin: bool) -> None:
+    def run_control_table(self, *, may_begin: bool, may_transfer: bool) -> None:
         """Start the operations that the control table prescribes, until one has to wait or none is needed."""
         control = self._control
         context = self._context
@@ -56,7 +56,7 @@ class OperationRunner:
         if awaits_sync and control.health.unhealthy_reason is UnhealthyReason.CONNECTION_DOWN:
             self._finish(False)  # a push to a hung op-node takes ten seconds to time out
         while not control.is_steady and control.in_progress is None and may_begin:
-            can_transfer = control.leader and not context.raft_status.overridden
+            can_transfer = may_transfer and control.leader and not context.raft_status.overridden
             ranked = _ranked_successors(context) if can_transfer else []
             current = [each for each in ranked if not context.peers.is_outdated(each.node)]
             planned = control.next_operation(context.now, current)

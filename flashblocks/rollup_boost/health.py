@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 import msgspec
 
 from flashblocks.rollup_boost.selection import ExecutionMode
+from flashblocks.wire.frames import CONNECTION_LOST
 
 POLL_FAILURES_MAX = 2
 VIOLATION_TTL_S = 30.0
@@ -105,7 +106,7 @@ class PeerHealth:
         A lifeline that never opened (third-party client) is ignored.
         """
         if self.connected is False:
-            return "connection lost"
+            return CONNECTION_LOST
         return self.failure or self.violation or self.stale_reason
 
 

@@ -124,6 +124,10 @@ class RewindFrame(msgspec.Struct, frozen=True, array_like=True):
     reason: str
 
 
+CONNECTION_LOST = "connection lost"
+"""How the detail of a `HealthFrame` ends if a client's process has died."""
+
+
 class HealthFrame(msgspec.Struct, frozen=True, array_like=True):
     """rollup-boost to conductor: the /healthz status (200 healthy, 206 no builder, 503 no execution client).
 
