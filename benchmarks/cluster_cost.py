@@ -107,6 +107,13 @@ class Cluster:
         """Return the current leader epoch, or None if there is no leader."""
         return (self._json("status")["leader"] or {}).get("epoch")
 
+    def position(self) -> tuple[int, int]:
+        """Return the highest epoch and the highest sealed block that a conductor reports, once one responds."""
+        while True:
+            found = [each["actors"]["conductor"]["status"] for each in self._json("status")["groups"]]
+            if statuses := [each for each in found if each is not None]:
+                return max(each["epoch"] for each in statuses), max(each["sealed"] for each in statuses)
+
     def leader_pid(self) -> int:
         """Return the process id of the leader's conductor."""
         leader = self._json("status")["leader"]["group"]

@@ -40,8 +40,8 @@ async def measure(name: str, programs: dict[str, str], kills: int) -> dict[str, 
             flags = OP_CONDUCTOR_FLAGS[name]
             await (stack.start_conductors() if flags is None else bootstrap_op_conductor(stack, flags))
             gaps_ms = await kill_leaders(stack, "conductor", kills)
-            print(f"{name}: gaps of {gaps_ms} ms", file=sys.stderr)
             promised, broken = map(stack.user_transactions.intersection, await stack.broken_preconfirmations())
+    print(f"{name}: gaps of {gaps_ms} ms; {len(broken)} of {len(promised)} preconfirmations broken", file=sys.stderr)
     return {
         "leaders killed": len(gaps_ms),
         "longest gap in the stream, p50, ms": statistics.median(gaps_ms),

@@ -9,6 +9,7 @@ import pytest
 FOLDER = Path(__file__).parents[2] / "benchmarks"
 RUN_S_MAX = 170.0
 SHORT_RUN_ARGUMENTS = {
+    "busy_machine": "--loops 0 --seconds 2",
     "cluster_cost": "--groups 1 --tps 5 --seconds 3 --rates 5 --memory-minutes 0.1",
     "fork": "--delay-ms 1 --groups 1",
     "full_blocks": "--mgas 2 --rates 1 --seconds 2",
@@ -32,7 +33,7 @@ SHORT_RUN_ARGUMENTS = {
     "tracing_cost": "",
 }
 HELPER_MODULES = ("helpers", "execution_workloads")
-NEEDS_ROOT = "hosts"
+NEED_ROOT = ("hosts", "regions")
 
 
 @pytest.mark.cluster  # limits parallelism: each benchmark needs the whole machine
@@ -46,7 +47,7 @@ def test_benchmark_runs_to_completion(name: str, words: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", [*SHORT_RUN_ARGUMENTS, NEEDS_ROOT])
+@pytest.mark.parametrize("name", [*SHORT_RUN_ARGUMENTS, *NEED_ROOT])
 def test_benchmark_prints_help(name: str) -> None:
     command = [sys.executable, str(FOLDER / f"{name}.py"), "--help"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=RUN_S_MAX, check=False)
@@ -55,4 +56,4 @@ def test_benchmark_prints_help(name: str) -> None:
 
 
 def test_every_benchmark_is_listed() -> None:
-    assert {path.stem for path in FOLDER.glob("*.py")} == {*SHORT_RUN_ARGUMENTS, *HELPER_MODULES, NEEDS_ROOT}
+    assert {path.stem for path in FOLDER.glob("*.py")} == {*SHORT_RUN_ARGUMENTS, *HELPER_MODULES, *NEED_ROOT}
