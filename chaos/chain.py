@@ -39,6 +39,7 @@ LEADER_S_MAX = 60.0
 HEALTHY_S_MAX = 90.0
 START_S_MAX = 150.0
 TPS_DEFAULT = 10.0
+POLL_S = 0.05
 
 Component = Literal["conductor", "op-node", "rollup-boost", "builder", "fallback-el"]
 Expectation = StreamExpectation | Literal["goes on", "serves", "unnoticed", "halts"]
@@ -76,6 +77,23 @@ class Group:
     def actor(self, component: Component) -> Any:
         """Return the Ray actor handle of one of the group's components. See `Chain.actor`."""
         return self._chain.actor(f"{self.name}/{_validate_component(component)}")
+
+
+class NewLeader(dict[str, Any]):
+    """What `Chain.kill_leader` returns: a dict of `group`, `epoch`, `active` and `took_ms` that equals that `Group`."""
+
+    @property
+    def name(self) -> str:
+        """The group's name."""
+        return str(self["group"])
+
+    def __eq__(self, other: object) -> bool:
+        return self.name == other.name if isinstance(other, Group) else super().__eq__(other)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    __hash__ = None
 
 
 class ActiveFault:
@@ -183,10 +201,15 @@ class Chain:
         """Return all sequencer groups."""
         return [Group(entry.name, self) for entry in self.target.groups()]
 
-    def leader(self, timeout_s: float = LEADER_S_MAX) -> Group:
-        """Return the group that is sequencing, waiting for one if a failover is under way."""
-        entry, _ = self.loop.run(self.target.wait_for_leader(timeout_s))
-        return Group(entry.name, self)
+    def leader(self, timeout_s: float = LEADER_S_MAX, *, other_than: Group | str | None = None) -> Group:
+        """Return the group that is sequencing, waiting for one if a failover is under way or it is `other_than`."""
+        excluded = None if other_than is None else self._entry(other_than).name
+        deadline = time.monotonic() + timeout_s
+        while (name := self.loop.run(self.target.wait_for_leader(timeout_s))[0].name) == excluded:
+            if time.monotonic() > deadline:
+                raise DrillError(f"{excluded} still leads after {timeout_s:g} s")
+            time.sleep(POLL_S)
+        return Group(name, self)
 
     def followers(self) -> list[Group]:
         """Return all groups except the leader."""
@@ -235,9 +258,9 @@ class Chain:
         new = self._replace_leader(lambda leader: self.inject(LeadershipTransfer(self.target, leader, successor)))
         return Group(new["group"], self)
 
-    def kill_leader(self) -> dict[str, Any]:
+    def kill_leader(self) -> NewLeader:
         """SIGKILL the leader's conductor and return the new leader as `{group, epoch, active, took_ms}`."""
-        return self._replace_leader(lambda leader: self.kill(leader.name, "conductor"))
+        return NewLeader(self._replace_leader(lambda leader: self.kill(leader.name, "conductor")))
 
     def inject(self, fault: Fault, seconds: float | None = None) -> ActiveFault:
         """Inject a fault and return once it is in effect. It is lifted after its `hold_s`, or `seconds` if earlier."""
@@ -287,6 +310,7 @@ class Chain:
         tps: float = TPS_DEFAULT,
         *,
         expect: Expectation = StreamExpectation.CONTINUES,
+        gap_ms_max: float | None = None,
         accounts: Sequence[Account] | None = None,
         drill: DrillDescription = CHECKED_BLOCK,
     ) -> Check:
@@ -302,11 +326,14 @@ class Chain:
         Args:
             tps: Transfers per second to send; with 0, the report passes only if the block sends its own.
             expect: How the stream must behave for the report to pass.
+            gap_ms_max: The longest time without a flashblock that passes; by default, any.
             accounts: The senders of the load, which the block must not use; by default the second half of `accounts`.
             drill: What the report says about the drill that the block runs.
         """
         if not 0 <= tps < math.inf:
             raise ValueError(f"tps must be 0 or more, not {tps}")
+        if gap_ms_max is not None and not 0 < gap_ms_max < math.inf:
+            raise ValueError(f"gap_ms_max must be greater than 0, not {gap_ms_max}")
         senders = self.accounts[len(self.accounts) // 2 :] if accounts is None else accounts
         header = DrillStarted(
             at=time.time(),
@@ -317,6 +344,7 @@ class Chain:
             tps=tps,
             expect=StreamExpectation(expect),
             bound=drill.bound,
+            gap_ms_max=gap_ms_max,
         )
         recorder = Recorder(self.target, header)
         report = Report(recorder.history)
@@ -378,7 +406,7 @@ class Chain:
 
     def _entry(self, group: Group | str) -> GroupEntry:
         """Return the group's current entry in endpoints.json."""
-        name = group.name if isinstance(group, Group) else group
+        name = group.name if isinstance(group, Group | NewLeader) else group
         entries = {entry.name: entry for entry in self.target.groups()}
         if name not in entries:
             raise ValueError(f"no group named {name!r}; choose from {', '.join(entries)}")

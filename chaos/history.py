@@ -31,6 +31,8 @@ class DrillStarted(msgspec.Struct, frozen=True, tag="began", kw_only=True):
     expect: StreamExpectation = StreamExpectation.CONTINUES
     bound: RecoveryBound | None = None
     title: str = ""
+    gap_ms_max: float | None = None
+    """The longest time without a flashblock that passes."""
 
 
 class WindowOpened(msgspec.Struct, frozen=True, tag="opened"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import time
 import urllib.error
@@ -15,7 +16,7 @@ from flashblocks.cli.output import CommandError
 from flashblocks.tracing import names
 from flashblocks.tracing.context import run_name
 from flashblocks.tracing.reader import Span, newest_root, spans_from_jaeger, spans_from_otlp
-from flashblocks.tracing.window import Window, roots_and_hops
+from flashblocks.tracing.window import LEAD_S, Window, roots_and_hops
 from flashblocks.wire.forwarded_for import is_loopback
 
 RESPONSE_S_MAX = 15.0
@@ -25,7 +26,10 @@ FIRST_SLICE_S = 1.0
 SLICE_S_MIN = 0.001
 OLDEST_TRACE_LATE_S = 3.0  # more than the usual block time
 WINDOW_SPANS_MAX = 1_000_000
-ROOTS = (("conductor", names.FAILOVER), ("conductor", names.BLOCK), ("rpc-node", names.SEND), ("ingress", names.SEND))
+ROOTS = (
+    *(("conductor", operation) for operation in (names.FAILOVER, names.BLOCK)),
+    *((service, operation) for operation in (names.SEND, names.WAITING) for service in ("rpc-node", "ingress")),
+)
 """The service and the operation of each kind of root span."""
 LOOK_BACK_S = 2 * 24 * 3600
 
@@ -45,6 +49,7 @@ class _Search(NamedTuple):
     since: float
     until: float
     limit: int
+    duration_s_min: float
 
 
 class Jaeger:
@@ -77,10 +82,12 @@ class Jaeger:
         )
 
     def read_window(self, since: float, until: float) -> Window:
-        """Return the spans of the traces that began between two Unix times, limited to this run if known."""
+        """Return the spans of the traces that ended between two Unix times, limited to this run if known."""
         window = Window(since, until)
-        for service, operation in ROOTS:
-            for spans in self._search_in_slices(service, operation, window):
+        # Jaeger searches by start time, so the long traces that began earlier need a search of their own.
+        periods = (since - LEAD_S, until, 0.0), (max(0.0, since - LOOK_BACK_S), since - LEAD_S, LEAD_S)
+        for (service, operation), period in itertools.product(ROOTS, periods):
+            for spans in self._search_in_slices(service, operation, *period, window.notes):
                 window.spans += roots_and_hops(spans)
                 if len(window.spans) > WINDOW_SPANS_MAX:
                     raise CommandError(f"this window has over {WINDOW_SPANS_MAX:,} spans; use a shorter --last")
@@ -94,15 +101,16 @@ class Jaeger:
             )
         return window
 
-    def _search_in_slices(self, service: str, operation: str, window: Window) -> Iterator[Sequence[Span]]:
-        """Search the window in slices of time that are short enough for one response. Jaeger's API has no paging."""
-        until = window.until
-        slice_s = FIRST_SLICE_S
+    def _search_in_slices(
+        self, service: str, operation: str, first: float, until: float, duration_s_min: float, notes: list[str]
+    ) -> Iterator[Sequence[Span]]:
+        """Search a period in slices of time that are short enough for one response. Jaeger's API has no paging."""
+        slice_s = until - first if duration_s_min else FIRST_SLICE_S
         limit = TRACES_PER_SLICE_MAX
-        while until > window.since:
-            since = max(window.since, until - slice_s)
+        while until > first:
+            since = max(first, until - slice_s)
             try:
-                spans = self._search(service, operation, _run_tags(), (since, until), limit)
+                spans = self._search(service, operation, _run_tags(), (since, until), limit, duration_s_min)
             except _Rejected:
                 if limit == TRACES_MAX:
                     raise
@@ -113,7 +121,7 @@ class Jaeger:
                 if until - since > SLICE_S_MIN:
                     slice_s = (until - since) / 2
                     continue
-                window.notes.append(f"Jaeger returned only {count} of the traces that began at {since:.3f}.")
+                notes.append(f"Jaeger returned only {count} of the traces that began at {since:.3f}.")
             yield spans
             until = since
             if count < limit / 3:
@@ -126,6 +134,7 @@ class Jaeger:
         tags: Mapping[str, str],
         period: tuple[float, float] | None = None,
         limit: int = TRACES_MAX,
+        duration_s_min: float = 0.0,
     ) -> Sequence[Span]:
         """Return the spans of the newest traces that have a span with this service, operation and tags.
 
@@ -134,7 +143,9 @@ class Jaeger:
         """
         if self._cluster is not None:
             tags = {**tags, names.CLUSTER: self._cluster}
-        search = _Search(service, operation, tags, *(period or (time.time() - LOOK_BACK_S, time.time())), limit)
+        search = _Search(
+            service, operation, tags, *(period or (time.time() - LOOK_BACK_S, time.time())), limit, duration_s_min
+        )
         # Try the legacy API first: early versions of the v3 API cannot filter by tag, and name parameters differently.
         spans = self._first_supported(
             lambda: self._get_spans(_legacy_search_path(search), spans_from_jaeger),
@@ -191,6 +202,7 @@ def _legacy_search_path(search: _Search) -> str:
         "start": round(search.since * 1e6),
         "end": round(search.until * 1e6),
         "limit": search.limit,
+        **({"minDuration": f"{search.duration_s_min:g}s"} if search.duration_s_min else {}),
     }
     return "/api/traces?" + urllib.parse.urlencode({**query, "tags": json.dumps(search.tags)} if search.tags else query)
 
@@ -202,6 +214,7 @@ def _v3_search_path(search: _Search) -> str:
         "query.startTimeMin": datetime.fromtimestamp(search.since, UTC).isoformat(),
         "query.startTimeMax": datetime.fromtimestamp(search.until, UTC).isoformat(),
         "query.searchDepth": search.limit,
+        **({"query.durationMin": f"{search.duration_s_min:g}s"} if search.duration_s_min else {}),
     }
     return "/api/v3/traces?" + urllib.parse.urlencode(
         {**query, "query.attributes": json.dumps(search.tags)} if search.tags else query

@@ -80,17 +80,18 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _print_hops(name: str | None, since: float) -> None:
-    """Print the summary of the cluster's traces since a Unix time. A failure does not change the load's verdict."""
+    """Print the hops of the cluster's transactions since a Unix time. A failure does not change the load's verdict."""
     from flashblocks.cli.trace_source import open_source
-    from flashblocks.cli.trace_summary import format_summary, read_summary
+    from flashblocks.cli.trace_summary import format_transactions, read_summary
+    from flashblocks.tracing.names import SEND
 
     try:
         with open_source(name) as source:
-            summary = read_summary(source, time.time() - since, is_running=True)
+            summary = read_summary(source, time.time() - since, is_running=True, kinds=(SEND,))
     except CommandError as error:
         print_notice(f"the traces were not summarized: {error}")
     else:
-        print_line("\n".join(["", *format_summary(summary, name=name)]))
+        print_line("\n".join(["", *format_transactions(summary, name=name)]))
 
 
 def _rate_and_duration(options: argparse.Namespace) -> tuple[float, float]:

@@ -9,6 +9,7 @@ import math
 import re
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
 
 LAST_FAILOVER = "last-failover"
 SUMMARY = "summary"
+HASH = r"0x[0-9a-fA-F]{64}"
 LAST_S = 60.0
 POLL_S = 0.2
 EXPORT_S_MAX = 5.0
@@ -36,6 +38,7 @@ BAR_CELLS_MIN = 18
 BAR_CELLS_MAX = 72
 NAME_CELLS = 30
 LINK_LABEL = "in Jaeger: "
+WAIT_LABEL = "waited "
 SERVICE_CELLS_MIN = 10
 TIME_HEADINGS = ("at ms", "took ms")
 INCOMPLETE_HINT = "it may be unfinished, or not sampled, like most transactions under load and most empty 200 ms blocks"
@@ -125,9 +128,13 @@ def _show_summary(source: Source, cluster: RunDirectory | None, options: argpars
 
 
 def _show_trace(source: Source, cluster: RunDirectory | None, options: argparse.Namespace) -> None:
+    from flashblocks.cli.trace_summary import format_options
+
     if options.what == LAST_FAILOVER:
         spans, hint = _find_last_failover(source, cluster)
     else:
+        if cluster is not None and re.fullmatch(HASH, options.what):
+            _refuse_if_waiting(cluster, options.what)
         spans = _find_finished_trace(source, options.what, cluster)
         hint = INCOMPLETE_HINT
     if not spans:
@@ -140,7 +147,18 @@ def _show_trace(source: Source, cluster: RunDirectory | None, options: argparse.
     if options.json:
         print_json(as_json(spans, link))
     else:
-        _print_trace(spans, link)
+        _print_trace(spans, link, format_options(name=options.name, data_dir=options.data_dir, jaeger=options.jaeger))
+
+
+def _refuse_if_waiting(cluster: RunDirectory, tx_hash: str) -> None:
+    """Raise CommandError with the reason if a transaction is queued, and stays so for the time of a trace's export."""
+    from flashblocks.cli.waiting_transaction import explain_wait
+
+    deadline = time.monotonic() + EXPORT_S_MAX
+    while read_endpoints(cluster.endpoints) and (reason := asyncio.run(explain_wait(cluster, tx_hash))):
+        if time.monotonic() > deadline:
+            raise CommandError(f"no trace of {tx_hash} yet: the transaction {reason}")
+        time.sleep(POLL_S)
 
 
 def _running_cluster(options: argparse.Namespace) -> RunDirectory | None:
@@ -210,14 +228,24 @@ def _is_exported(spans: list[Any], read_at: float) -> bool:
 
 
 def _link(source: Source, spans: Sequence[Any]) -> str | None:
-    return None if source.url is None else f"{source.url}/trace/{spans[0].trace_id}"
+    """Return the trace's address in Jaeger, unless Jaeger has evicted it. A new one may be on its way there."""
+    from flashblocks.cli.jaeger import Jaeger
+
+    if source.url is None:
+        return None
+    trace_id = spans[0].trace_id
+    is_new = time.time() - spans[0].end < EXPORT_S_MAX
+    with suppress(CommandError):  # the cluster's Jaeger has stopped, and it keeps nothing on disk
+        if is_new or isinstance(source, Jaeger) or Jaeger(source.url).by_id(trace_id):
+            return f"{source.url}/trace/{trace_id}"
+    return None
 
 
 def _save(path: Path, spans: Sequence[Any]) -> None:
-    from flashblocks.tracing.reader import spans_to_otlp
+    from flashblocks.tracing.reader import spans_to_jaeger, spans_to_otlp
 
     try:
-        path.write_text(json.dumps(spans_to_otlp(spans)))
+        path.write_text(json.dumps(spans_to_otlp(spans) | spans_to_jaeger(spans)))  # each UI ignores the other form
     except OSError as error:
         raise CommandError(f"--save {path}: {error}") from None
 
@@ -238,7 +266,7 @@ def find_trace(source: Source, subject: str) -> list[Any]:
             if span.attributes.get(names.CAUSE) != names.CAUSE_START
         ]
         found = reader.newest_root(candidates, names.FAILOVER)
-    elif re.fullmatch(r"0x[0-9a-fA-F]{64}", subject):
+    elif re.fullmatch(HASH, subject):
         trace_id = f"{transaction_root(bytes.fromhex(subject[2:])).trace_id:032x}"
         spans = reader.select_trace(source.by_id(trace_id), trace_id)
         if spans:
@@ -280,6 +308,7 @@ def as_json(spans: Sequence[Any], link: str | None) -> dict[str, Any]:
     """Return the ``--json`` form of a trace. Times are in milliseconds from the start of the root span."""
     from flashblocks.tracing import reader
 
+    spans = reader.outline(spans)
     zero = spans[0].start
     return {
         "trace_id": spans[0].trace_id,
@@ -322,9 +351,10 @@ def as_json(spans: Sequence[Any], link: str | None) -> dict[str, Any]:
 
 def _hops_ms(spans: Sequence[Any]) -> dict[str, float]:
     """Return the milliseconds of each hop, or no hops if the root span is missing."""
+    from flashblocks.tracing.clock_skew import align
     from flashblocks.tracing.hops import hop_durations
 
-    hops = {} if spans[0].parent_id else hop_durations(spans[0], spans)
+    hops = {} if spans[0].parent_id else hop_durations(spans[0], align(spans[0], spans).spans)
     return {hop: _ms(seconds) for hop, seconds in hops.items()}
 
 
@@ -335,19 +365,24 @@ def _ms(seconds: float) -> float:
 # Rendering
 
 
-def _print_trace(spans: Sequence[Any], link: str | None) -> None:
+def _print_trace(spans: Sequence[Any], link: str | None, source_options: str) -> None:
     from rich.console import Console
 
     console = Console(highlight=False)
-    for each in render_trace(spans, link, console.width):
-        console.print(each, soft_wrap=isinstance(each, str) and each.startswith(LINK_LABEL))  # a link stays whole
+    for each in render_trace(spans, link, console.width, source_options):
+        console.print(
+            each, soft_wrap=isinstance(each, str) and each.startswith((LINK_LABEL, WAIT_LABEL))
+        )  # a link or a command stays whole
 
 
-def render_trace(spans: Sequence[Any], link: str | None, width: int) -> list[Any]:
+def render_trace(spans: Sequence[Any], link: str | None, width: int, source_options: str = "") -> list[Any]:
     """Return the Rich renderables that show a trace on a terminal *width* columns wide."""
     from flashblocks.tracing import names, reader
+    from flashblocks.tracing.clock_skew import align, describe_offsets
 
-    parts: list[Any] = [_title(spans), waterfall(spans, width)]
+    spans = reader.outline(spans)
+    aligned = align(spans[0], spans)
+    parts: list[Any] = [_title(spans), waterfall(reader.outline(aligned.spans), width)]
     if len(spans) > 2 * len(reader.summarize_stages(spans)):  # otherwise the totals would repeat the waterfall
         parts.append(stage_table(spans))
     phases = reader.phase_durations(spans)
@@ -356,8 +391,18 @@ def render_trace(spans: Sequence[Any], link: str | None, width: int) -> list[Any
         parts.append(f"{hops} = {_ms(spans[0].seconds):.1f} ms")
     elif phases:
         parts.append("  ".join(f"[dim]{name}[/] {_ms(seconds):.1f} ms" for name, seconds in phases.items()))
-    stages = {span.stage for span in spans}
+    parts += describe_offsets([aligned])
+    for wait in (span for span in spans if span.stage == names.FAILOVER_WAIT):
+        took = f"{wait.seconds:.0f} s" if wait.seconds >= 10 else f"{wait.seconds:.2g} s"
+        command = f"flashblocks trace {wait.links[0][0].zfill(32)}{source_options}"
+        parts.append(f"{WAIT_LABEL}{took} for the failover to epoch {wait.attributes[names.FAILOVER_EPOCH]}: {command}")
+    stages = {span.stage: span for span in spans}
+    if names.STILL_LEADING in stages:
+        takeover_ms = _ms(spans[0].end - stages[names.STILL_LEADING].end)
+        parts.append(f"[bold]takeover: {takeover_ms:.1f} ms[/] from the fault to the new leader's first flashblock")
     if names.DETECT in stages and names.STILL_LEADING not in stages:
+        takeover_ms = _ms(spans[0].end - stages[names.DETECT].end)
+        parts.append(f"[bold]takeover: {takeover_ms:.1f} ms[/] from the detection to the new leader's first flashblock")
         parts.append("no time of a fault is known, so detect may include the old leader's normal work")
     lost = reader.orphan_spans(spans)
     if reader.root_span(spans) is None:
@@ -436,7 +481,7 @@ def _span_label(span: Any, depth: int) -> Any:
     place = f" {index}" if index is not None and depth == 1 and span.stage.startswith(names.FLASHBLOCK) else ""
     style = "red" if span.error else "bold" if not span.parent_id else ""
     name = Text("  " * depth + span.stage + place, style=style)
-    if span.error:
+    if span.error and span.stage != names.DETECT:  # the title has that one
         name.append(f"  {span.error}", style="red dim")
     name.truncate(NAME_CELLS + 8, overflow="ellipsis")
     return name

@@ -19,7 +19,7 @@ from flashblocks.cli.output import CommandError
 from flashblocks.tracing import names, reader
 from flashblocks.tracing.context import run_name, set_run_name
 from flashblocks.tracing.reader import Span
-from flashblocks.tracing.window import Window, read_window
+from flashblocks.tracing.window import LEAD_S, Window, read_window
 
 if TYPE_CHECKING:
     from flashblocks.actors.operations.traces import HostTraces
@@ -78,9 +78,14 @@ class HostFiles(TraceFiles):
 
     def read_window(self, since: float, until: float) -> Window:
         """Return the spans between two Unix times."""
-        parts = self._hosts.read_windows(since, until)
+        window = self._read_from(since, since, until)
+        earliest = window.earliest_start  # a host without a trace's root does not know how early it began
+        return window if earliest >= since - LEAD_S else self._read_from(earliest, since, until)
+
+    def _read_from(self, earliest: float, since: float, until: float) -> Window:
+        parts = self._hosts.read_windows(earliest, until)
         if self._hosts.failures:
-            parts.append(super().read_window(since, until))
+            parts.append(super().read_window(earliest, until))
         notes = [f"The agent of {each} sent no spans." for each in self._describe_failures()]
         notes += dict.fromkeys(note for part in parts for note in part.notes)
         return Window(since, until, [span for part in parts for span in part.spans], notes)

@@ -5,12 +5,14 @@ from __future__ import annotations
 import shlex
 import textwrap
 import time
+from collections.abc import Collection
 
 import msgspec
 
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.trace_source import Source, TraceFiles
 from flashblocks.tracing.cluster_variables import EXPORT_S
+from flashblocks.tracing.hops import STAGES
 from flashblocks.tracing.summary import Row, Section, Summary, summarize
 from flashblocks.tracing.window import last_span_time
 
@@ -20,7 +22,7 @@ BAR_CELLS = 26
 EMPTY_HINT = "Try a longer --last, or check that tracing is on."
 
 
-def read_summary(source: Source, last_s: float, *, is_running: bool) -> Summary:
+def read_summary(source: Source, last_s: float, *, is_running: bool, kinds: Collection[str] = tuple(STAGES)) -> Summary:
     """Summarize the last seconds: before now, or before the newest span in a stopped cluster's files.
 
     Raises:
@@ -33,8 +35,8 @@ def read_summary(source: Source, last_s: float, *, is_running: bool) -> Summary:
         until = last_span_time(source.directory)
     if until is None:
         raise CommandError(f"no traces {source.location}")
-    summary = summarize(source.read_window(max(0.0, until - last_s), until))
-    if summary.transactions.count or summary.blocks.count or summary.failovers.count:
+    summary = summarize(source.read_window(max(0.0, until - last_s), until), kinds)
+    if summary.transactions.count or summary.transactions.waiting or summary.blocks.count or summary.failovers.count:
         return summary
     empty = f"This window has no finished traces {source.location}. {EMPTY_HINT}"
     return msgspec.structs.replace(summary, notes=[empty, *summary.notes])
@@ -42,33 +44,47 @@ def read_summary(source: Source, last_s: float, *, is_running: bool) -> Summary:
 
 def format_summary(summary: Summary, **source_options: object) -> list[str]:
     """Return the lines of the table. The commands for the examples repeat the *source_options* that are not None."""
-    trace_options = "".join(
-        f" --{name.replace('_', '-')} {shlex.quote(str(value)) if value else ''}".rstrip()
-        for name, value in source_options.items()
-        if value is not None
-    )
+    trace_options = format_options(**source_options)
     until = time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(summary.until))
     lines = [f"Traces of the {round(summary.until - summary.since, 1):g} s before {until}"]
     sections = {"transactions": summary.transactions, "blocks": summary.blocks, "failovers": summary.failovers}
     for kind, section in sections.items():
         lines += ["", *_format_section(kind, section, trace_options)]
-    if summary.notes:
-        lines.append("")
-    for note in summary.notes:
-        lines += textwrap.wrap(note, WIDTH, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
-    return lines
+    return [*lines, *[""] * bool(summary.notes), *_format_notes(summary)]
+
+
+def format_transactions(summary: Summary, **source_options: object) -> list[str]:
+    """Return only the table of transactions, and the notes."""
+    section = _format_section("transactions", summary.transactions, format_options(**source_options))
+    return [*section, *_format_notes(summary)]
+
+
+def format_options(**options: object) -> str:
+    """Return the options that are not None as they are typed, each preceded by a space."""
+    return "".join(
+        f" --{name.replace('_', '-')} {shlex.quote(str(value)) if value else ''}".rstrip()
+        for name, value in options.items()
+        if value is not None
+    )
+
+
+def _format_notes(summary: Summary) -> list[str]:
+    wrapper = textwrap.TextWrapper(WIDTH, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
+    return [line for note in summary.notes for line in wrapper.wrap(note)]
 
 
 def _format_section(kind: str, section: Section, trace_options: str) -> list[str]:
+    longest_s = section.longest_wait_ms / 1000
+    waiting = [f"  Still waiting: {section.waiting:,}, the oldest for {longest_s:.1f} s."] if section.waiting else []
     if section.total is None:
-        return [f"{kind}: none traced"]
+        return [f"{kind}: none {'ended' if waiting else 'traced'}", *waiting]
     lines = [f"{kind:<{HOP_CELLS}}{'count':>8}{'p50 ms':>10}{'p99 ms':>10}"]
     lines += [_format_row(row, row.p50_ms / (section.total.p50_ms or 1)) for row in section.hops]
-    lines.append(_format_row(section.total, 0))
+    lines += [_format_row(section.total, 0), *waiting]
     if (slowest := section.slowest) is not None:
+        who = "slowest one spends" if slowest.count == 1 else f"slowest 1 % ({slowest.count:,}) spend"
         lines += [
-            f"  The slowest 1 % ({slowest.count:,}) spend most extra time in {slowest.hop}: "
-            f"+{slowest.extra_ms:.1f} ms.",
+            f"  The {who} most extra time in {slowest.hop}: +{slowest.extra_ms:.1f} ms.",
             f"  Example ({slowest.trace_ms:.0f} ms): flashblocks trace {slowest.trace_id}{trace_options}",
         ]
     return lines

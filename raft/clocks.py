@@ -74,6 +74,12 @@ class PeerClocks:
             read_at = response["sent_at"] + round_trip_s / 2
             self._readings[member] = ClockTimes(response["wall"], response["schedule"]).minus(read_at)
 
+    def spread_s(self, voters: Collection[str]) -> float:
+        """Return the largest difference between the wall clocks of this member and the voters."""
+        peers = (reading.wall for name, reading in self._readings.copy().items() if name in voters)
+        walls = [self._read_clocks().wall - self._monotonic(), *peers]
+        return max(walls) - min(walls)
+
     def offsets(self, own_name: str, voters: Collection[str]) -> ClockTimes | None:
         """Return how far this member's clocks are ahead of the quorum's, or None until a quorum's are known."""
         own = self._read_clocks().minus(self._monotonic())

@@ -298,6 +298,10 @@ class RaftNode:
         consensus = self._consensus
         return None if consensus is None else consensus.clocks.offsets(self.node_id, consensus.membership.voters)
 
+    def clock_spread_s(self) -> float:
+        """Return the largest difference between two voters' wall clocks."""
+        return 0.0 if self._consensus is None else self._consensus.clocks.spread_s(self._membership.voters)
+
     @property
     def _running(self) -> bool:
         return self._thread is not None and self._fault is None

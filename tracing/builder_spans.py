@@ -16,6 +16,8 @@ from flashblocks.tracing.context import (
     TraceContext,
     block_root,
     flashblock_span,
+    parse_traceparent,
+    stage_span,
     transaction_root,
 )
 from flashblocks.tracing.span_record import Attribute
@@ -66,6 +68,7 @@ class BuildTrace:
         self._arrivals: OrderedDict[bytes, _PooledTransaction] = OrderedDict()
         self._builds: OrderedDict[tuple[bytes, int], _Build] = OrderedDict()
         self._failover_left = 0
+        self._request: TraceContext | None = None
 
     def on_transaction_received(self, tx_hash: bytes, now: float) -> None:
         """Track a transaction forwarded by a component that records its root span.
@@ -81,6 +84,10 @@ class BuildTrace:
         """Stop tracking transactions that are now in a block."""
         for tx_hash in self._arrivals.keys() & hashes:
             del self._arrivals[tx_hash]
+
+    def on_block_requested(self, traceparent: str) -> None:
+        """Record the call that starts a block, which is the parent of its flashblocks."""
+        self._request = parse_traceparent(traceparent)
 
     def on_takeover(self) -> None:
         """Record that this builder is continuing a block that another builder started."""
@@ -113,8 +120,9 @@ class BuildTrace:
         flashblock_context = flashblock_span(span)
         name = f"{names.FLASHBLOCK} {index}"
         span_end = end + PROPAGATION_S
+        parent = self._request if self._request is not None and self._request.trace_id == root.trace_id else root
         stages.tracer.record_derived_span(
-            root, flashblock_context, name, start, span_end, attributes | {names.STAGE: names.FLASHBLOCK}
+            parent, flashblock_context, name, start, span_end, attributes | {names.STAGE: names.FLASHBLOCK}
         )
         stages.tracer.record_stage(flashblock_context, names.BUILD, start, end, attributes, span_context=span)
         traced = self._select_traced(hashes, start)
@@ -148,8 +156,10 @@ class BuildTrace:
             attributes: dict[str, Attribute] = flashblock_attributes(number, index, payload_id, "ok")
             attributes[names.TX_HASH] = "0x" + tx_hash.hex()
             tracer = self._stages.tracer
-            tracer.record_span(trace, names.POOL, since, started, attributes)
-            tracer.record_span(trace, names.INCLUDE, started, now, attributes, links=[build.span])
+            group = tracer.record_group(stage_span(trace, names.ADMIT), since, now)
+            own = stage_span(trace, names.INCLUDE, build.span)
+            tracer.record_span(group, names.POOL, since, started, attributes)
+            tracer.record_span(group, names.INCLUDE, started, now, attributes, links=[build.span], span_context=own)
 
     def _select_traced(self, hashes: Sequence[bytes], now: float) -> list[bytes]:
         """Select the transactions to trace among those that have a root span.

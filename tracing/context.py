@@ -14,7 +14,10 @@ from __future__ import annotations
 from functools import lru_cache
 from hashlib import sha256
 from typing import NamedTuple
+from zlib import crc32
 
+SLOW_S = 1.0
+"""A transaction or span that takes this long is recorded even if it is not sampled."""
 TRACEPARENT_LENGTH = 55
 SAMPLED_FLAG = 1
 FLASHBLOCK_SPAN_MASK = 0xF1A5_4B10_C4B1_0C4B
@@ -78,6 +81,14 @@ def flashblock_span(build: TraceContext) -> TraceContext:
     After a failover one index may have two such spans, because the new leader's builder builds a different flashblock.
     """
     return TraceContext(build.trace_id, build.span_id ^ FLASHBLOCK_SPAN_MASK or FLASHBLOCK_SPAN_MASK, build.sampled)
+
+
+def stage_span(trace: TraceContext, stage: str, build: TraceContext | None = None) -> TraceContext:
+    """Derive a stage's span in a trace, so that the next component can name it as parent without hearing from it.
+
+    `build` is the build span of the flashblock that the stage works on, if any.
+    """
+    return TraceContext(trace.trace_id, (build or trace).span_id ^ crc32(stage.encode()) or 1, trace.sampled)
 
 
 def root_context(context: TraceContext) -> TraceContext:

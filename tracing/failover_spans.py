@@ -14,6 +14,7 @@ from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import StageRecorder
 
 TERMS_TRACKED_MAX = 16
+LABEL_CHARACTERS_MAX = 80
 FAULT_LEAD_S_MAX = 1.0
 """How long a fault may precede the last commit: an entry may be under way, and a builder outlives a hung op-node."""
 OLD_LEADER_STAGES = (names.STILL_LEADING, names.DETECT, names.LEADERSHIP_TRANSFER)
@@ -185,6 +186,9 @@ class FailoverTrace:
             instance = previous if name in OLD_LEADER_STAGES else self._node
             error = failure if name == names.DETECT else None
             self._stages.tracer.record_stage(root, name, started, ended, attributes, instance=instance, error=error)
+        cause = ": ".join(filter(None, (detection.cause, failure or detection.reason)))
+        label = {names.CAUSE: detection.cause, names.STAGE: names.LABEL}
+        self._stages.tracer.record_span(root, cause[:LABEL_CHARACTERS_MAX], times[0], times[0], label)
         self._stages.observe(names.FAILOVER, now - start, root)
         self._stages.tracer.record_root(root, names.FAILOVER, times[0], times[-1], attributes)
         self._stages.tracer.flush_in_background()  # if this process died now, no other would record the failover

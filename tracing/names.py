@@ -34,7 +34,15 @@ FAILED_COMPONENT = "failover.component"
 REASON = "failover.reason"
 PREVIOUS_LEADER = "failover.from"
 NEW_LEADER = "failover.to"
+FAILOVER_EPOCH = "failover.epoch"
+"""The epoch in which the last failover that a transaction waited for ended."""
 SUBSCRIBERS = "subscribers"
+CLOCK_OFFSET_MS = "clock.offset_ms"
+"""How far the leader's clock was ahead of the conductors' majority, if that is more than an error of measurement."""
+CLOCK_SPREAD_MS = "clock.spread_ms"
+"""Likewise, the largest difference between two conductors' clocks."""
+LABEL = "label"
+"""The stage of a span that is no work, and only shows a group or a cause in a row of Jaeger."""
 
 ERROR_TYPE = "error.type"
 OTHER_ERROR = "_OTHER"  # the semantic conventions' value for an unclassified error
@@ -71,6 +79,10 @@ POOL = "transaction pool"
 INCLUDE = "transaction include"
 TRANSACTION_LOST = "transaction not seen again"
 PRECONFIRM = "transaction preconfirm"
+FAILOVER_WAIT = "waits for failover"
+
+WAITING = "transactions waiting"
+"""A trace of one span, from when the oldest transaction that still waits was sent. It has their number."""
 
 # Spans of a failover trace
 FAILOVER = "failover"

@@ -11,6 +11,7 @@ import msgspec
 import orjson
 
 from flashblocks.tracing import names
+from flashblocks.tracing.context import FLASHBLOCK_SPAN_MASK
 from flashblocks.tracing.otlp_json import attributes_json
 
 ERROR_CODE = 2  # opentelemetry-proto, Status.StatusCode
@@ -64,13 +65,13 @@ class StageSummary(msgspec.Struct, frozen=True):
     seconds_max: float
 
 
-def read_files(directory: Path, needle: str = "") -> list[Span]:
+def read_files(directory: Path, needle: str = "", pattern: str = TRACE_FILES) -> list[Span]:
     """Read the spans of all batches under `directory` that contain `needle`.
 
     Duplicates and corrupt lines are skipped.
     """
-    found: dict[tuple[str, str], Span] = {}
-    for path in sorted(directory.glob(TRACE_FILES)):
+    found: dict[tuple[str, str, str], Span] = {}
+    for path in sorted(directory.glob(pattern)):
         try:
             content = path.read_bytes()
         except OSError:
@@ -78,7 +79,7 @@ def read_files(directory: Path, needle: str = "") -> list[Span]:
         for line in content.splitlines():
             if needle.encode() in line:
                 for span in parse_line(line):
-                    found[span.trace_id, span.span_id] = span
+                    found[span.trace_id, span.span_id, span.instance] = span
     return list(found.values())
 
 
@@ -148,6 +149,35 @@ def spans_to_otlp(spans: Iterable[Span]) -> dict[str, Any]:
     }
 
 
+def spans_to_jaeger(spans: Sequence[Span]) -> dict[str, Any]:
+    """Convert the spans of one trace to the JSON that Jaeger 1.x opens. The inverse of `spans_from_jaeger`."""
+
+    def tags(values: Mapping[str, Any]) -> list[dict[str, Any]]:
+        return [{"key": key, "value": value} for key, value in values.items()]
+
+    def convert(span: Span) -> dict[str, Any]:
+        parents = [("CHILD_OF", span.trace_id, span.parent_id)] if span.parent_id else []
+        references = [*parents, *(("FOLLOWS_FROM", *link) for link in span.links)]
+        error = {} if span.error is None else {"error": True, "otel.status_description": span.error}
+        return {
+            "traceID": span.trace_id,
+            "spanID": span.span_id,
+            "operationName": span.name,
+            "references": [dict(zip(("refType", "traceID", "spanID"), each, strict=True)) for each in references],
+            "startTime": round(span.start * 1e6),
+            "duration": round(span.seconds * 1e6),
+            "tags": tags(span.attributes | error),
+            "logs": [],
+            "processID": f"{span.service} {span.instance}",
+        }
+
+    processes = {
+        f"{span.service} {span.instance}": {"serviceName": span.service, "tags": tags({names.GROUP: span.instance})}
+        for span in spans
+    }
+    return {"data": [{"traceID": spans[0].trace_id, "spans": list(map(convert, spans)), "processes": processes}]}
+
+
 def spans_from_jaeger(response: Mapping[str, Any]) -> Iterator[Span]:
     """Yield the spans in a Jaeger `/api/traces` response. Raises KeyError, TypeError or ValueError if malformed."""
     for trace in response.get("data") or []:
@@ -177,12 +207,37 @@ def spans_from_jaeger(response: Mapping[str, Any]) -> Iterator[Span]:
 
 def select_trace(spans: Iterable[Span], trace_id: str) -> list[Span]:
     """Return the distinct spans of one trace in depth-first order: the root first, and siblings by start time."""
-    own = {span.span_id: span for span in spans if span.trace_id == trace_id}
+    own = {(span.span_id, span.instance): span for span in spans if span.trace_id == trace_id}
+    known = {span_id for span_id, _ in own}
     children: dict[str, list[Span]] = {}
     for span in sorted(own.values(), key=lambda span: (span.start, -span.end)):
-        children.setdefault(span.parent_id if span.parent_id in own else "", []).append(span)
+        children.setdefault(span.parent_id if span.parent_id in known else "", []).append(span)
     tops = sorted(children.pop("", []), key=lambda span: span.parent_id != "")
     return [each for top in tops for each in _walk_subtree(top, children)]
+
+
+def outline(spans: Sequence[Span]) -> list[Span]:
+    """Return one trace as the commands show it: without labels, and each stage directly under its flashblock or root.
+
+    In the recorded trace, each hop is the child of the one before.
+    """
+
+    def parent_id(span: Span) -> str:
+        builds = [span_id for trace_id, span_id in span.links if trace_id == span.trace_id and span_id != root_id]
+        return f"{int(builds[0], 16) ^ FLASHBLOCK_SPAN_MASK:016x}" if builds else root_id
+
+    if not spans:
+        return []
+    root = root_span(spans)
+    root_id = spans[0].trace_id[:16] if root is None else root.span_id
+    flat = [
+        msgspec.structs.replace(span, parent_id=parent_id(span))
+        if span.parent_id and span.stage != names.BUILD
+        else span
+        for span in spans
+        if span.stage != names.LABEL
+    ]
+    return select_trace(flat, spans[0].trace_id)
 
 
 def _walk_subtree(span: Span, children: dict[str, list[Span]]) -> Iterator[Span]:
@@ -233,8 +288,12 @@ def uncovered_s(spans: Sequence[Span]) -> float:
 
 
 def _stage_spans(spans: Sequence[Span]) -> list[Span]:
-    """Return the spans that represent work, excluding the root and the per-flashblock parent spans."""
-    return [span for span in spans if span.parent_id and span.stage != names.FLASHBLOCK]
+    """Return the spans that represent work, excluding the root and those that only group or explain others."""
+    return [
+        span
+        for span in spans
+        if span.parent_id and span.stage not in (names.FLASHBLOCK, names.LABEL, names.FAILOVER_WAIT)
+    ]
 
 
 def covered_s(spans: Sequence[Span], start: float = 0.0, until: float = math.inf) -> float:

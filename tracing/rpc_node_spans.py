@@ -15,7 +15,8 @@ ARRIVALS_MAX = 256
 class PendingTrace:
     """Records one rpc-node's spans for the flashblock stream. `sends` tracks the transactions submitted through it."""
 
-    def __init__(self, stages: StageRecorder, sends: SendTrace) -> None:
+    def __init__(self, stages: StageRecorder, sends: SendTrace, chain_id: int = 0) -> None:
+        self._chain_id = chain_id
         self._stages = stages
         self._sends = sends
         self._arrived: OrderedDict[bytes, float] = OrderedDict()
@@ -36,6 +37,7 @@ class PendingTrace:
         payload_id: bytes,
         hashes: Sequence[bytes],
         now: float,
+        epoch: int = 0,
     ) -> None:
         """Record that a flashblock has been applied to the `pending` block."""
         arrived = self._arrived.pop(digest, now)
@@ -48,6 +50,7 @@ class PendingTrace:
             index=index,
             payload_id=payload_id,
         )
+        self._sends.on_flashblock(self._chain_id, epoch, payload_id, arrived)
         self._sends.on_included(context_text, number, index, hashes, arrived, now)
 
     def on_sealed(self, number: int, hashes: Sequence[bytes], now: float) -> None:

@@ -13,6 +13,7 @@ from flashblocks.tracing.context import (
     flashblock_span,
     parse_frame_context,
     root_context,
+    stage_span,
     transaction_root,
 )
 from flashblocks.tracing.durations import StageDurations
@@ -30,6 +31,19 @@ BLOCK_ONLY_STAGES = frozenset((names.PUBLISH, names.PENDING, names.APPLY))
 
 PUBLISH is too short to see, PENDING is covered by PRECONFIRM, and APPLY runs in every group, mostly after the
 transaction is preconfirmed.
+"""
+
+PARENT_STAGES = {
+    names.VALIDATE: names.INCLUDE,
+    names.APPLY: names.VALIDATE,
+    names.COMMIT: names.VALIDATE,
+    names.PUBLISH: names.COMMIT,
+    names.FAN_OUT: names.COMMIT,
+    names.PENDING: names.FAN_OUT,
+}
+"""Each stage is a child of the one that feeds it, from which Jaeger draws the system's architecture.
+
+In a block's trace, the flashblock's own span stands for INCLUDE.
 """
 
 MESSAGING: dict[str, tuple[SpanKind, dict[str, Attribute]]] = {
@@ -80,10 +94,12 @@ class StageRecorder:
         error: str | None = None,
         kind: SpanKind = SpanKind.INTERNAL,
         extra: dict[str, Attribute] | None = None,
+        is_parent: bool = True,
     ) -> None:
         """Record a stage of one flashblock in its block's trace and in the traces of its traced transactions.
 
-        `context_text` is the frame's trace context. If it is empty, only the duration is recorded.
+        `context_text` is the frame's trace context. If it is empty, only the duration is recorded. If several
+        instances run the stage, only one `is_parent` of the next.
         """
         context = parse_frame_context(context_text)
         self.observe(stage, end - start, None if context is None else context.build)
@@ -95,17 +111,29 @@ class StageRecorder:
             attributes.update(messaging)
         if extra:
             attributes.update(extra)
-        root = root_context(context.build)
-        parent = root if context.build == root else flashblock_span(context.build)
-        stage_span = self.tracer.record_stage(
-            parent, stage, start, end, attributes, kind=kind, error=error, links=[context.build]
+        build = context.build
+        is_parent = is_parent and error is None and stage in PARENT_STAGES.values()
+        parent_stage = PARENT_STAGES.get(stage, names.INCLUDE)
+        if build == root_context(build):  # the sender named only the trace
+            parent, is_parent = build, False
+        else:
+            parent = flashblock_span(build) if parent_stage == names.INCLUDE else stage_span(build, parent_stage)
+        own = stage_span(build, stage) if is_parent else None
+        recorded = self.tracer.record_stage(
+            parent, stage, start, end, attributes, kind=kind, error=error, links=[build], span_context=own
         )
         if stage in BLOCK_ONLY_STAGES:
             return
         for tx_hash in context.transactions:
             attributes = {**attributes, names.TX_HASH: "0x" + tx_hash.hex()}
             trace = transaction_root(tx_hash)
-            self.tracer.record_span(trace, stage, start, end, attributes, kind=kind, error=error, links=[stage_span])
+            parent = stage_span(trace, parent_stage, build)
+            if stage == names.FAN_OUT:
+                parent = self.tracer.record_group(parent, start, end)
+            own = stage_span(trace, stage, build) if is_parent else None
+            self.tracer.record_span(
+                parent, stage, start, end, attributes, kind=kind, error=error, links=[recorded], span_context=own
+            )
 
     def record_frame(
         self,
@@ -143,6 +171,7 @@ class StageRecorder:
         end: float,
         error: str | None = None,
         payload: bytes = b"",
+        span_context: TraceContext | None = None,
         *,
         method: str = "",
         status: str = "",
@@ -150,6 +179,7 @@ class StageRecorder:
         """Record a served JSON-RPC call in the caller's trace, or in the payload's trace if the caller sent none.
 
         `method` is the full method name if it differs from `span`. `status` is the error code of the response, if any.
+        `span_context` is the context that was passed on to the calls which this one made.
         """
         context = parse_frame_context(traceparent)
         if not self.tracer.enabled:
@@ -158,11 +188,13 @@ class StageRecorder:
         if status:
             attributes |= {names.RPC_STATUS: status, names.ERROR_TYPE: status}
 
-        def record(root: TraceContext) -> None:
-            self.tracer.record_stage(root, span, start, end, attributes, kind=SpanKind.SERVER, error=error)
+        def record(parent: TraceContext) -> None:
+            self.tracer.record_stage(
+                parent, span, start, end, attributes, kind=SpanKind.SERVER, error=error, span_context=span_context
+            )
 
         if context is not None:
-            record(root_context(context.build))
+            record(context.build)
         elif payload:
             self._payloads.when_known(payload, record)
 

@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from statistics import fmean
 from typing import NamedTuple
 
 import msgspec
 
 from flashblocks.tracing import names
+from flashblocks.tracing.clock_skew import Aligned, align, describe_offsets
 from flashblocks.tracing.cluster_variables import EXPORT_S
+from flashblocks.tracing.context import SLOW_S
 from flashblocks.tracing.hops import RECEIVE, REST, STAGES, hop_durations, hop_name
 from flashblocks.tracing.reader import Span
 from flashblocks.tracing.window import Window
 
 SLOWEST_SHARE = 0.01
+WAITING_REPORT_AGE_S_MAX = 3.0
+"""A process reports its waiting transactions every second, so an older report is from one that has ended."""
 REQUIRED_STAGES = {
     names.SEND: frozenset(STAGES[names.SEND]) - {names.PRECONFIRM},  # a transaction need not pass an rpc-node
     names.BLOCK: frozenset((names.BUILD, names.COMMIT, names.SEAL)),
@@ -54,10 +58,13 @@ class Section(msgspec.Struct, frozen=True, kw_only=True):
     hops: list[Row] = []
     total: Row | None = None
     slowest: Slowest | None = None
+    waiting: int = 0
+    """How many transactions had waited for more than a second at the end, and are therefore not counted above."""
+    longest_wait_ms: float = 0.0
 
 
 class Summary(msgspec.Struct, frozen=True, kw_only=True):
-    """The traces that began and ended between two Unix times. `notes` says what the figures leave out."""
+    """The traces that ended between two Unix times. `notes` says what the figures leave out."""
 
     since: float
     until: float
@@ -72,10 +79,11 @@ class _Trace(NamedTuple):
     hops: dict[str, float]
     weight: float
     is_complete: bool
+    aligned: Aligned
 
 
-def summarize(window: Window) -> Summary:
-    """Summarize the traces of a window, except those of rejected and dropped transactions."""
+def summarize(window: Window, kinds: Collection[str] = tuple(STAGES)) -> Summary:
+    """Summarize the traces with these root spans, except those of rejected and dropped transactions."""
     by_trace: defaultdict[str, list[Span]] = defaultdict(list)
     for span in window.spans:
         by_trace[span.trace_id].append(span)
@@ -86,18 +94,26 @@ def summarize(window: Window) -> Summary:
         root = max((span for span in spans if not span.parent_id), key=lambda span: span.start, default=None)
         if root is None:
             rootless += _has_lost_its_root(spans, window)
-        elif root.name in traces and _is_in(window, root):
+        elif root.name in kinds and _is_in(window, root):
             if root.error is not None:
                 failed += 1
             elif root.attributes.get(names.CAUSE) != names.CAUSE_START:
                 is_complete = REQUIRED_STAGES[root.name] <= {span.stage for span in spans}
                 weight = float(root.attributes.get(names.SAMPLE_WEIGHT, 1))
-                traces[root.name].append(_Trace(root, hop_durations(root, spans), weight, is_complete))
+                aligned = align(root, spans)
+                traces[root.name].append(_Trace(root, hop_durations(root, aligned.spans), weight, is_complete, aligned))
     transactions = _section(traces[names.SEND], round(sum(trace.weight for trace in traces[names.SEND])))
+    transactions = _with_waiting(transactions, window)
     blocks = _section(traces[names.BLOCK], _count_blocks(traces[names.BLOCK]))
     failovers = _section(traces[names.FAILOVER], len(traces[names.FAILOVER]))
 
     notes = [*window.notes, *_describe_gaps("transactions", transactions), *_describe_gaps("blocks", blocks)]
+    clock_notes = describe_offsets([trace.aligned for trace in traces[names.SEND]])
+    spread_ms = max((span.attributes.get(names.CLOCK_SPREAD_MS, 0) for span in window.spans), default=0)
+    notes += clock_notes
+    if blocks.count and (spread_ms or clock_notes):
+        amount = f" by up to {spread_ms} ms" if spread_ms else ""
+        notes.append(f"The hosts' clocks differ{amount}, so the hops of blocks cannot be trusted.")
     if failed:
         notes.append(f"Rejected or dropped transactions are left out: {failed} are traced.")
     if rootless:
@@ -119,7 +135,31 @@ def summarize(window: Window) -> Summary:
 
 def _is_in(window: Window, root: Span) -> bool:
     # A failover's spans are exported together, so it is whole even if it ended after the window.
-    return window.since <= root.start and (root.start if root.name == names.FAILOVER else root.end) <= window.until
+    return window.since <= root.end and (root.start if root.name == names.FAILOVER else root.end) <= window.until
+
+
+def _with_waiting(section: Section, window: Window) -> Section:
+    """Add what each process last reported as waiting, less the transactions that ended after that report."""
+    roots = {
+        (span.trace_id, span.span_id): span for span in window.spans if not span.parent_id
+    }  # Jaeger may return one twice
+    recent = [each for each in roots.values() if 0 <= window.until - each.end < WAITING_REPORT_AGE_S_MAX]
+    reports = {(each.service, each.instance): each for each in sorted(recent, key=_end) if each.name == names.WAITING}
+    count = longest_s = 0.0
+    for process, report in reports.items():
+        sends = (each for each in recent if each.name == names.SEND and (each.service, each.instance) == process)
+        ended = (each for each in sends if each.start < report.end - SLOW_S and each.end > report.end)
+        left = report.attributes[names.TRANSACTIONS] - sum(
+            each.attributes.get(names.SAMPLE_WEIGHT, 1) for each in ended
+        )
+        if round(left) > 0:
+            count += left
+            longest_s = max(longest_s, window.until - report.start)
+    return msgspec.structs.replace(section, waiting=round(count), longest_wait_ms=_ms(longest_s))
+
+
+def _end(span: Span) -> float:
+    return span.end
 
 
 def _has_lost_its_root(spans: Sequence[Span], window: Window) -> bool:
@@ -192,8 +232,12 @@ def _find_slowest(traces: Sequence[_Trace], rows: Sequence[Row]) -> Slowest:
             break
     explained = _prefer_complete(slowest)
     weights = [trace.weight for trace in explained]
+
+    def usual_s(hop: str) -> float:  # unlike the row's p50, this counts a trace without the hop as 0
+        return _percentile(sorted((trace.hops.get(hop, 0.0), trace.weight) for trace in _prefer_complete(traces)), 0.5)
+
     extra_ms = {
-        row.hop: 1000 * fmean([trace.hops.get(row.hop, 0.0) for trace in explained], weights) - row.p50_ms
+        row.hop: 1000 * (fmean([trace.hops.get(row.hop, 0.0) for trace in explained], weights) - usual_s(row.hop))
         for row in rows
     }
     hop = max(extra_ms, key=extra_ms.__getitem__)

@@ -23,13 +23,11 @@ from opentelemetry.trace import (
 )
 
 from flashblocks.tracing import exporter_config, names
-from flashblocks.tracing.context import TraceContext, run_name
+from flashblocks.tracing.context import SLOW_S, TraceContext, run_name
 from flashblocks.tracing.span_record import Attribute, Exporter, ExporterAdapter, SpanRecord
 from flashblocks.tracing.unusable_variables import ignoring_unusable_variables
 
 CLOSE_S_MAX = 1.0
-SLOW_S = 1.0
-"""A span that takes at least this long is recorded even if its trace is not sampled."""
 
 
 class Tracer:
@@ -86,12 +84,17 @@ class Tracer:
         kind: SpanKind = SpanKind.INTERNAL,
         error: str | None = None,
         links: Sequence[TraceContext] = (),
+        span_context: TraceContext | None = None,
     ) -> TraceContext:
         """Record a child span of `parent` and return its context. `start` and `end` are Unix seconds.
 
         In an unsampled trace, errors and spans of at least SLOW_S are recorded as separate traces that link to it.
         """
-        return self._record(parent, None, name, start, end, attributes, kind, error, links)
+        return self._record(parent, span_context, name, start, end, attributes, kind, error, links)
+
+    def record_group(self, parent: TraceContext, start: float, end: float) -> TraceContext:
+        """Record a span that names this instance, as the parent of spans whose released names do not."""
+        return self.record_span(parent, f"on {self._group}", start, end, {names.STAGE: names.LABEL})
 
     def record_stage(
         self,
@@ -130,7 +133,8 @@ class Tracer:
         """Record the root span of a derived trace under its derived id. Exactly one process does so per trace."""
         return self._record(None, root, name, start, end, attributes, kind, error, links)
 
-    def new_span_context(self, root: TraceContext) -> TraceContext:
+    @staticmethod
+    def new_span_context(root: TraceContext) -> TraceContext:
         """Allocate the context of a span that will be recorded later in this trace."""
         return root._replace(span_id=getrandbits(64) or 1)
 

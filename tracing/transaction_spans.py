@@ -6,20 +6,33 @@ rpc-node was involved. The ingress can tell because the rpc-node's calls carry t
 
 from __future__ import annotations
 
-from collections import Counter, OrderedDict
+import asyncio
+import time
+from collections import Counter, OrderedDict, deque
 from collections.abc import Iterable
+from typing import NamedTuple
 
 import msgspec
 from opentelemetry.trace import SpanKind
 
 from flashblocks.tracing import names
-from flashblocks.tracing.context import TraceContext, parse_frame_context, parse_traceparent, transaction_root
+from flashblocks.tracing.context import (
+    SLOW_S,
+    TraceContext,
+    failover_root,
+    parse_frame_context,
+    parse_traceparent,
+    stage_span,
+    transaction_root,
+)
 from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import MESSAGING, StageRecorder, jsonrpc_attributes
+from flashblocks.wire.payload_id import payload_era
 
 WAITING_MAX = 16_384
 WAITING_S_MAX = 660.0  # longer than the ten minutes after which the ingress drops a transaction and reports why
-SLOW_S = 1.0
+WAITING_REPORT_INTERVAL_S = 1.0
+FAILOVERS_TRACKED_MAX = 16
 UNLISTED_PER_FLASHBLOCK_MAX = 64
 ERRORS_PER_S_MAX = 50
 SLOW_PER_FLASHBLOCK_MAX = 16
@@ -36,6 +49,15 @@ class PendingSend(msgspec.Struct, gc=False):
     parent: TraceContext | None
 
 
+class _Failover(NamedTuple):
+    """The pause in the stream before the first flashblock of `epoch`."""
+
+    start: float
+    end: float
+    epoch: int
+    trace: TraceContext
+
+
 class SendTrace:
     """Records the spans of the transactions that an rpc-node or an ingress accepts. Tracks at most WAITING_MAX.
 
@@ -49,6 +71,32 @@ class SendTrace:
         self._waiting: OrderedDict[bytes, PendingSend] = OrderedDict()
         self._error_window = (0, 0)  # (second, errors in that second)
         self._untraced = Counter[bool]()  # included transactions that no root stands for yet, by whether they were slow
+        self._newest = (0, 0, 0.0)  # the epoch, the era and the arrival of the newest flashblock
+        self._failovers: deque[_Failover] = deque(maxlen=FAILOVERS_TRACKED_MAX)
+        self._reported_waiting = 0
+
+    async def run(self) -> None:
+        """Report the waiting transactions until cancelled. They have no other span until they end."""
+        while self._stages.tracer.enabled:
+            await asyncio.sleep(WAITING_REPORT_INTERVAL_S)
+            self.report_waiting(time.time())
+
+    def report_waiting(self, now: float) -> None:
+        """Record how many transactions have waited for more than SLOW_S, and once that none does any more."""
+        self._evict_expired(now)
+        starts = [sent.start for sent in self._waiting.values() if sent.records_root and now - sent.start > SLOW_S]
+        if starts or self._reported_waiting:
+            attributes = {names.TRANSACTIONS: len(starts)}
+            self._stages.tracer.record_standalone(names.WAITING, min(starts, default=now), now, attributes)
+        self._reported_waiting = len(starts)
+
+    def on_flashblock(self, chain_id: int, epoch: int, payload_id: bytes, arrived: float) -> None:
+        """Record a new flashblock, before its transactions. A new epoch without a rewind shows a failover."""
+        last_epoch, last_era, last_arrived = self._newest
+        era = payload_era(payload_id)
+        if 0 < last_epoch < epoch and era == last_era:
+            self._failovers.append(_Failover(last_arrived, arrived, epoch, failover_root(chain_id, epoch)))
+        self._newest = max(epoch, last_epoch), era, arrived
 
     def on_accepted(self, tx_hash: bytes, start: float, end: float, traceparent: str) -> None:
         """Start tracking an accepted transaction. `traceparent` is the caller's header."""
@@ -126,8 +174,9 @@ class SendTrace:
             self._record(tx_hash, sent, now, attributes, None)
             if self._span_name == names.SEND and self._stages.tracer.enabled:
                 kind, messaging = MESSAGING[names.PRECONFIRM]
+                trace = transaction_root(tx_hash)
                 self._stages.tracer.record_span(
-                    transaction_root(tx_hash),
+                    stage_span(trace, names.FAN_OUT, context.build) if context and tx_hash in listed else trace,
                     names.PRECONFIRM,
                     arrived,
                     now,
@@ -183,10 +232,17 @@ class SendTrace:
         trace = transaction_root(tx_hash)
         attributes = {**attributes, **jsonrpc_attributes(names.SEND), names.TX_HASH: "0x" + tx_hash.hex()}
         if sent.records_root:
+            for each in (each for each in self._failovers if sent.start < each.end):
+                attributes[names.FAILOVER_EPOCH] = each.epoch
+                start = max(sent.start, each.start)
+                epoch = {names.FAILOVER_EPOCH: each.epoch}
+                tracer.record_span(trace, names.FAILOVER_WAIT, start, each.end, epoch, links=[each.trace])
             links = [] if sent.parent is None else [sent.parent]
             tracer.record_root(
                 trace, names.SEND, sent.start, end, attributes, kind=SpanKind.SERVER, error=error, links=links
             )
         if self._span_name != names.SEND:
-            kind = SpanKind.SERVER
-            tracer.record_span(trace, self._span_name, sent.start, sent.end, attributes, kind=kind, error=error)
+            kind, own = SpanKind.SERVER, stage_span(trace, self._span_name)
+            tracer.record_span(
+                trace, self._span_name, sent.start, sent.end, attributes, kind=kind, error=error, span_context=own
+            )

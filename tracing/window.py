@@ -20,8 +20,11 @@ OLD_BATCHES_MAX = 3
 
 One such batch proves nothing, because some spans, such as a block's root, are recorded well after their end.
 """
+LEAD_S = 3.0
+"""How long before a window its traces usually begin. The spans of that time are read at once."""
 END_TIME = re.compile(rb'"endTimeUnixNano": ?"?(\d{1,20})')
 HOP_STAGES = frozenset(stage for stages in STAGES.values() for stage in stages)
+KEPT_ATTRIBUTES = (names.CLOCK_OFFSET_MS, names.CLOCK_SPREAD_MS)
 
 
 class Window(msgspec.Struct):
@@ -32,19 +35,31 @@ class Window(msgspec.Struct):
     spans: list[Span] = []
     notes: list[str] = []
 
+    @property
+    def earliest_start(self) -> float:
+        """When the first of the traces that ended in the window began."""
+        roots = (span for span in self.spans if not span.parent_id and span.name in STAGES)
+        return min((span.start for span in roots if span.end >= self.since), default=self.since)
+
 
 def read_window(directory: Path, since: float, until: float) -> Window:
-    """Read the root and hop spans from `since` on, from the files under `directory`."""
+    """Read the root and hop spans of the traces that ended from `since` on, from the files under `directory`."""
+    window = _read_from(since - LEAD_S, directory, since, until)
+    earliest = window.earliest_start
+    return window if earliest >= since - LEAD_S else _read_from(earliest, directory, since, until)
+
+
+def _read_from(earliest: float, directory: Path, since: float, until: float) -> Window:
     window = Window(since, until)
     whole_since = since
     for paths in _files_by_component(directory):
         old_batches = 0
         ended = since
         for ended, line in _batches_newest_first(paths):
-            old_batches = old_batches + 1 if ended < since - LATE_S else 0
+            old_batches = old_batches + 1 if ended < earliest - LATE_S else 0
             if old_batches == OLD_BATCHES_MAX:
                 break
-            if ended >= since:
+            if ended >= earliest:
                 window.spans += roots_and_hops(parse_line(line))
         if len(paths) >= FILES_KEPT_MAX:
             whole_since = max(whole_since, ended)
@@ -65,7 +80,8 @@ def roots_and_hops(spans: Iterable[Span]) -> Iterator[Span]:
         if not span.parent_id:
             yield span
         elif span.stage in HOP_STAGES:
-            yield msgspec.structs.replace(span, attributes={names.STAGE: span.stage}, links=())
+            kept = {name: span.attributes[name] for name in KEPT_ATTRIBUTES if name in span.attributes}
+            yield msgspec.structs.replace(span, attributes={names.STAGE: span.stage, **kept}, links=())
 
 
 def _files_by_component(directory: Path) -> Iterable[list[Path]]:

@@ -15,6 +15,7 @@ from flashblocks.actors.builder.metrics import record_block
 from flashblocks.actors.builder.publisher import FlashblockPublisher
 from flashblocks.actors.execution.engine_api.payload_source import UnknownPayload
 from flashblocks.actors.execution.live_chain import LiveChain
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.builder import actions, events
 from flashblocks.builder.core import EXTRA_DEADLINE_S_DEFAULT, BuilderCore, JobPhase
 from flashblocks.builder.schedule import FlashblockTiming
@@ -107,6 +108,7 @@ class FlashblockSource:
         self._last_block_was_ours = self._last_block_was_ours or not is_consecutive
         self._job = _PayloadJob(parent, attributes, self._now())
         self.publisher.start_payload(followed)
+        self._live.build_trace.on_block_requested(CALLER.get().traceparent)
         if followed:
             self._live.build_trace.on_takeover()
         block_time_ms = BLOCK_TIME_MS if attributes.is_single_flashblock else self._timing.block_time_ms

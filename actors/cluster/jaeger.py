@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import shutil
 import subprocess
@@ -24,14 +25,15 @@ PORT_STEP = 1000  # no component's port ends in the same three digits
 PORT_TRIES_MAX = 16  # further ports would be in Linux's ephemeral range
 # Jaeger's process stays under 500 MB: its code takes about 80 MB, and the rest is Go's heap.
 STORE_BYTES = 250 * 2**20
+TRANSACTION_SPANS = 12
 SPAN_BYTES = 1500  # estimated from the Go types of a span with seven attributes and a link
 HEAP_TARGET_MIB = 330  # Go would otherwise let the heap grow to twice the stored traces
 HEAP_MIB_MAX = 380
 HEAP_SPIKE_MIB = 30  # Jaeger refuses spans once its heap is this close to the maximum
-TRACES_KEPT_MIN = 20  # the number that a search in Jaeger's UI asks for
+TRACES_KEPT = STORE_BYTES // (TRANSACTION_SPANS * SPAN_BYTES)  # a block counts as several (`jaeger_padding.py`)
 VERSION_S_MAX = 30.0
 CONFIG_FILE = "config.yaml"
-FAILOVERS_SHARE_MAX = 0.25  # of the traces that Jaeger keeps
+FAILOVERS_KEPT = 200
 V1_GC_PERCENT = 25  # in place of HEAP_TARGET_MIB, which needs Go 1.19
 V1_QUEUE_SPANS_MAX = 16_384
 V1_UNUSED_SERVERS = (
@@ -106,16 +108,11 @@ def spans_per_block(flashblocks: int, groups: int, edge_components: int) -> int:
     return (flashblocks + 2) * (6 + 2 * groups + edge_components)
 
 
-def _traces_kept(block_spans: int) -> int:
-    """Size Jaeger's storage, which counts traces and not bytes, as if every trace were a block."""
-    return max(TRACES_KEPT_MIN, STORE_BYTES // (block_spans * SPAN_BYTES))
-
-
-def jaeger_config(ports: JaegerPorts, block_spans: int) -> str:
+def jaeger_config(ports: JaegerPorts) -> str:
     """Return a configuration (JSON, and so YAML) with bounded in-memory storage that listens on loopback only.
 
     Jaeger's built-in one opens a dozen more fixed ports, so two could not run side by side. The memory limiter covers
-    traces larger than *block_spans*, such as those of a cluster that has been scaled up.
+    traces that are larger than estimated, such as those of a cluster that has been scaled up.
     """
     config = {
         "service": {
@@ -130,7 +127,7 @@ def jaeger_config(ports: JaegerPorts, block_spans: int) -> str:
             "telemetry": {"metrics": {"level": "none"}},
         },
         "extensions": {
-            "jaeger_storage": {"backends": {"memory": {"memory": {"max_traces": _traces_kept(block_spans)}}}},
+            "jaeger_storage": {"backends": {"memory": {"memory": {"max_traces": TRACES_KEPT}}}},
             "jaeger_query": {
                 "storage": {"traces": "memory"},
                 "http": {"endpoint": f"{LOOPBACK}:{ports.ui}"},
@@ -147,7 +144,7 @@ def jaeger_config(ports: JaegerPorts, block_spans: int) -> str:
     return json.dumps(config, indent=2)
 
 
-def _v1_variables(ports: JaegerPorts, block_spans: int) -> dict[str, str]:
+def _v1_variables(ports: JaegerPorts) -> dict[str, str]:
     """Return the same configuration for Jaeger 1.x. Its releases reject unknown flags, but ignore unknown variables."""
     return {
         **{f"{server}_HOST_PORT": f"{LOOPBACK}:0" for server in V1_UNUSED_SERVERS},
@@ -157,7 +154,7 @@ def _v1_variables(ports: JaegerPorts, block_spans: int) -> dict[str, str]:
         "COLLECTOR_ZIPKIN_HOST_PORT": "",
         "COLLECTOR_QUEUE_SIZE": str(V1_QUEUE_SPANS_MAX),
         "SPAN_STORAGE_TYPE": "memory",
-        "MEMORY_MAX_TRACES": str(_traces_kept(block_spans)),
+        "MEMORY_MAX_TRACES": str(TRACES_KEPT),
         "GOGC": str(V1_GC_PERCENT),
         "JAEGER_DISABLED": "true",  # or Jaeger would trace its own queries, and export them to port 6831
         "LOG_LEVEL": "error",  # its unused agent warns whenever it fails to reach the collector's gRPC port
@@ -175,11 +172,11 @@ def jaeger_program(
         "seat": JAEGER,
         "prepare": [],
         "command": [path] if is_v1 else [path, f"--config=file:{cluster_dir / JAEGER / JAEGER / CONFIG_FILE}"],
-        "files": {} if is_v1 else {CONFIG_FILE: jaeger_config(ports, block_spans)},
+        "files": {} if is_v1 else {CONFIG_FILE: jaeger_config(ports)},
         "environment": {
             "OTEL_TRACES_SAMPLER": "always_off",  # or Jaeger would trace its own queries, and export them to port 4317
             "GOMEMLIMIT": f"{HEAP_TARGET_MIB}MiB",
-            **(_v1_variables(ports, block_spans) if is_v1 else {}),
+            **(_v1_variables(ports) if is_v1 else {}),
         },
         "url": query_url if is_v1 else collector_url,  # the server that starts last
         "log_path": str(log_path),
@@ -188,6 +185,7 @@ def jaeger_program(
             "query_url": query_url,
             "collector_url": collector_url,
             "version": version,
-            "failovers_max": int(FAILOVERS_SHARE_MAX * _traces_kept(block_spans)),
+            "failovers_max": FAILOVERS_KEPT,
+            "padding_per_block": math.ceil(block_spans / TRANSACTION_SPANS) - 1,
         },
     }

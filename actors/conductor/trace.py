@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import time
+from collections import deque
 from collections.abc import Callable
+from statistics import median
 from typing import Any
 
 import msgspec
@@ -25,6 +27,10 @@ from flashblocks.wire.engine import ExecutionPayload
 from flashblocks.wire.frames import FlashblockFrame
 
 PENDING_PROPOSALS_MAX = 1024
+CLOCK_SAMPLES = 15
+"""The median of this many readings, one per flashblock, hides those that a stall has distorted."""
+CLOCK_ERRORS_MS = {names.CLOCK_OFFSET_MS: 10, names.CLOCK_SPREAD_MS: 50}
+"""Smaller values are not recorded."""
 
 
 class ConductorTrace:
@@ -57,6 +63,7 @@ class ConductorTrace:
         self._raft = raft
         self._node = node
         self._streamed_epoch = 0  # of the newest flashblock
+        self._clock_samples_s = {name: deque[float](maxlen=CLOCK_SAMPLES) for name in CLOCK_ERRORS_MS}
         self._proposed_at: dict[tuple[int, int], float] = {}
 
     def on_state_change(self, change: commands.StateChange, replayed: bool) -> None:
@@ -70,6 +77,7 @@ class ConductorTrace:
             if context is not None:
                 self.blocks.on_builder_sampling(change.number, context.build.sampled)
             self._streamed_epoch = change.epoch
+            self._sample_clocks()
             self._on_committed(change, change.index)
         elif isinstance(change, commands.BlockSealed):
             block = self._raft.replicated_state.sealed_block(change.number)
@@ -80,6 +88,15 @@ class ConductorTrace:
                 self._on_committed(change, 0)
         elif isinstance(change, commands.EpochClaimed | commands.ChainRewound) and change.node == self._node:
             self.failover.on_local_claim(change.epoch, self.monotonic())
+
+    def _sample_clocks(self) -> None:
+        if self.stages.tracer.enabled and (offsets := self._raft.clock_offsets()) is not None:
+            self._clock_samples_s[names.CLOCK_OFFSET_MS].append(offsets.wall)
+            self._clock_samples_s[names.CLOCK_SPREAD_MS].append(self._raft.clock_spread_s())
+
+    def _clock_attributes(self) -> dict[str, int]:
+        found = {name: round(1000 * median(samples)) for name, samples in self._clock_samples_s.items() if samples}
+        return {name: value_ms for name, value_ms in found.items() if abs(value_ms) >= CLOCK_ERRORS_MS[name]}
 
     def _on_committed(self, change: commands.FlashblockAppended | commands.BlockSealed, index: int) -> None:
         # An old leader's entry that its successor commits does not end the gap.
@@ -128,7 +145,10 @@ class ConductorTrace:
         proposed_at = self._proposed_at.pop(frame.key, None)
         more = {names.EPOCH: frame.epoch}
         if proposed_at is not None:
-            self.stages.record_frame(frame, names.COMMIT, committed - proposed_at, ended=committed, extra=dict(more))
+            clocks = self._clock_attributes()
+            self.stages.record_frame(
+                frame, names.COMMIT, committed - proposed_at, ended=committed, extra={**more, **clocks}
+            )
         self.stages.record_frame(frame, names.PUBLISH, ended - committed, ended=ended, extra=dict(more))
 
     def on_seal_requested(self, number: int, slot_start: float) -> None:

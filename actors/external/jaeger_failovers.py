@@ -1,6 +1,6 @@
 """Keep failovers in the cluster's own Jaeger, by sending each again when Jaeger has evicted it.
 
-Jaeger's memory holds a fixed number of traces and evicts the oldest, which under load is seconds old. Its disk storage
+Jaeger's memory holds a fixed number of traces and evicts the oldest, which under load is minutes old. Its disk storage
 would keep everything, but at 100 tx/s it costs a seventh of a core and 30 MB of disk a minute.
 """
 
@@ -19,6 +19,7 @@ from typing import Any
 import msgspec
 import orjson
 
+from flashblocks.actors.external.jaeger_padding import BlockCounter, empty_traces
 from flashblocks.tracing.collector_variables import TRACES_PATH
 from flashblocks.tracing.jaeger_thrift import post_thrift, request_directly
 from flashblocks.tracing.otlp_json import FAILOVERS_SUFFIX
@@ -37,6 +38,7 @@ class KeeperSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     collector_url: str
     version: int
     failovers_max: int
+    padding_per_block: int = 0
 
 
 class FailoverKeeper:
@@ -44,6 +46,7 @@ class FailoverKeeper:
 
     def __init__(self, spec: KeeperSpec) -> None:
         self._spec = spec
+        self._blocks = BlockCounter(Path(spec.cluster_dir))
         self._read_at = -READ_PERIOD_S
         self._file_sizes: dict[Path, int] = {}
         self._failovers: dict[str, dict[str, Any]] = {}  # as OTLP JSON, by trace id
@@ -60,6 +63,8 @@ class FailoverKeeper:
         with suppress(OSError, HTTPException):
             if now - self._read_at >= READ_PERIOD_S:
                 self._read_at = now
+                if padding := self._blocks.count_new() * self._spec.padding_per_block:
+                    self._send(empty_traces(padding))
                 self._read_files(now)
             for trace_id, sent_at in list(self._sent_at.items()):
                 if now - sent_at < STORE_S or self._is_stored(trace_id):
@@ -100,8 +105,8 @@ class FailoverKeeper:
             return error.code != HTTPStatus.NOT_FOUND
         return True
 
-    def _send(self, failover: dict[str, Any]) -> None:
+    def _send(self, traces: dict[str, Any]) -> None:
         if self._spec.version == 1:
-            post_thrift(self._spec.collector_url, failover)
+            post_thrift(self._spec.collector_url, traces)
         else:
-            request_directly(self._spec.collector_url + TRACES_PATH, orjson.dumps(failover), "application/json")
+            request_directly(self._spec.collector_url + TRACES_PATH, orjson.dumps(traces), "application/json")

@@ -50,6 +50,9 @@ class ChainListener(Protocol):
     def get_queued(self, tx_hash: bytes) -> Transaction | None:
         """Return the transaction if it is queued, else None."""
 
+    def on_streamed(self, epoch: int, payload_id: bytes) -> None:
+        """Handle a new flashblock, before `on_preconfirmed`."""
+
     def on_preconfirmed(self, context: str, number: int, index: int, hashes: Sequence[bytes]) -> None:
         """Handle the transactions of a flashblock. `context` is the trace context of its frame."""
 
@@ -256,6 +259,7 @@ class ChainTracker:
                 self._on_head(SealedFrame(frame.number - 1, frame.parent_hash, frame.epoch))
             if self._tracker.lineage.predates_rewind(frame.epoch):
                 return  # from a proxy that has not yet seen the rewind
+            self._listener.on_streamed(frame.epoch, frame.payload_id)
             try:
                 self._on_flashblock(decode_body(frame.body), frame.traceparent)
             except WireError as error:

@@ -36,6 +36,7 @@ class OpNodeTrace:
         self.stages = stages
         self._chain_id = chain_id
         self._root: TraceContext | None = None
+        self._step_span: TraceContext | None = None
         self._is_muted = False
         """Whether the current block is untraced. Of the empty single-flashblock blocks, one in ten is traced."""
 
@@ -49,7 +50,8 @@ class OpNodeTrace:
             self._root = self._payload_root(payload_id(step.head.hash, step.attributes))
         elif isinstance(step, actions.SealBlockAction):
             self._root = self._payload_root(step.payload_id)
-        return None if self._root is None else {"traceparent": self._root.traceparent}
+        self._step_span = self._root and self.stages.tracer.new_span_context(self._root)
+        return None if self._step_span is None else {"traceparent": self._step_span.traceparent}
 
     def _payload_root(self, payload: bytes) -> TraceContext:
         root = block_root(self._chain_id, payload)
@@ -69,7 +71,9 @@ class OpNodeTrace:
         kind = SpanKind.INTERNAL if isinstance(step, actions.InsertPayloadAction) else SpanKind.CLIENT
         stage = SPANS[type(step)]
         self.stages.observe(stage, took_s, root)
-        self.stages.tracer.record_stage(root, stage, now - took_s, now, attributes, kind=kind, error=error)
+        self.stages.tracer.record_stage(
+            root, stage, now - took_s, now, attributes, kind=kind, error=error, span_context=self._step_span
+        )
 
     def propagation_headers(self) -> dict[str, str] | None:
         """Return the headers that propagate the current caller's trace context to downstream calls."""

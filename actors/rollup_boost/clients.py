@@ -228,10 +228,11 @@ class ClientCalls:
         else:
             self._dispatch(FallbackBuildResultEvent(payload_id, index, frame, flashblock))
 
-    async def stop_builder_job(self, builder_id: bytes, version: int) -> None:
+    async def stop_builder_job(self, builder_id: bytes, version: int, traceparent: str) -> None:
         """Stop the builder's job by calling engine_getPayload in the version that op-node uses."""
         try:
-            await self._clients[EngineTarget.BUILDER].rpc.call(f"engine_getPayloadV{version}", data(builder_id))
+            method, headers = f"engine_getPayloadV{version}", {"traceparent": traceparent} if traceparent else {}
+            await self._clients[EngineTarget.BUILDER].rpc.call(method, data(builder_id), headers=headers)
         except (RpcRejected, RpcNoResponse) as error:
             self._log.debug("failed to stop the builder's job", error=str(error))
 

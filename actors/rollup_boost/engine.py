@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.component.switches import MINER_METHODS
-from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.rollup_boost.chain_kind import ChainKind
 from flashblocks.actors.rollup_boost.clients import NO_RESPONSE_ERROR_CODE, UpstreamClient
@@ -38,8 +38,10 @@ from flashblocks.rollup_boost.events import (
 )
 from flashblocks.rollup_boost.selection import PayloadSource, PayloadSummary
 from flashblocks.tracing import names
+from flashblocks.tracing.context import TraceContext, parse_traceparent
 from flashblocks.tracing.engine_calls import payload_key
 from flashblocks.tracing.logs import Logger
+from flashblocks.tracing.tracer import Tracer
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 from flashblocks.wire.engine import (
     INVALID_PAYLOAD_ATTRIBUTES,
@@ -74,7 +76,7 @@ BUILDER_CALLS_WAITING_MAX = 8
 UPDATES_KEPT_MAX = 4
 
 Dispatch = Callable[[Event], None]
-OnServed = Callable[[str, str, float, float, str | None, bytes], None]
+OnServed = Callable[[str, str, float, float, str | None, bytes, TraceContext | None], None]
 Spawn = Callable[[Coroutine[Any, Any, Any]], object]
 
 
@@ -97,7 +99,7 @@ class EngineProxy:
         miner: Stores `miner_*` calls and delivers them to the builder.
         dispatch: Passes an event to the core.
         spawn: Runs a coroutine in the background.
-        on_served: Called with (traceparent, span, start, end, error, payload key) after each served call.
+        on_served: Called with (traceparent, span, start, end, error, payload key, own context) after each served call.
         has_executed: Returns whether a client has executed a block as flashblocks and so needs no engine_newPayload, or
             None if it will not get the block that way.
     """
@@ -130,6 +132,7 @@ class EngineProxy:
         self._forwards: dict[int, ForwardForkchoiceAction] = {}
         self._client_payloads: dict[int, dict[PayloadSource, Any]] = {}
         self._versions: dict[int, int] = {}
+        self._callers: dict[int, Caller] = {}
         self._updates: dict[bytes, tuple[list[Any], str]] = {}  # payload id → (parameters, traceparent)
         self._applied = asyncio.Event()
         self.payload_version = 4  # version of op-node's latest getPayload, since op-node knows the fork schedule
@@ -214,6 +217,10 @@ class EngineProxy:
             started = time.perf_counter()
             labels = {"span_kind": "server", "status": "error"}
             response = None
+            caller = CALLER.get()
+            parent = parse_traceparent(caller.traceparent) if span in SPANS else None
+            own = parent and Tracer.new_span_context(parent)
+            token = CALLER.set(caller if own is None else caller._replace(traceparent=own.traceparent))
             try:
                 response = await method(*params)
                 labels["status"] = "ok"
@@ -222,13 +229,14 @@ class EngineProxy:
                 labels["code"] = str(error.code)
                 raise
             finally:
+                CALLER.reset(token)
                 took_s = time.perf_counter() - started
                 now = time.time()
                 self._metrics.observe(f"{span}_duration", took_s, **labels)
                 error_text = None if labels["status"] == "ok" else "error"
                 if span in SPANS:
                     key = payload_key(params, response)
-                    self._on_served(CALLER.get().traceparent, SPANS[span], now - took_s, now, error_text, key)
+                    self._on_served(caller.traceparent, SPANS[span], now - took_s, now, error_text, key, own)
 
         return timed
 
@@ -272,6 +280,10 @@ class EngineProxy:
         if requested is not None:
             self._dispatch(PayloadIdReceivedEvent(EngineTarget.FALLBACK_EL, identifier, _parse_payload_id(response)))
         return response
+
+    def traceparent_of(self, payload_id: bytes) -> str:
+        """Return the trace context of the call that started a recent payload, or ""."""
+        return self._updates[payload_id][1] if payload_id in self._updates else ""
 
     async def _repeat_forkchoice(self, params: list[Any], identifier: bytes, traceparent: str) -> None:
         # Affects only this task, which has no caller of its own.
@@ -333,7 +345,7 @@ class EngineProxy:
         token = next(self._tokens)
         future: asyncio.Future[_Payload] = asyncio.get_running_loop().create_future()
         self._pending_payloads[token] = future
-        self._versions[token] = version
+        self._versions[token], self._callers[token] = version, CALLER.get()
         self.payload_version = version
         try:
             self._dispatch(GetPayloadEvent(token, client_id))
@@ -344,6 +356,7 @@ class EngineProxy:
         finally:
             self._pending_payloads.pop(token, None)
             self._versions.pop(token, None)
+            self._callers.pop(token, None)
             self._client_payloads.pop(token, None)
         context = "l2" if payload.source is PayloadSource.L2 else "builder"
         self._metrics.count("rpc_blocks_created", source=context)
@@ -361,6 +374,9 @@ class EngineProxy:
         return payload
 
     async def _fetch_client_payloads(self, action: FetchClientPayloadsAction) -> None:
+        CALLER.set(
+            self._callers.get(action.token, CALLER.get())
+        )  # another event than the call may have begun this task
         version = self._versions.get(action.token, 4)
         method = f"engine_getPayloadV{version}"
         payloads: dict[PayloadSource, Any] = {}

@@ -40,6 +40,7 @@ class UpdatePublisher:
             arrival.payload_id,
             arrival.transactions,
             time.time(),
+            arrival.epoch,
         )
         snapshot = self.snapshot
         if snapshot is None or (snapshot.payload_id, snapshot.index) != (arrival.payload_id, arrival.index):

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
-from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.caller import CALLER, EARLIER_CALLS
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
@@ -102,6 +103,7 @@ class RpcSender:
         self._overload = OverloadGuard(follower, self._pacer, platform.monotonic)
         self._lookup = PoolLookup(sent, self._ingresses, peers, follower.dev_chain_position)
         self._waiters = InclusionWaiters()
+        self._forwarding: dict[tuple[bytes, int], asyncio.Event] = {}  # by sender and nonce
         self._nonce_queried_at = OrderedDict[bytes, float]()  # account → time of its last nonce query
         follower.listeners.append(self._on_update)
 
@@ -135,8 +137,21 @@ class RpcSender:
         return data(transaction.hash)
 
     async def send_and_wait(self, raw: str, timeout_ms: Any = None) -> dict[str, Any]:
-        """eth_sendRawTransactionSync (EIP-7966): return the receipt as soon as a flashblock or block includes it."""
+        """eth_sendRawTransactionSync (EIP-7966): return the receipt as soon as a flashblock or block includes it.
+
+        The calls of a batch wait together. One that is rejected may depend on an earlier one, such as a transfer that
+        funds its sender, so it is tried again after those.
+        """
         timeout_s = _parse_timeout_s(timeout_ms)
+        try:
+            return await self._send_and_wait(raw, timeout_s)
+        except RpcError as error:
+            if error.code == SYNC_TIMED_OUT or not EARLIER_CALLS.get():
+                raise
+        await asyncio.wait(EARLIER_CALLS.get())
+        return await self._send_and_wait(raw, timeout_s)
+
+    async def _send_and_wait(self, raw: str, timeout_s: float) -> dict[str, Any]:
         client = CALLER.get().client_ip(self._trusted_proxies)
         transaction, queued_s = await self._decode(raw, client)
         if self._fork_reader is not None:
@@ -144,10 +159,13 @@ class RpcSender:
         if not self._waiters.has_capacity(client):
             text = "The transaction was not added to the mempool: the node is busy, too many calls await a receipt."
             raise RpcError(SYNC_NOT_READY, text, data(transaction.hash))
-        await self._reject_nonce_gap(transaction)
         # Register the waiter before forwarding: the flashblock may arrive before the ingress responds.
         with self._waiters.reserve(client), self._waiters.watch(transaction.hash) as included:
-            await self._forward_and_record(transaction, client, queued_s)
+            with self._announce_forwarding(transaction):
+                if (previous := self._forwarding.get((transaction.sender, transaction.nonce - 1))) is not None:
+                    await previous.wait()
+                await self._reject_nonce_gap(transaction)
+                await self._forward_and_record(transaction, client, queued_s)
             location = self._view.find_transaction_for_caller(transaction.hash)
             if location is None:
                 await asyncio.wait((included,), timeout=timeout_s)
@@ -305,6 +323,17 @@ class RpcSender:
         if self._sent.on_dropped(tx_hash, reason):
             self._trace.on_dropped(tx_hash, time.time(), reason)
         self._waiters.wake([tx_hash])
+
+    @contextmanager
+    def _announce_forwarding(self, transaction: Transaction) -> Iterator[None]:
+        """Let the sender's next nonce wait for this one, instead of taking it for a gap."""
+        key = transaction.sender, transaction.nonce
+        done = self._forwarding[key] = asyncio.Event()
+        try:
+            yield
+        finally:
+            done.set()
+            self._forwarding.pop(key, None)
 
     async def _reject_nonce_gap(self, transaction: Transaction) -> None:
         """Raise RpcError if the transaction's nonce leaves a gap, after a grace period for concurrent sends."""

@@ -147,6 +147,9 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         violations += check_failovers(history, started)
     silences = [] if silence_ms is None else [silence_ms]
     gaps = sorted(run.gap_ms for run in runs) or silences
+    gap_ms_max = max([0.0, *gaps, *silences])
+    if started is not None and started.gap_ms_max is not None and gap_ms_max > started.gap_ms_max:
+        violations.append(f"outage: no flashblock for {gap_ms_max:.0f} ms, at most {started.gap_ms_max:g} allowed")
     restarts = _other_restarts(history)
     return DrillResult(
         drill=started.drill if started is not None else "",
@@ -157,7 +160,7 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         gaps=report.count(GAP),
         gap_ms_p50=percentile(gaps, 50),
         gap_ms_p99=percentile(gaps, 99),
-        gap_ms_max=max([0.0, *gaps, *silences]),
+        gap_ms_max=gap_ms_max,
         within_bound=is_within_bound(started.bound, gaps) if started is not None and runs else None,
         broken_promises=list(report.violated_guarantees()),
         seed=started.seed if started is not None else 0,

@@ -40,6 +40,7 @@ MONITOR_LINGER_S = 10.0
 
 SIZE_POLL_S = 1.0
 NODE_CALL_S_MAX = 10.0
+FEED_S = 600.0
 HOPS_WINDOW_S = 10.0
 HOPS_REUSE_S = 3.0
 READ_ONLY_PREFIXES = ("eth_get", "eth_blockNumber", "eth_call", "debug_traceTransaction")
@@ -172,6 +173,7 @@ class Page:
             "cluster": cluster_summary(endpoints),
             "buttons": self._faults.available_faults(),
             "drills": await asyncio.to_thread(self._drills.available_drills),
+            "failovers": await asyncio.to_thread(_read_failovers, Path(endpoints.data_dir)),
             "token": self._operators is None or not self._operators.include_caller(),
             "events": msgspec.to_builtins(self._event_log.all()),
         }
@@ -296,6 +298,27 @@ def _read_hops(data_dir: Path) -> Any:
 
     until = time.time() - EXPORT_S
     return msgspec.to_builtins(summarize(read_window(data_dir, until - HOPS_WINDOW_S, until)).transactions)
+
+
+def _read_failovers(data_dir: Path) -> list[dict[str, Any]]:
+    """Return the recent failovers in this host's trace files, which are recorded without a browser too."""
+    from flashblocks.tracing import names
+    from flashblocks.tracing.otlp_json import FAILOVERS_SUFFIX
+    from flashblocks.tracing.reader import read_files
+
+    return [
+        {
+            "at": span.end,
+            "epoch": span.attributes[names.EPOCH],
+            "group": span.instance,
+            "component": span.attributes.get(names.FAILED_COMPONENT, ""),
+            "reason": span.attributes.get(names.REASON, ""),
+            "trace_id": span.trace_id,
+            "took_ms": 1000 * span.seconds,
+        }
+        for span in read_files(data_dir, pattern=f"*/conductor/traces/*{FAILOVERS_SUFFIX}*")
+        if not span.parent_id and span.attributes[names.CAUSE] != names.CAUSE_START and span.end > time.time() - FEED_S
+    ]
 
 
 def _replay_history(lines: bytes) -> Any:

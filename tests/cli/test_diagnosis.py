@@ -3,8 +3,9 @@
 import pytest
 
 from flashblocks.actors.cluster.status import Status
+from flashblocks.cli.cluster_warnings import describe_stalls
 from flashblocks.cli.diagnosis import Blocker, describe_blocker, find_blocker, is_advancing
-from flashblocks.cli.status import describe_voters
+from flashblocks.cli.status import describe_round_trip, describe_voters
 from flashblocks.tracing.logs import get_logger, last_warning
 from tests.endpoints import make_snapshot
 from tests.virtual_clock import on_virtual_clock
@@ -139,3 +140,17 @@ def test_voters_are_counted():
     assert describe_voters(snapshot({}), ["sequencer-0", "sequencer-1", "x"]) == [
         "3 voters; a quorum is 2; not voting: sequencer-2; voting without a group here: x"
     ]
+
+
+def test_status_shows_the_measured_round_trip_beside_its_override():
+    raft = {"round_trip_ms": 82, "round_trip_override_ms": 200, "election_timeout_ms": 700}
+    assert describe_round_trip(snapshot({"conductor": {"raft": raft}})) == [
+        "longest round trip: 82 ms measured, overridden by --round-trip 200; election timeout: 700 ms"
+    ]
+    assert describe_round_trip(snapshot({})) == [], "an earlier release measures none"
+
+
+def test_status_warns_only_of_starved_conductors():
+    (warning,) = describe_stalls(snapshot({"sequencer-2/conductor": {"raft": {"stall_ms": 400}}}))
+    assert warning.startswith("WARNING: sequencer-2: starved of CPU, with stalls of up to 400 ms")
+    assert describe_stalls(snapshot({"conductor": {"raft": {"stall_ms": 60}}})) == []

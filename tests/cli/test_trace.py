@@ -4,6 +4,7 @@ import io
 import json
 import os
 import threading
+from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, ClassVar
@@ -21,7 +22,15 @@ from flashblocks.tracing import names
 from flashblocks.tracing.conductor_spans import BlockTrace
 from flashblocks.tracing.context import block_root, failover_root, transaction_root
 from flashblocks.tracing.failover_spans import FailoverTrace
-from flashblocks.tracing.reader import read_files, select_trace, spans_from_jaeger, spans_from_otlp, spans_to_otlp
+from flashblocks.tracing.reader import (
+    outline,
+    read_files,
+    select_trace,
+    spans_from_jaeger,
+    spans_from_otlp,
+    spans_to_jaeger,
+    spans_to_otlp,
+)
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import create_tracer
 from flashblocks.tracing.transaction_spans import SendTrace
@@ -82,7 +91,11 @@ def test_a_saved_trace_is_otlp_json_of_the_same_spans(data_dir, tmp_path, capsys
     saved = tmp_path / "trace.json"
     assert main(["trace", "last-failover", "--data-dir", str(data_dir), "--json", "--save", str(saved)]) == 0
     shown = json.loads(capsys.readouterr().out)["spans"]
-    again = list(spans_from_otlp(json.loads(saved.read_text())))
+    again = outline(list(spans_from_otlp(json.loads(saved.read_text()))))
+    for_jaeger_v1 = outline(list(spans_from_jaeger(json.loads(saved.read_text()))))
+    assert [(one.span_id, one.name, one.error) for one in for_jaeger_v1] == [
+        (one.span_id, one.name, one.error) for one in again
+    ]
     expected = [
         (one["span_id"], one["parent_id"] or "", one["name"], one["service"], one["attributes"]) for one in shown
     ]
@@ -99,6 +112,7 @@ def test_waterfall_shows_stages_in_order(data_dir, capsys):
     places = [shown.index(f"{step} ") for step in steps]
     assert places == sorted(places)
     assert "leader lost" in shown
+    assert "takeover: 300.0 ms from the detection" in shown
 
 
 def test_stage_totals_are_shown_only_if_stages_repeat(data_dir):
@@ -193,6 +207,18 @@ class _FakeJaeger(BaseHTTPRequestHandler):
     def log_message(self, *_: Any) -> None: ...
 
 
+@contextmanager
+def fake_jaeger():
+    with ThreadingHTTPServer(("127.0.0.1", 0), _FakeJaeger) as server:
+        thread = threading.Thread(target=server.serve_forever)
+        thread.start()
+        try:
+            yield f"http://127.0.0.1:{server.server_address[1]}"
+        finally:
+            server.shutdown()
+            thread.join()
+
+
 @pytest.mark.parametrize("version", ["old", "new"])
 def test_queries_jaeger_instead_of_files(capsys, monkeypatch, tmp_path, version):
     monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path))  # no cluster is running, so traces of any run match
@@ -205,11 +231,7 @@ def test_queries_jaeger_instead_of_files(capsys, monkeypatch, tmp_path, version)
     whole = {"spanID": f"{root.span_id:016x}", "operationName": names.FAILOVER, "startTime": 10**6, "duration": 200}
     claim = {"spanID": "2", "operationName": names.CLAIM, "startTime": 10**6 + 20, "duration": 50}
     _FakeJaeger.spans = [{**span, **whole, "tags": cause}, {**span, **claim, "tags": [], "references": [parent]}]
-    server = ThreadingHTTPServer(("127.0.0.1", 0), _FakeJaeger)
-    thread = threading.Thread(target=server.serve_forever)
-    thread.start()
-    url = f"http://127.0.0.1:{server.server_address[1]}"
-    try:
+    with fake_jaeger() as url:
         assert main(["trace", "last-failover", "--jaeger", url, "--json"]) == 0
         found = json.loads(capsys.readouterr().out)
         assert (found["name"], found["complete"], found["stages"][0]["total_ms"]) == (names.FAILOVER, True, 0.05)
@@ -220,10 +242,6 @@ def test_queries_jaeger_instead_of_files(capsys, monkeypatch, tmp_path, version)
         _FakeJaeger.version = "none"
         assert main(["trace", "23", "--jaeger", url]) == 1
         assert "port 16686" in capsys.readouterr().err
-    finally:
-        server.shutdown()
-        server.server_close()
-        thread.join()
 
 
 def test_jaeger_query_asks_for_a_name_if_several_clusters_run(monkeypatch, capsys):
@@ -239,11 +257,22 @@ def test_jaeger_query_asks_for_a_name_if_several_clusters_run(monkeypatch, capsy
 
 
 def test_links_to_the_clusters_own_jaeger_and_names_the_failure(data_dir, capsys):
-    write_endpoints(data_dir / "endpoints.json", jaeger="http://127.0.0.1:17686")
-    assert main(["trace", "last-failover", "--data-dir", str(data_dir)]) == 0
-    shown = capsys.readouterr().out
-    assert f"http://127.0.0.1:17686/trace/{failover_root(901, 4).trace_id:032x}" in shown
-    assert "sequencer-0/conductor failed: connection closed" in shown
+    def show():
+        assert main(["trace", "last-failover", "--data-dir", str(data_dir)]) == 0
+        return capsys.readouterr().out
+
+    trace_id = f"{failover_root(901, 4).trace_id:032x}"
+    _FakeJaeger.version = "old"
+    _FakeJaeger.spans = spans_to_jaeger(select_trace(read_files(data_dir), trace_id))["data"][0]["spans"]
+    _FakeJaeger.spans = [{**span, "processID": "p"} for span in _FakeJaeger.spans]
+    with fake_jaeger() as url:
+        write_endpoints(data_dir / "endpoints.json", jaeger=url)
+        shown = show()
+        assert f"{url}/trace/{trace_id}" in shown
+        assert "sequencer-0/conductor failed: connection closed" in shown
+        _FakeJaeger.spans[0]["traceID"] = "evicted"
+        assert url not in show()
+    assert url not in show(), "a Jaeger that has stopped has no traces"
 
 
 def test_suggests_jaeger_when_there_are_no_files(tmp_path, capsys):
@@ -254,7 +283,7 @@ def test_suggests_jaeger_when_there_are_no_files(tmp_path, capsys):
 @pytest.mark.parametrize("width", [80, 60, 200])
 def test_narrow_terminal_does_not_truncate_numbers(data_dir, width):
     spans = select_trace(read_files(data_dir), read_files(data_dir)[0].trace_id)
-    far = [msgspec.structs.replace(spans[0], start=spans[0].start + 12_345.6789)]
+    far = [msgspec.structs.replace(spans[1], span_id="1", start=spans[0].start + 12_345.6789)]
     shown = rendered([*spans, *far], width)
     assert "12345678.9" in shown
     assert all(len(line) <= width for line in shown.splitlines())

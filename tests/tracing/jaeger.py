@@ -13,7 +13,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import urlencode
 
-from flashblocks.actors.cluster.jaeger import JAEGER, JaegerPorts, jaeger_config, spans_per_block
+from flashblocks.actors.cluster.jaeger import JAEGER, JaegerPorts, jaeger_config
 from flashblocks.tracing.reader import Span, spans_from_otlp
 from tests.ports import free_ports
 
@@ -36,7 +36,7 @@ class Jaeger:
         self.otlp_url = f"http://127.0.0.1:{http}"
         self.grpc_url = f"http://127.0.0.1:{grpc}"
         options = [
-            f"--config=yaml:{jaeger_config(JaegerPorts(query, http), spans_per_block(10, 5, 3))}",
+            f"--config=yaml:{jaeger_config(JaegerPorts(query, http))}",
             f"--set=receivers.otlp.protocols.grpc.endpoint=127.0.0.1:{grpc}",
         ]
         self._process = subprocess.Popen(

@@ -11,6 +11,7 @@ import urllib.request
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from flashblocks.actors.component.chain_files import read_cluster_run_id
 from flashblocks.tracing import names
 from flashblocks.tracing.context import set_run_name, transaction_root
-from flashblocks.tracing.reader import Span, orphan_spans, root_span
+from flashblocks.tracing.reader import Span, orphan_spans, outline, root_span
 from tests.tracing import jaeger
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(400)]
@@ -32,6 +33,13 @@ PROTOBUF = "application/x-protobuf"
 GRAFANA = Path(__file__).parents[2] / "docs/grafana"
 FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 TRANSACTION_SERVICES = {"rpc-node", "ingress", "builder", "rollup-boost", "conductor", "websocket-proxy"}
+TRANSACTION_PATH = set(
+    pairwise(("rpc-node", "ingress", "builder", "rollup-boost", "conductor", "websocket-proxy", "rpc-node"))
+)
+OTHER_LINKS = {
+    *(("conductor", "op-node"), ("conductor", "rollup-boost"), ("op-node", "rollup-boost")),
+    *(("rollup-boost", "builder"), ("rollup-boost", "fallback-el")),
+}
 
 
 class _Server(ThreadingHTTPServer):
@@ -244,6 +252,14 @@ def test_block_trace_spans_seven_services_on_every_group(cluster: Cluster, recei
         assert committed <= built
 
 
+def test_parents_follow_the_links_between_the_components(cluster: Cluster, receiver: Receiver) -> None:
+    spans = list(receiver.spans)
+    services = {(span.trace_id, span.span_id): span.service for span in spans}
+    edges = {(services.get((span.trace_id, span.parent_id), span.service), span.service) for span in spans}
+    assert {edge for edge in edges if edge[0] != edge[1]} == TRANSACTION_PATH | OTHER_LINKS
+    assert {"on proxy-0", "on proxy-1"} <= {span.name for span in spans}
+
+
 def test_leader_kill_keeps_traces_complete_and_adds_failover_trace(cluster: Cluster, receiver: Receiver) -> None:
     result = json.loads(cluster.run("drill", "kill-leader", "--count", "1", "--tps", "10", "--json"))
     assert result["verdict"] == "pass", result
@@ -254,6 +270,8 @@ def test_leader_kill_keeps_traces_complete_and_adds_failover_trace(cluster: Clus
 
     steps = wait_for_traces(receiver, lost, "the failover")[-1]
     assert not orphan_spans(steps)
+    assert "leader lost: conductor: connection closed" in {span.name for span in steps}
+    steps = outline(steps)
     own = sorted((span for span in steps if span.parent_id), key=lambda span: (span.start, span.end))
     assert {span.stage for span in own} == {
         names.STILL_LEADING,
@@ -272,7 +290,7 @@ def test_leader_kill_keeps_traces_complete_and_adds_failover_trace(cluster: Clus
     assert (from_files["cluster"], from_files["complete"]) == (NAME, True)
     time.sleep(3.0)  # wait for spans that are still being exported
     for spans in roots_named(receiver.traces(), names.SEND):
-        check_tree(spans)
+        check_tree(outline(spans))  # the hops after the killed conductor may have lost their parent
 
 
 @pytest.mark.skipif(jaeger.find_binary() is None, reason=jaeger.SKIP_REASON)
@@ -288,8 +306,8 @@ def test_jaeger_returns_the_same_spans(cluster: Cluster, receiver: Receiver, jae
     graph = jaeger.get_json(f"{jaeger_server.url}/api/dependencies?endTs={int(time.time() * 1000)}&lookback=3600000")[
         "data"
     ]
-    edges = {(edge["parent"], edge["child"]) for edge in graph}
-    assert edges >= {("rpc-node", service) for service in TRANSACTION_SERVICES - {"rpc-node"}}
+    edges = {(edge["parent"], edge["child"]) for edge in graph if edge["parent"] != edge["child"]}
+    assert TRANSACTION_PATH <= edges <= TRANSACTION_PATH | OTHER_LINKS
     output = json.loads(cluster.run("trace", "last-failover", "--jaeger", jaeger_server.url, "--json"))
     assert output["complete"] and output["jaeger"].startswith(jaeger_server.url)
 

@@ -7,7 +7,7 @@ import pytest
 from flashblocks.tracing import names
 from flashblocks.tracing.context import failover_root
 from flashblocks.tracing.failover_spans import Detection, FailoverTrace
-from flashblocks.tracing.reader import root_span, select_trace, uncovered_s
+from flashblocks.tracing.reader import outline, root_span, select_trace, uncovered_s
 from tests.tracing.tracer_harness import TracerHarness, hex_id, record_failover
 
 NODE = "sequencer-1"
@@ -47,7 +47,8 @@ def test_failover_trace_has_six_contiguous_steps(harness):
     record_failover(failover, 4, 10.0)
     failover.on_committed(NODE, 4, 22, 5, 10.7)
     spans = select_trace(harness.spans(), hex_id(failover_root(901, 4)))
-    top, *steps = spans
+    assert "leader lost: conductor: connection closed" in [span.name for span in spans]
+    top, *steps = outline(spans)
     assert (top.start, top.end) == (1010.0, 1010.5)
     assert (
         top.attributes.items()

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -15,12 +16,15 @@ from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.actors.external.jaeger_failovers import STORE_S, FailoverKeeper, KeeperSpec
 from flashblocks.cli.jaeger import Jaeger
 from flashblocks.cli.main import main
+from flashblocks.cli.trace import _link
 from flashblocks.tracing import names
 from flashblocks.tracing.collector_variables import collector_variables, jaeger_v1_variables
+from flashblocks.tracing.conductor_spans import BlockTrace
 from flashblocks.tracing.context import failover_root, set_run_name, transaction_root
 from flashblocks.tracing.failover_spans import FailoverTrace
 from flashblocks.tracing.reader import read_files, select_trace
 from flashblocks.tracing.stages import StageRecorder
+from flashblocks.tracing.summary import summarize
 from flashblocks.tracing.tracer import create_tracer
 from tests.ports import free_ports
 from tests.tracing.jaeger import get_json
@@ -29,7 +33,8 @@ from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(240)]
 
-BLOCK_SPANS = 5738  # of 60 s blocks, so that Jaeger keeps only about 30 traces
+BLOCK_SPANS = 228
+TRACES_KEPT = 30
 
 
 def is_serving(url):
@@ -46,6 +51,7 @@ def spec(request, tmp_path, monkeypatch):
         pytest.skip(f"no {request.param} on the PATH")
     monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path / "runs"))
     set_run_name(b"")
+    monkeypatch.setattr("flashblocks.actors.cluster.jaeger.TRACES_KEPT", TRACES_KEPT)
     ports = JaegerPorts(*free_ports(2))
     program = jaeger_program(*find_jaeger(request.param), ports, tmp_path, tmp_path / "log", BLOCK_SPANS)
     (tmp_path / JAEGER / JAEGER).mkdir(parents=True)
@@ -107,3 +113,27 @@ def test_a_failover_outlives_the_load_that_evicts_it(spec, capsys):
     summary = json.loads(capsys.readouterr().out)
     assert summary["failovers"]["total"]["p50_ms"] == pytest.approx(500.0, abs=0.01)
     assert summary["transactions"]["estimated_count"] == round(2.5 * summary["transactions"]["count"]) > 0
+
+
+def test_a_block_takes_the_room_of_many_transactions_and_an_evicted_trace_has_no_link(spec):
+    jaeger = Jaeger(spec.query_url, None)
+    node = tracer_for(spec, "rpc-node")
+    root = transaction_root(bytes(32))
+    node.record_root(root, names.SEND, time.time() - 90, time.time() - 30, {})
+    node.flush()
+    node.close()
+    spans = wait_until(lambda: jaeger.by_id(hex_id(root)))
+    files = SimpleNamespace(url=spec.query_url)
+    assert _link(files, spans) == f"{spec.query_url}/trace/{hex_id(root)}"
+    assert summarize(jaeger.read_window(time.time() - 60, time.time())).transactions.count == 1
+
+    keeper = FailoverKeeper(spec)
+    conductor = tracer_for(spec, "conductor")
+    blocks = BlockTrace(StageRecorder(conductor), 901, "a")
+    for number in range(3):
+        blocks.on_sealed(number, "a", bytes([number]) * 8, bytes(32), 1, time.time())
+    conductor.flush()
+    conductor.close()
+    keeper.poll(0.0)
+    wait_until(lambda: not jaeger.by_id(hex_id(root)))
+    assert _link(files, spans) is None

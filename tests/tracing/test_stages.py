@@ -21,7 +21,7 @@ from flashblocks.tracing.context import (
     transaction_root,
 )
 from flashblocks.tracing.durations import METRIC
-from flashblocks.tracing.reader import orphan_spans, root_span, select_trace
+from flashblocks.tracing.reader import orphan_spans, outline, root_span, select_trace
 from flashblocks.tracing.rpc_node_spans import PendingTrace
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import Tracer, noop_tracer
@@ -124,8 +124,10 @@ def test_transaction_of_uncommitted_flashblock_is_traced_in_next_block():
     builder.on_published(b"\4" * 8, 8, 1, HASHES, 2.8)
     own = [span for span in harness.spans() if span.trace_id == hex_id(transaction_root(late))]
     assert [(span.stage, span.start, span.end) for span in own] == [
+        (names.LABEL, 1.0, 2.2),
         (names.POOL, 1.0, 2.0),
         (names.INCLUDE, 2.0, 2.2),
+        (names.LABEL, 2.2, 2.8),
         (names.POOL, 2.2, 2.6),
         (names.INCLUDE, 2.6, 2.8),
     ]
@@ -323,9 +325,10 @@ def test_no_orphan_spans_for_any_delivery_path(seed):
         builder.on_transaction_received(tx_hash, 1.1)
     text = builder.on_built(PAYLOAD, 7, 1, 1.2, 1.3, hashes)
     builder.on_published(PAYLOAD, 7, 1, hashes, 1.3)
-    harness.stages.record_flashblock(text, names.VALIDATE, 1.3, 1.4, number=7, index=1, payload_id=PAYLOAD)
-    for on_included in (ingress.on_included, node.on_included):
-        context_text = rng.choice((text, "", None))
+    for stage in (names.VALIDATE, names.COMMIT, names.FAN_OUT):
+        harness.stages.record_flashblock(text, stage, 1.3, 1.4, number=7, index=1, payload_id=PAYLOAD)
+    contexts = [rng.choice((text, "", None)) for _ in range(2)]
+    for on_included, context_text in zip((ingress.on_included, node.on_included), contexts, strict=True):
         if context_text is None:
             on_included("", 7, None, hashes, 1.6, 1.6)
         elif on_included == node.on_included:
@@ -338,7 +341,11 @@ def test_no_orphan_spans_for_any_delivery_path(seed):
     blocks.on_sealed(8, "a", None, b"\5" * 32, 3, 3.8)
     for spans in harness.traces().values():
         assert len([span for span in spans if not span.parent_id]) == 1
-        assert not orphan_spans(spans)
+        # Without the context, the ingress cannot know that the builder has named its span as a parent.
+        lacks_admit = contexts[0] != text and names.ADMIT not in {span.stage for span in spans}
+        expected = [span for span in spans if lacks_admit and span.stage == names.LABEL and span.start == 1.1]
+        assert orphan_spans(spans) == expected
+        assert not orphan_spans(outline(spans))
 
 
 def test_block_has_one_root_across_failover_ending_at_last_import():
@@ -359,13 +366,15 @@ def test_stage_spans_nest_under_flashblock_span_under_block():
     harness = TracerHarness()
     builder = BuildTrace(harness.stages, 901)
     text = builder.on_built(PAYLOAD, 7, 3, 1.0, 1.2, [])
-    harness.stages.record_flashblock(text, names.APPLY, 1.2, 1.3, number=7, index=3, payload_id=PAYLOAD)
+    for stage in (names.VALIDATE, names.APPLY):
+        harness.stages.record_flashblock(text, stage, 1.2, 1.3, number=7, index=3, payload_id=PAYLOAD)
     spans = {span.name: span for span in harness.spans()}
     flashblock = spans["flashblock 3"]
     assert flashblock.parent_id == f"{block_root(901, PAYLOAD).span_id:016x}"
-    for stage in (names.BUILD, names.APPLY):
+    parents = {names.BUILD: flashblock, names.VALIDATE: flashblock, names.APPLY: spans[f"{names.VALIDATE} 0"]}
+    for stage, parent in parents.items():
         child = spans[f"{stage} 0"]
-        assert child.parent_id == flashblock.span_id
+        assert child.parent_id == parent.span_id
         assert flashblock.start <= child.start <= child.end <= flashblock.end
 
 

@@ -95,6 +95,22 @@ def test_the_slowest_are_blamed_on_their_extra_time_and_not_on_the_longest_hop()
     assert summary.notes == []
 
 
+def test_a_hop_that_only_the_slowest_trace_has_is_extra_time():
+    def failover(name, stage, detect_s, took_s):
+        root = span(names.FAILOVER, 1, 1 + detect_s + took_s, name, is_root=True)
+        return [root, span(names.DETECT, 1, 1 + detect_s, name), span(stage, 1 + detect_s, root.end, name)]
+
+    transfers = [failover(name, names.LEADERSHIP_TRANSFER, 0.5, 0.25) for name in "ab"]
+    slowest = summary_of(*transfers, failover("lost", names.ELECT, 3, 17)).failovers.slowest
+    assert (slowest.hop, slowest.extra_ms) == ("elect", 17_000)
+
+
+def test_a_followers_wrong_clock_is_named_for_blocks():
+    commit = span(names.COMMIT, 1, 2, attributes={names.CLOCK_SPREAD_MS: 400})
+    notes = summary_of([span(names.BLOCK, 0, 3, is_root=True), commit]).notes
+    assert "The hosts' clocks differ by up to 400 ms, so the hops of blocks cannot be trusted." in notes
+
+
 def test_oversampled_slow_transactions_do_not_skew_the_percentiles():
     usual = transaction("usual", attributes={names.SAMPLE_WEIGHT: 398.0})
     summary = summary_of(usual, *(transaction(name, {names.POOL: 2000}) for name in "ab"))
@@ -142,13 +158,13 @@ def tracer(tmp_path):
     tracer.close()
 
 
-def test_a_window_has_only_its_own_traces_and_survives_corrupt_lines(tmp_path, tracer):
+def test_a_window_has_the_traces_that_ended_in_it_and_survives_corrupt_lines(tmp_path, tracer):
     write_transactions(tracer, range(100, 115))
     with (tmp_path / "traces" / "a.jsonl").open("ab") as file:
         file.write(b'[]\n{"resourceSpans":[{"endTimeUnixNano":"110000000000"')
     (tmp_path / "traces" / "empty.jsonl").touch()
     summary = summarize(read_window(tmp_path, 103.2, 112.2))
-    assert summary.transactions.count == 8
+    assert summary.transactions.count == 9
     assert "deleted" not in "".join(summary.notes)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Container, Mapping, Sequence
 from contextvars import ContextVar
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from flashblocks.actors.links.http.admission import is_foreign_origin, is_local_request
 from flashblocks.actors.links.jsonrpc.parsing import sanitize_header
@@ -43,6 +43,10 @@ class Caller(NamedTuple):
 UNKNOWN_CALLER = Caller(is_local=True)  # for in-process calls, which have no socket
 CALLER: ContextVar[Caller] = ContextVar("caller", default=UNKNOWN_CALLER)
 """The caller of the running RPC method, for per-address limits; set for every HTTP request and WebSocket."""
+
+
+EARLIER_CALLS: ContextVar[Sequence[asyncio.Task[Any]]] = ContextVar("earlier calls", default=())
+"""The calls of the same batch that precede the running one, and run concurrently with it."""
 
 
 def caller_from_request(

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
@@ -30,7 +30,7 @@ from flashblocks.actors.links.http.cors import cors_headers
 from flashblocks.actors.links.http.fast_path import Headers, PostHandler, PostResponse, PostService
 from flashblocks.actors.links.http.half_close import is_client_gone
 from flashblocks.actors.links.http.websocket_limits import LimitedWebSocket
-from flashblocks.actors.links.jsonrpc.caller import CALLER, caller_from_request
+from flashblocks.actors.links.jsonrpc.caller import CALLER, EARLIER_CALLS, caller_from_request
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.parsing import HttpLogFilter, accepts_params, calls_only, parse_json, read_body
 from flashblocks.actors.links.jsonrpc.session import RpcSession, abort_transport
@@ -203,11 +203,9 @@ class RpcDispatcher:
         raise RpcError(METHOD_NOT_FOUND, f"the method {method[:100]} does not exist/is not available")
 
     def _group_calls(self, calls: list[Any]) -> Iterator[list[Any]]:
-        """Split a batch into consecutive groups; adjacent calls to concurrent methods share a group."""
-        for concurrent, run in groupby(
-            calls, lambda call: isinstance(call, dict) and call.get("method") in self._concurrent_methods
-        ):
-            if concurrent:
+        """Split a batch into consecutive groups; adjacent calls to one concurrent method share a group."""
+        for method, run in groupby(calls, lambda call: call.get("method") if isinstance(call, dict) else None):
+            if isinstance(method, str) and method in self._concurrent_methods:
                 yield list(run)
             else:
                 yield from ([call] for call in run)
@@ -406,12 +404,20 @@ class RpcServer(RpcDispatcher):
                 responses = [await self._handle_call(group[0], session)]
                 await asyncio.sleep(0)  # let other tasks run between calls
             else:
-                responses = await asyncio.gather(*(self._handle_call(call, session) for call in group))
+                responses = await self._handle_concurrently(group, session)
             for one in responses:
                 if one is not None:
                     encoded.append(self._encode_response(one, size_bytes))
                     size_bytes += len(encoded[-1])
         return b"[" + b",".join(encoded) + b"]" if encoded else None
+
+    async def _handle_concurrently(self, calls: list[Any], session: RpcSession | None) -> list[dict[str, Any] | None]:
+        tasks: list[asyncio.Task[dict[str, Any] | None]] = []
+        for call in calls:
+            context = copy_context()
+            context.run(EARLIER_CALLS.set, tuple(tasks))
+            tasks.append(asyncio.create_task(self._handle_call(call, session), context=context))
+        return await asyncio.gather(*tasks)
 
     def _encode_response(self, one: dict[str, Any], before_bytes: int) -> bytes:
         """Encode one response, or a "response too large" error if it would take the batch over the size limit."""

@@ -123,7 +123,7 @@ async def preconfirmed(
     Raises:
         TimeoutError: If the transaction does not appear within `timeout_s`.
     """
-    wanted = to_bytes(tx_hash, 32, "tx_hash") if isinstance(tx_hash, str) else tx_hash
+    wanted = to_bytes("0x" + tx_hash.removeprefix("0x"), 32, "tx_hash") if isinstance(tx_hash, str) else tx_hash
     async with asyncio.timeout(timeout_s):
         start = OLDEST_POSITION
         if not has_filter(url):  # a filtered stream is short, and may have nothing of the open block

@@ -56,7 +56,7 @@ function Track({ model, group, place, begin, span, now }) {
   return html`<div class="track">
     ${model.tenures.filter(inGroup).map((tenure) => {
       const style = place(tenure.from, tenure.to);
-      return style && html`<span key=${`r${tenure.epoch}`} class=${`tenure ${colour(model, group)}`} style=${style}
+      return style && html`<span key=${`r${tenure.epoch}`} class=${`tenure ${colour(model, group)} ${tenure.to === null ? 'current' : ''}`} style=${style}
         title=${`${group} is leader in epoch ${tenure.epoch}, since ${clock(tenure.from)}`}>${tenure.epoch}</span>`;
     })}
     ${path && html`<svg viewBox="0 0 1000 10" preserveAspectRatio="none" aria-hidden="true"><path d=${path} /></svg>`}

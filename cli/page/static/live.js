@@ -20,14 +20,14 @@ export function Live({ model, now, page, initialSpan = 60 }) {
     <${Stats} ...${{ model, now, page }} />
     ${picked && html`<${ComponentMenu} key=${picked} ...${{ page, model, name: picked, onClose: () => setPicked(null) }} />`}
     <div class="two"><section class="card"><div class="row"><h2>Sequencers</h2>
-      <p class="legend"><i class="key tenure"></i>leader, with its epoch <i class="key tick"></i>flashblock <i class="key outage"></i>a component is down ✕ or suspended ‖</p>
+      <p class="legend"><i class="key tenure"></i>leader, with its epoch <i class="key tick"></i>flashblock <i class="key outage"></i>down ✕, suspended ‖ or unhealthy !</p>
       <div class="choice" role="group" aria-label="time range">${Object.entries(SPANS).map(([text, value]) => html`
         <button aria-pressed=${span === value} onClick=${() => setSpan(value)}>${text}</button>`)}</div></div>
       ${page && html`<${FaultControls} page=${page} />`}
       <${Lanes} ...${{ model, now, span, onPick: page && setPicked }} />
     </section><${EventFeed} model=${model} /></div>
+    ${page && model.latencies.length > 0 && html`<${Hops} connection=${page.connection} now=${now} />`}
     <div class="two"><${OpenBlock} model=${model} now=${now}><${Guarantees} model=${model} /><//><${LastBlocks} model=${model} connection=${page?.connection} /></div>
-    ${page && model.latencies.at(-1)?.at > now - RATE_WINDOW_S && html`<${Hops} connection=${page.connection} now=${now} />`}
     ${page && html`<${Drills} page=${page} model=${model} />`}`;
 }
 

@@ -41,7 +41,7 @@ export class ClusterModel {
   /** Return the last failover as { epoch, idleS }: as seen in the stream, or else as its leader reported it. */
   lastFailover() {
     const seen = this.feed.findLast((entry) => entry.kind === 'failover');
-    const reported = [...this.causeOf.values()].findLast((cause) => cause.took_ms !== null);
+    const reported = [...this.causeOf.values()].sort((one, other) => one.epoch - other.epoch).findLast((cause) => cause.took_ms !== null);
     return reported && reported.epoch > (seen?.epoch ?? 0) ? { epoch: reported.epoch, idleS: reported.took_ms / 1000 } : seen;
   }
 
@@ -90,6 +90,17 @@ export class ClusterModel {
 
   on_cause(event) {
     this.causeOf.set(event.epoch, event);
+  }
+
+  /** Add the failovers that the trace files have, and that happened while no page was open. */
+  addEarlierFailovers(failovers) {
+    for (const each of failovers) {
+      if (this.feed.some((entry) => entry.epoch === each.epoch && ['failover', 'earlier'].includes(entry.kind))) continue;
+      this.groupOf.set(each.epoch, each.group);
+      this.causeOf.set(each.epoch, each);
+      this.feed.push({ ...each, kind: 'earlier' });
+    }
+    this.feed.sort((one, other) => one.at - other.at);
   }
 
   on_component(event) {

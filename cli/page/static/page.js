@@ -50,10 +50,11 @@ function App() {
         setTimeout(() => page.link === 'open' && onChange(true), RETRY_MS);
         return;
       }
-      const { cluster, events, buttons, drills, token } = response;
+      const { cluster, events, buttons, drills, token, failovers } = response;
       Object.assign(page, { buttons, drills });
       page.connection.needsToken = token;
       page.model = events.reduce((model, event) => model.add(event), new ClusterModel(cluster));
+      page.model.addEarlierFailovers(failovers);
     };
     page.connection = new Connection(onEvent, onChange, (cluster) => page.model && Object.assign(page.model, { cluster }));
     const timer = setInterval(() => document.hidden || draw((times) => times + 1), REDRAW_INTERVAL_MS);

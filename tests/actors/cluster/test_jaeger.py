@@ -10,6 +10,7 @@ import pytest
 from flashblocks.actors.cluster.jaeger import (
     DOWNLOAD_PAGE,
     SPAN_BYTES,
+    TRANSACTION_SPANS,
     JaegerError,
     JaegerPorts,
     choose_jaeger_ports,
@@ -104,6 +105,14 @@ def test_stored_traces_fit_below_the_memory_limits(options, spans):
     limiter = config["processors"]["memory_limiter"]
     collects_at_mib = int(program["environment"]["GOMEMLIMIT"].removesuffix("MiB"))
     refuses_at_mib = limiter["limit_mib"] - limiter["spike_limit_mib"]
-    assert kept * spans * SPAN_BYTES / 2**20 < collects_at_mib < refuses_at_mib < limiter["limit_mib"] < 400
+    spans_per_trace = max(TRANSACTION_SPANS, spans / (1 + program["failover_keeper"]["padding_per_block"]))
+    assert (
+        200
+        < kept * spans_per_trace * SPAN_BYTES / 2**20
+        < collects_at_mib
+        < refuses_at_mib
+        < limiter["limit_mib"]
+        < 400
+    )
     assert kept >= TRACES_MAX
     assert config["service"]["pipelines"]["traces"]["processors"][0] == "memory_limiter"

@@ -6,6 +6,8 @@ from collections import Counter
 import pytest
 
 from flashblocks.actors.external.jaeger_failovers import FailoverKeeper, KeeperSpec
+from flashblocks.actors.external.jaeger_padding import BlockCounter
+from flashblocks.tracing.conductor_spans import BlockTrace
 from flashblocks.tracing.context import failover_root
 from flashblocks.tracing.failover_spans import FailoverTrace
 from flashblocks.tracing.reader import spans_from_otlp
@@ -14,7 +16,7 @@ from flashblocks.tracing.tracer import create_tracer
 from tests.tracing.http_server import serving
 from tests.tracing.tracer_harness import hex_id, record_failover
 
-NEWEST_TWO = {hex_id(failover_root(901, epoch)): 7 for epoch in (3, 4)}
+NEWEST_TWO = {hex_id(failover_root(901, epoch)): 8 for epoch in (3, 4)}
 
 
 class FakeJaeger:
@@ -68,3 +70,21 @@ def test_a_failure_of_jaeger_is_retried(keeper, jaeger):
     jaeger.is_failing = False
     keeper.poll(2.1)
     assert jaeger.spans == NEWEST_TWO
+
+
+def test_each_new_block_is_counted_once_also_across_a_rotation(tmp_path):
+    def record(count):
+        tracer = create_tracer("conductor", "sequencer-0", tmp_path / "sequencer-0" / "conductor", {})
+        blocks = BlockTrace(StageRecorder(tracer), 901, "a")
+        for number in range(count + 1):  # a root is recorded at the next seal
+            blocks.on_sealed(number, "a", bytes([number]) * 8, bytes(32), 1, 10.0)
+        tracer.flush()
+        tracer.close()
+
+    record(2)
+    counter = BlockCounter(tmp_path)
+    record(3)
+    assert [counter.count_new(), counter.count_new()] == [3, 0]
+    next(tmp_path.rglob("*.jsonl")).unlink()
+    record(1)
+    assert counter.count_new() == 1

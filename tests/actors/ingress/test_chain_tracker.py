@@ -23,6 +23,9 @@ class Listener:
     def __init__(self) -> None:
         self.calls: list[str] = []
 
+    def on_streamed(self, epoch: int, payload_id: bytes) -> None:
+        pass
+
     def on_preconfirmed(self, context: str, number: int, index: int, hashes: Sequence[bytes]) -> None:
         self.calls.append(f"block {number}")
 

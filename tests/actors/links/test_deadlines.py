@@ -29,3 +29,35 @@ async def test_timer_of_completed_future_does_not_affect_later_deadlines():
     with pytest.raises(TimeoutError):
         await deadlines.wait(loop.create_future(), due)
     assert loop.time() >= due
+
+
+@pytest.mark.parametrize(("stalls", "extension_s"), [(1, 0.0), (2, 3.0)])
+def test_deadline_is_extended_only_if_the_timer_is_late_twice(stalls, extension_s):
+    class Loop(asyncio.SelectorEventLoop):
+        now = 0.0
+
+        def time(self):
+            return self.now
+
+    async def expires_after(seconds, waiting):
+        loop.now += seconds
+        for _ in range(5):
+            await asyncio.sleep(0)
+        return waiting.done() and isinstance(waiting.exception(), TimeoutError)
+
+    async def scenario():
+        deadlines = Deadlines()
+        for _ in range(stalls):
+            waiting = asyncio.create_task(deadlines.wait(loop.create_future(), loop.time() + 1))
+            await asyncio.sleep(0)
+            has_expired = await expires_after(1.1, waiting)
+        assert has_expired == (not extension_s)
+        if extension_s:
+            assert not await expires_after(extension_s - 0.2, waiting)
+            assert await expires_after(0.101, waiting)
+
+    loop = Loop()
+    try:
+        loop.run_until_complete(scenario())
+    finally:
+        loop.close()

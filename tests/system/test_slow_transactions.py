@@ -1,0 +1,91 @@
+"""On a real cluster, a slow transaction names its cause, and the calls of a batch wait together."""
+
+import json
+import os
+import urllib.request
+
+import pytest
+
+from flashblocks.actors.cluster.run_directory import run_root
+from flashblocks.chaos.api import connect
+from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.primitives.signing import sign_transaction
+from flashblocks.execution.primitives.transaction import decode_transaction
+from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.jsonrpc import request_object
+from tests.system.command_line import flashblocks
+from tests.waiting import wait_until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(400)]
+
+NAME = f"slow-{os.getpid()}"
+
+
+def run(*words):
+    return flashblocks(*words, "--name", NAME, root=run_root(), check=False)
+
+
+@pytest.fixture(scope="module")
+def chain():
+    assert run("up", "--groups", "3", "--no-page", "--detach").returncode == 0
+    try:
+        with connect(NAME) as chain:
+            yield chain
+    finally:
+        run("down")
+
+
+def sign(chain, key, nonce, to=bytes(20), value=1):
+    fees = {"max_fee_per_gas": 10**10, "max_priority_fee_per_gas": 10**6}
+    return sign_transaction(key, chain_id=chain.chain_id, nonce=nonce, to=to, value=value, **fees)
+
+
+def send_batch(chain, transactions):
+    calls = [request_object("eth_sendRawTransactionSync", data(raw)) for raw in transactions]
+    request = urllib.request.Request(chain.url, json.dumps(calls).encode(), {"Content-Type": "application/json"})
+    with urllib.request.urlopen(request, timeout=120) as response:
+        return json.load(response)
+
+
+def test_call_of_a_batch_does_not_wait_for_the_receipt_of_the_one_before(chain):
+    """One after another, forty calls need forty flashblocks, which are at least four blocks."""
+    key = TEST_ACCOUNTS[0].private_key
+    responses = send_batch(chain, [sign(chain, key, nonce) for nonce in range(40)])
+    assert [each.get("error") or each["result"]["status"] for each in responses] == ["0x1"] * 40
+    assert len({each["result"]["blockNumber"] for each in responses}) < 4
+
+
+def test_call_of_a_batch_may_spend_what_an_earlier_one_pays(chain):
+    key = b"\7" * 32
+    spending = sign(chain, key, 0)
+    funding = sign(chain, TEST_ACCOUNTS[1].private_key, 0, decode_transaction(spending).sender, 10**18)
+    responses = send_batch(chain, [funding, spending, sign(chain, key, 5)])
+    assert [each.get("error", {}).get("code") for each in responses] == [None, None, 6]
+
+
+def test_transaction_behind_a_nonce_gap_is_explained_and_counted(chain):
+    tx_hash = chain.call("eth_sendRawTransaction", data(sign(chain, TEST_ACCOUNTS[2].private_key, 9)))
+    done = run("trace", tx_hash)
+    assert (done.returncode, "behind a nonce gap: it has nonce 9" in done.stderr) == (1, True), done.stderr
+    wait_until(lambda: "Still waiting: 1, the oldest for" in run("trace", "summary").stdout)
+    assert run("drop", tx_hash).returncode == 0
+
+
+def test_transaction_that_waited_for_a_quorum_names_the_failover(chain):
+    with chain.checked(gap_ms_max=1000) as report:
+        old = chain.leader()
+        follower = chain.followers()[0]
+        with chain.hang(follower, "conductor"), chain.hang(old, "conductor"):
+            tx_hash = chain.call("eth_sendRawTransaction", data(sign(chain, TEST_ACCOUNTS[3].private_key, 0)))
+            assert "no group is sequencing" in run("trace", tx_hash).stderr
+    assert [text.partition(":")[0] for text in report.violations] == ["outage"]
+    *_, command = run("trace", tx_hash).stdout.partition("for the failover to epoch ")
+    assert json.loads(run("trace", command.split()[3], "--json").stdout)["name"] == "failover"
+
+
+def test_new_leader_can_be_awaited_and_compared(chain):
+    chain.wait_until_healthy()
+    old = chain.leader()
+    assert chain.transfer() == chain.leader(other_than=old) != old
+    new = chain.kill_leader()
+    assert new == chain.leader() and new == dict(new) and new.name == new["group"]
