@@ -324,7 +324,7 @@ class Chain:
         can be checked, and the `with` statement raises ClusterError.
 
         Args:
-            tps: Transfers per second to send; with 0, the report passes only if the block sends its own.
+            tps: Transfers per second to send; 0 sends none.
             expect: How the stream must behave for the report to pass.
             gap_ms_max: The longest time without a flashblock that passes; by default, any.
             accounts: The senders of the load, which the block must not use; by default the second half of `accounts`.

@@ -33,6 +33,8 @@ class DrillStarted(msgspec.Struct, frozen=True, tag="began", kw_only=True):
     title: str = ""
     gap_ms_max: float | None = None
     """The longest time without a flashblock that passes."""
+    needs_transactions: bool = False
+    """Whether a pass needs a preconfirmed transaction even if `tps` is 0."""
 
 
 class WindowOpened(msgspec.Struct, frozen=True, tag="opened"):

@@ -14,7 +14,7 @@ from flashblocks.tracing.upstream_metrics import DISTRIBUTION
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
 from tests.archives import unpack
 
-RELEASES = {"0.2.0": "77b6e22d", "0.3.0": "ac7aa048"}
+RELEASES = {"0.2.0": "77b6e22d", "0.3.0": "ac7aa048", "0.3.0+8f4c52ad": "8f4c52ad"}
 
 
 def _create_environment(directory: Path, package: Path, release: str) -> Path:
@@ -30,7 +30,7 @@ def _create_environment(directory: Path, package: Path, release: str) -> Path:
 
 def check_out_release(release: str, directory: Path, *paths: str) -> Path:
     """Put a release's files, or only its *paths*, into *directory* and return it. Skip the test without its commit."""
-    commit = RELEASES.get(release) or release.partition("+")[2]  # such as 0.3.0+8f4c52ad
+    commit = RELEASES[release]
     with tempfile.NamedTemporaryFile() as archive:
         command = ["git", "-C", Path(__file__).parents[1], "archive", f"--output={archive.name}", commit, *paths]
         if shutil.which("git") is None or subprocess.run(command, capture_output=True, check=False).returncode:

@@ -139,7 +139,8 @@ async def _serve_public_method(forward: Forward, method: str, params: list[Any])
 
 def reject_misplaced_faults(request: web.Request) -> None:
     """Raise HTTP 400 for a request that asks for faults at a path that would serve it without them."""
-    if request.path != PUBLIC_PATH and any(names_faults(*pair, RPC_FAULTS) for pair in request.query.items()):
+    pairs = (pair for pair in request.query.items() if pair != ("faults", ""))
+    if request.path != PUBLIC_PATH and any(names_faults(*pair, RPC_FAULTS) for pair in pairs):
         raise _http_error(web.HTTPBadRequest, f"faults are available only at {PUBLIC_PATH}")
 
 

@@ -115,7 +115,7 @@ class Audit:
 
     def stats(self, now: float) -> AuditStats:
         """Return the verdict, counts and latencies as of the last `evaluate`."""
-        tally, doubts = self.checker.tally(), self.checker.doubts()
+        tally, doubts = self.checker.tally(), self.checker.doubts(needs_transactions=False)
         silence_s = 0.0 if self.last is None else max(self._silence_s, now - self.last.at)
         return AuditStats(
             verdict=verdict_of(self._findings_by_rule, doubts),

@@ -78,7 +78,9 @@ class AuditDrill:
     """Records one history. `target` is None for a drill that checks only other people's transactions."""
 
     def __init__(self, plan: AuditPlan, target: LoadTarget | None, progress: Callable[[str], None]) -> None:
-        header = DrillStarted(at=time.time(), drill=NAME, count=plan.count, seed=0, tps=plan.tps)
+        header = DrillStarted(
+            at=time.time(), drill=NAME, count=plan.count, seed=0, tps=plan.tps, needs_transactions=bool(plan.fault)
+        )
         self.history: list[HistoryEvent] = [header]
         self.has_started = False
         """Whether the stream and the node have answered."""

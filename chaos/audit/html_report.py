@@ -52,6 +52,7 @@ def render_audit_report(audit: Audit, rpc: str, now: float, *, final: bool = Tru
         f'<p class="sub">{_format_time(audit.started_at)} to {_format_time(now)}, sealed blocks from {escape(rpc)}. '
         f"The stream {'carries' if stats.tells_hashes else 'omits'} block hashes.</p>",
         *(f'<p class="sub">Not checked: {escape(text)}.</p>' for text in stats.doubts if final),
+        '<p class="sub">No preconfirmation was checked.</p>' if final and not stats.preconfirmations else "",
         f"<section>{_stats_section(stats)}</section>",
         _rules_table(stats, PASS if not state else INCONCLUSIVE),
         f"<section><h3>Longest wait for a flashblock, milliseconds; red bars have violations</h3>"

@@ -115,7 +115,7 @@ class CheckReport(msgspec.Struct, frozen=True):
         return sum(violation.rule in rules for violation in self.violations)
 
 
-def check(history: Iterable[HistoryEvent]) -> CheckReport:
+def check(history: Iterable[HistoryEvent], *, needs_transactions: bool = True) -> CheckReport:
     """Check a history against every rule."""
     events = list(history)
     seen = [event for event in events if isinstance(event, FlashblockSeen)]
@@ -155,7 +155,8 @@ def check(history: Iterable[HistoryEvent]) -> CheckReport:
     positions = {(event.number, event.index) for event in seen}
     transactions = {transaction for event in seen for transaction in event.transactions}
     counts = len(positions), len(chain), len(transactions)
-    return CheckReport(tuple(violations), *counts, tuple(evidence.doubts(tally)), tally, tuple(outcomes))
+    doubts = evidence.doubts(tally, needs_transactions=needs_transactions)
+    return CheckReport(tuple(violations), *counts, tuple(doubts), tally, tuple(outcomes))
 
 
 def _check_single_chain(sealed: Sequence[ObservedBlock]) -> tuple[dict[int, ObservedBlock], list[Violation]]:

@@ -126,7 +126,7 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
     """Evaluate one drill's history. A history without a header is checked against the guarantees only."""
     started = next((event for event in history if isinstance(event, DrillStarted)), None)
     expect = started.expect if started is not None else StreamExpectation.CONTINUES
-    report = check(history)
+    report = check(history, needs_transactions=started is not None and (started.tps > 0 or started.needs_transactions))
     runs = list(fault_runs(history, expect))
     violations = [f"{violation.rule}: {violation.text}" for violation in report.violations]
     silence_ms = window_silence_ms(history)

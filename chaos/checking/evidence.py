@@ -49,8 +49,8 @@ class Evidence:
         """Expect the blocks after `number` to be streamed again."""
         self._newest = {source: min(newest, (number + 1, -1)) for source, newest in self._newest.items()}
 
-    def doubts(self, tally: Tally) -> list[str]:
-        """Return every reason for which the run cannot pass."""
+    def doubts(self, tally: Tally, *, needs_transactions: bool) -> list[str]:
+        """Return every reason for which the run cannot pass. A check of the stream alone needs no transactions."""
         texts = self._reasons + [
             f"{source} had nothing new after flashblock {'/'.join(map(str, self._newest[source]))}: "
             "the chain has halted, or the subscription is dead"
@@ -63,6 +63,6 @@ class Evidence:
             )
         if not self._newest:
             texts.append("nothing was checked, because no flashblock was received")
-        elif not tally.seen and not tally.unchecked_flashblocks:
+        elif needs_transactions and not tally.seen and not tally.unchecked_flashblocks:
             texts.append("no transaction was preconfirmed, so nothing was tested")
         return texts

@@ -84,6 +84,13 @@ def compare_blocks(seen: Iterable[FlashblockSeen], chain: Mapping[int, ObservedB
     return outcomes
 
 
+def format_outcomes(seen: int, honoured: int, broken: int, unchecked: int) -> str:
+    """Format the three outcomes of a run's preconfirmations."""
+    if not seen:
+        return "no preconfirmation was checked"
+    return f"{seen} preconfirmations: {honoured} honoured, {broken} broken, {unchecked} unchecked"
+
+
 def total(outcomes: Iterable[BlockOutcome], last_block: int) -> Tally:
     """Add up the outcomes. A block after `last_block` is outside the run, and counts only if it was checked."""
     return sum((each.tally for each in outcomes if each.tally.blocks or each.number <= last_block), Tally())

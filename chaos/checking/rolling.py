@@ -125,9 +125,9 @@ class RollingChecker:
         is_read = last_block is not None and last_block <= head and not self.missing_blocks(head)
         return is_read and not self._evidence.silent
 
-    def doubts(self) -> list[str]:
+    def doubts(self, *, needs_transactions: bool = True) -> list[str]:
         """Return every reason for which the history cannot pass."""
-        return self._evidence.doubts(self.tally())
+        return self._evidence.doubts(self.tally(), needs_transactions=needs_transactions)
 
     def forget_above(self, number: int) -> None:
         """Forget the blocks that an announced rewind or a restore has replaced. Those that were checked still count."""

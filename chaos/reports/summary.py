@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from flashblocks.chaos.checking.evaluation import DrillResult
+from flashblocks.chaos.checking.preconfirmations import format_outcomes
 from flashblocks.chaos.drills.definition import DrillEntry
 from flashblocks.chaos.expectation import RecoveryBound
 
@@ -61,6 +62,8 @@ def results_table(results: Sequence[DrillResult]) -> str:
     for result in results:
         lines += [f"{result.drill} violation: {text}" for text in result.violations[:VIOLATIONS_SHOWN]]
         lines += [f"{result.drill} not checked: {text}" for text in result.doubts]
+        if not result.preconfirmations and not result.doubts:
+            lines.append(f"{result.drill}: {format_preconfirmations(result)}")
     return "\n".join(lines)
 
 
@@ -90,8 +93,7 @@ def format_result(result: DrillResult, bound: RecoveryBound | None = None) -> st
 
 def format_preconfirmations(result: DrillResult) -> str:
     """Format the three outcomes of a drill's preconfirmations."""
-    outcomes = f"{result.honoured} honoured, {result.broken} broken, {result.unchecked} unchecked"
-    return f"{result.preconfirmations} preconfirmations: {outcomes}"
+    return format_outcomes(result.preconfirmations, result.honoured, result.broken, result.unchecked)
 
 
 def _bound_suffix(result: DrillResult, bound: RecoveryBound | None) -> str:

@@ -52,7 +52,7 @@ def parse_selection(parameters: Mapping[str, str], known: Sequence[str]) -> Sele
 
 
 def parse_url_selection(pairs: Sequence[tuple[str, str]], known: Sequence[str]) -> Selection | None:
-    """Like `parse_selection`, for a URL's query. Also reject what would otherwise be served with other faults or none.
+    """Like `parse_selection`, for a URL's query. Also reject a mistyped or repeated parameter.
 
     A parameter that does not resemble those of the faults is ignored, because it may be meant for a reverse proxy.
     """
@@ -64,10 +64,7 @@ def parse_url_selection(pairs: Sequence[tuple[str, str]], known: Sequence[str]) 
                 raise InvalidSelection(f"{name} may be given only once")
         elif meant := "faults" if names_faults(name, value, known) else "faults" in parameters and _similar(name):
             raise InvalidSelection(f"unknown parameter {name[:QUOTED_CHARACTERS_MAX]!r}; did you mean {meant}?")
-    selection = parse_selection(parameters, known)
-    if selection is None and parameters.keys() & {"faults", "rate", "seed"}:
-        raise InvalidSelection(f"faults must name at least one of {', '.join(known)}, {ALL}")
-    return selection
+    return parse_selection(parameters, known)
 
 
 def names_faults(name: str, value: str, known: Sequence[str]) -> bool:

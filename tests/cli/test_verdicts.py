@@ -64,7 +64,8 @@ def audit_until(chain, age, *options):
     [
         ({"disconnects_at": 2}, 0, "no violations"),
         ({"loses_at": 4}, 1, "is not in the sealed block"),
-        ({"has_traffic": False}, 2, "no transaction was preconfirmed"),
+        ({"has_traffic": False}, 0, "No preconfirmation was checked"),
+        ({"has_traffic": False, "halts_at": 6}, 2, "the chain has halted"),
         ({"halts_at": 6}, 2, "the chain has halted"),
         ({"node_stalls_at": 4}, 2, "no node served their sealed blocks"),
     ],

@@ -3,24 +3,15 @@
 An example must exit with 0, unless a table below says otherwise. The tables name examples by `Example.key`.
 """
 
-import importlib.util
-import json
 import re
-import secrets
-import shlex
 import time
-from collections.abc import Callable
-from importlib.metadata import version
 from pathlib import Path
 
 import pytest
 
-from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.tracing.upstream_metrics import DISTRIBUTION
-from flashblocks.wire.protocol import PROTOCOL
 from tests.docs.pages import CODE_BLOCK, MANUAL, ROOT, SHELL_LANGUAGES, Example, examples
 from tests.docs.terminal import Terminal, open_terminal
-from tests.installations import create_installation
+from tests.promises.preparations import RELEASED_PREPARATIONS, Preparations
 
 PAGE_S_MAX = 1800
 README = ROOT / "README.md"
@@ -85,78 +76,8 @@ EXPECTED_OUTPUT = {
 """Text that an example must print, where its exit status says too little."""
 
 
-def start_cluster(terminal: Terminal) -> None:
-    terminal.up("flashblocks up --detach")
-
-
-def serve_live_chain(terminal: Terminal) -> None:
-    job = terminal.start(f"cd {shlex.quote(str(ROOT))} && exec python -m tests.fork.serve 127.0.0.1")
-    job.wait_until(lambda: job.output.endswith("}\n"))
-    live = json.loads(job.output.splitlines()[-1])
-    terminal.variables |= {"RPC_URL": live["url"], "BLOCK": str(live["number"])}
-
-
-def start_network_to_audit(terminal: Terminal) -> None:
-    start_cluster(terminal)
-    terminal.start("flashblocks load --tps 5 --duration 12")  # the audit of an idle chain is inconclusive
-    terminal.variables |= {"STREAM_URL": "ws://127.0.0.1:8550/ws", "RPC_URL": "http://127.0.0.1:8545"}
-
-
-def write_key_file(terminal: Terminal) -> None:
-    (terminal.home / "KEY").write_text(TEST_ACCOUNTS[0].private_key.hex())
-
-
-def wait_for_block_42(terminal: Terminal) -> None:
-    start_cluster(terminal)
-    client = "web3.Web3(web3.HTTPProvider('http://127.0.0.1:8545'))"
-    terminal.run(f'python -c "import time, web3\nwhile {client}.eth.block_number < 42: time.sleep(1)"')
-
-
-def install_new_release(terminal: Terminal) -> None:
-    start_cluster(terminal)
-    create_installation(terminal.home / "new-venv", f"{version(DISTRIBUTION)}.post1", PROTOCOL)
-
-
-def write_jwt_secret(terminal: Terminal) -> None:
-    (terminal.home / "FILE").write_text(secrets.token_hex(32))
-
-
-def require_dashboard(_: Terminal) -> None:
-    if importlib.util.find_spec("aiohttp_cors") is None:
-        pytest.skip("the earlier examples passed; the rest of the page needs ray[default]")
-
-
-Preparations = dict[tuple[str, str], Callable[[Terminal], None]]
-PREPARATIONS: Preparations = {
-    ("test-an-app.md", "async def listen():"): start_cluster,
-    ("fork-a-chain.md", 'flashblocks up --fork "$RPC_URL"'): serve_live_chain,
-    ("test-an-app.md", 'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))'): start_cluster,
-    (
-        "drill-your-own-chain.md",
-        'flashblocks audit --stream "$STREAM_URL" --rpc "$RPC_URL" --duration 20 --report audit.html',
-    ): (start_network_to_audit),
-    (
-        "drill-your-own-chain.md",
-        'flashblocks load --rpc "$RPC_URL" --key-file KEY --tps 20 --duration 10',
-    ): write_key_file,
-    ("telemetry.md", "flashblocks metrics"): start_cluster,
-    ("read-traces.md", "flashblocks trace summary --last 60s"): start_cluster,
-    ("move-leadership.md", "flashblocks leader show"): start_cluster,
-    ("scale.md", "flashblocks scale --groups 7 --proxies 3 --rpc-nodes 2"): start_cluster,
-    ("backup.md", "flashblocks backup BACKUP"): start_cluster,
-    ("rotate-secrets.md", "flashblocks rotate-secrets"): start_cluster,
-    ("troubleshoot.md", "flashblocks incident --save incident/"): start_cluster,
-    ("rewind.md", 'flashblocks rewind 41 --reason "block 42 cannot be executed" --yes'): wait_for_block_42,
-    ("upgrade-release.md", "flashblocks rollout --python ~/new-venv/bin/python"): install_new_release,
-    ("rotate-secrets.md", "flashblocks rotate-secrets --only jwt --new-jwt-secret FILE"): write_jwt_secret,
-    (
-        "external-binaries.md",
-        "flashblocks drill kill-leader --actor op-node --count 5 --report first-drill",
-    ): start_cluster,
-    ("use-ray.md", 'eval "$(flashblocks env)"'): start_cluster,
-    ("use-ray.md", "flashblocks up --dashboard --detach"): require_dashboard,
-}
-"""What a page's text tells or assumes the reader to have done before the first occurrence of an example."""
+PREPARATIONS: Preparations = {}
+"""What a page's text tells or assumes the reader to have done before an example that no release has printed yet."""
 
 PROGRAM_FILES = {
     '@drill(expect="unnoticed")': "my_drills.py",
@@ -190,7 +111,8 @@ def run_example(terminal: Terminal, example: Example) -> str:
 
 def run_page(page: Path, home: Path) -> dict[str, str]:
     """Run a page's examples, and return the output of each."""
-    return run_examples(page.name, [each for each in examples(page) if not is_exempt(each)], home, PREPARATIONS)
+    printed = [each for each in examples(page) if not is_exempt(each)]
+    return run_examples(page.name, printed, home, PREPARATIONS | RELEASED_PREPARATIONS)
 
 
 def run_examples(page_name: str, printed: list[Example], home: Path, preparations: Preparations) -> dict[str, str]:

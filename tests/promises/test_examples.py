@@ -1,5 +1,6 @@
 """The examples of earlier releases, taken from the repository's history, run with today's code."""
 
+import ast
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,7 @@ from tests.cli.test_pytest_plugin import run_example
 from tests.docs import test_examples as today
 from tests.docs.pages import MANUAL, Example, examples
 from tests.installations import RELEASES, check_out_release
+from tests.promises import preparations
 
 PAGES = {
     "0.2.0": [
@@ -16,6 +18,7 @@ PAGES = {
         *(f"docs/{name}.md" for name in ("ray", "simulation", "tracing")),
     ],
     "0.3.0": ["README.md", "docs/how-to/read-traces.md"],
+    "0.3.0+8f4c52ad": ["README.md", "docs/how-to/read-traces.md", "docs/tutorials/chaos-test.md"],
 }
 """The pages that are run. `tests/docs` runs the others, for as long as today's manual has the same examples."""
 
@@ -42,27 +45,6 @@ NOT_RUN = (
     "ray exec cluster.yaml 'flashblocks ray restart'",  # needs hosts; tests/hosts/test_with_a_spare_host.py runs it
 )
 
-PREPARATIONS = today.PREPARATIONS | {
-    ("developers.md", "async def listen():"): today.start_cluster,
-    ("developers.md", 'flashblocks up --fork "$RPC_URL"'): today.serve_live_chain,
-    ("developers.md", 'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))'): today.start_cluster,
-    (
-        "drills.md",
-        'flashblocks audit --stream "$STREAM_URL" --rpc "$RPC_URL" --duration 20 --report op.html',
-    ): today.start_network_to_audit,
-    ("operators.md", "flashblocks incident --save incident/"): today.start_cluster,
-    ("operators.md", 'flashblocks rewind 41 --reason "block 42 cannot be executed" --yes'): today.wait_for_block_42,
-    ("operators.md", "flashblocks rollout --python ~/new-venv/bin/python"): today.install_new_release,
-    ("operators.md", "flashblocks rotate-secrets --only jwt --new-jwt-secret FILE"): today.write_jwt_secret,
-    (
-        "own-binaries.md",
-        "flashblocks drill kill-leader --actor op-node --count 5 --report first-drill",
-    ): today.start_cluster,
-    ("ray.md", 'eval "$(flashblocks env)"'): today.start_cluster,
-    ("ray.md", "flashblocks up --dashboard --detach"): today.require_dashboard,
-    ("tracing.md", "flashblocks metrics"): today.start_cluster,
-}
-
 
 def runnable(page: Path) -> list[Example]:
     return [each for each in examples(page) if not today.is_exempt(each) and not each.key.startswith(NOT_RUN)]
@@ -73,6 +55,20 @@ def fill_in(example: Example) -> Example:
     for placeholder, value in FILLED_IN.items():
         text = text.replace(placeholder, value)
     return example._replace(text=text)
+
+
+def functions(path: Path) -> dict[str, str]:
+    return {
+        each.name: ast.unparse(each) for each in ast.parse(path.read_text()).body if isinstance(each, ast.FunctionDef)
+    }
+
+
+def test_preparations_are_those_of_the_release(tmp_path: Path) -> None:
+    path = "tests/docs/test_examples.py"
+    released = functions(check_out_release("0.3.0", tmp_path, path) / path)
+    frozen = {name: text for name, text in functions(Path(preparations.__file__)).items() if name in released}
+    assert len(frozen) == 8
+    assert frozen == {name: released[name] for name in frozen}
 
 
 @pytest.mark.extended
@@ -92,7 +88,7 @@ def test_released_page_runs(release: str, page: str, tmp_path: Path) -> None:
     path = check_out_release(release, tmp_path / "source", page) / page
     (home := tmp_path / "home").mkdir()
     printed = [fill_in(each) if release == "0.2.0" else each for each in runnable(path)]
-    assert today.run_examples(path.name, printed, home, PREPARATIONS)
+    assert today.run_examples(path.name, printed, home, preparations.RELEASED_PREPARATIONS)
 
 
 @pytest.mark.long

@@ -107,8 +107,13 @@ async def test_wrong_url_is_rejected_with_the_reason(session, query, text):
     assert status == 400 and text in body["error"]["message"]
 
 
-@pytest.mark.parametrize("path", ["/public?faults=&rate=1", "/public?rate=1&seed=1", "/?faults=all", "/ws?fault=all"])
-async def test_url_that_would_get_no_faults_is_rejected(session, path):
+@pytest.mark.parametrize("path", ["/public?faults=&rate=1&seed=1", "/public?rate=1", "/public?seed=1", "/?faults="])
+async def test_url_that_names_no_fault_is_served_without_faults(session, path):
+    assert [(await post(session, path, request("eth_chainId")))[0] for _ in range(10)] == [200] * 10
+
+
+@pytest.mark.parametrize("path", ["/?faults=all", "/ws?fault=all"])
+async def test_url_whose_faults_would_be_ignored_is_rejected(session, path):
     assert (await post(session, path, request("eth_chainId")))[0] == 400
     assert (await post(session, "/?token=abc&rate=1", request("eth_chainId")))[0] == 200
 

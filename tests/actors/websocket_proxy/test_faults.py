@@ -57,9 +57,11 @@ async def test_unknown_and_forbidden_faults_are_rejected(faults, settings, heade
 
 
 async def test_mistyped_parameters_are_rejected_and_unrelated_ones_are_not():
-    mistakes = ("fault=gaps", "Faults=all", "failures=gaps,reset", "gaps", "faults=", "rate=1", "faults=gaps&rte=1")
+    mistakes = ("fault=gaps", "Faults=all", "failures=gaps,reset", "gaps", "faults=gaps&rte=1")
     unrelated = (
         "token=abc",
+        "faults=",
+        "rate=1&seed=1",
         "date=1&default=all",
         "faults=gaps&token=abc&client=a&announce=true&format=text&match=all",
     )

@@ -30,6 +30,7 @@ from flashblocks.chaos.history import (
     WindowClosed,
     WindowOpened,
 )
+from flashblocks.chaos.reports.summary import format_result
 from tests.chaos.histories import chain, drill_started, failover, seen, stream
 
 
@@ -116,6 +117,21 @@ def test_a_fault_without_an_observed_end_does_not_count():
 def test_aborted_drill_fails_with_reason():
     result = evaluate([*failover(), DrillAborted(110.0, "no leader")])
     assert (result.verdict, result.violations) == ("fail", ["given up: no leader"])
+
+
+@pytest.mark.parametrize(
+    ("header", "verdict"),
+    [({"tps": 0}, "pass"), ({"tps": 20}, "inconclusive"), ({"tps": 0, "needs_transactions": True}, "inconclusive")],
+)
+def test_drill_on_an_idle_chain_passes_unless_it_needs_transactions(header, verdict):
+    idle = [
+        msgspec.structs.replace(event, transactions=()) if hasattr(event, "transactions") else event
+        for event in failover()[1:]
+        if not hasattr(event, "transaction")
+    ]
+    result = evaluate([msgspec.structs.replace(drill_started(), **header), *idle])
+    assert result.verdict == verdict
+    assert "no preconfirmation was checked" in format_result(result)
 
 
 def test_drill_without_its_load_is_inconclusive():
