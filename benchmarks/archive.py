@@ -89,7 +89,7 @@ def append_block(chain: Chain, transactions: list[bytes]) -> None:
     decoded = tuple(decode_transaction(raw) for raw in (*attributes.transactions, *transactions))
     for tx in decoded:
         block.append(tx)
-    sealed = block.seal()
+    sealed = block.assemble()
     chain.insert(sealed.header, decoded, sealed.receipts, sealed.state)
     chain.set_head(sealed.header.hash)
 

@@ -106,14 +106,14 @@ def build_time(chain: BenchmarkChain, raws: Sequence[bytes], pieces: int) -> tup
     before = cpu_seconds(lambda: admitted.extend(decode_transaction(raw) for raw in raws))
     before += cpu_seconds(lambda: [(recover_sender(tx), tx.hash, tx.fastlz_size) for tx in admitted])
     block = chain.open()
-    block.seal()
+    block.assemble()
     times = []
     size = len(admitted) // pieces
 
     def one(first: int) -> None:
         for tx in admitted[first : first + size]:
             block.append(tx)
-        block.seal()
+        block.assemble()
         block.new_account_balances()
 
     for first in range(0, size * pieces, size):

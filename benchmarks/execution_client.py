@@ -120,7 +120,7 @@ def build(chain: Chain, pieces: Sequence[Sequence[bytes]]) -> list[Flashblock]:
         for raw in piece:
             working.append(raw)
         balances = working.new_account_balances()
-        flashblock = build_flashblock(PAYLOAD_ID, index, working.seal(), balances, before)
+        flashblock = build_flashblock(PAYLOAD_ID, index, working.assemble(), balances, before)
         flashblocks.append(decode_body(encode_body(flashblock)))
     return flashblocks
 

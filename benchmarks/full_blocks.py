@@ -205,11 +205,11 @@ def measure_building() -> Figures:
         builder = FlashblockBuilder(bytes(8), 1, block, pool, BundlePool(), budget, time.time)
         builder.refresh_transactions()
         builder.run(math.inf, math.inf)
-        built = builder.seal()
+        built = builder.assemble()
         encode_body(built.flashblock)
         took_s.append(time.thread_time() - started_at)
         assert len(built.transactions) == TRANSFERS_PER_FLASHBLOCK
-        chain.head, chain.state = built.sealed.header, built.sealed.state
+        chain.head, chain.state = built.assembled.header, built.assembled.state
     median_s = statistics.median(took_s)
     label = f"building {TRANSFERS_PER_FLASHBLOCK} transfers"
     return {f"{label}: CPU ms": 1000 * median_s, f"{label}: signature recoveries": median_s / SPEED.recovery_s()}

@@ -85,7 +85,7 @@ def append_block(chain: Chain) -> ChainBlock:
     decoded = tuple(decode_transaction(raw) for raw in attributes.transactions)
     for transaction in decoded:
         block.append(transaction)
-    sealed = block.seal()
+    sealed = block.assemble()
     inserted = chain.insert(sealed.header, decoded, sealed.receipts, sealed.state)
     chain.set_head(inserted.hash)
     return inserted

@@ -1,7 +1,7 @@
 """Build the candidates of the next flashblock, in slices that yield to the event loop every few milliseconds.
 
 Between two triggers a candidate grows as directed by `flashblocks.builder.pacing`. At the trigger the source takes the
-last sealed candidate, whatever work is in progress.
+last assembled candidate, whatever work is in progress.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from flashblocks.builder.flashblock_builder import (
     execute_forced,
 )
 from flashblocks.builder.pacing import (
+    AssembleStep,
     BuildPacer,
     CostEstimates,
     DoneStep,
     ExecutionAllowance,
     FillStep,
-    SealStep,
     SleepStep,
 )
 from flashblocks.builder.schedule import FlashblockTiming
@@ -49,10 +49,10 @@ FILL_AFTER_LONG_RUNNING_S_MIN = 0.040
 
 
 class Candidate(msgspec.Struct, frozen=True):
-    """A sealed and encoded flashblock that is ready to be published.
+    """An assembled and encoded flashblock that is ready to be published.
 
     Attributes:
-        sealed_s: When it was sealed, in Unix seconds.
+        assembled_s: When it was assembled, in Unix seconds.
         took_s: The time spent building it, of which `execution_s` went into executing transactions.
         fees: Its priority fees, in wei.
         builder: The builder that may have executed more since. None if it has only the forced transactions.
@@ -60,7 +60,7 @@ class Candidate(msgspec.Struct, frozen=True):
 
     built: BuiltFlashblock
     body: bytes
-    sealed_s: float
+    assembled_s: float
     took_s: float
     execution_s: float = 0.0
     fees: int = 0
@@ -132,14 +132,14 @@ class FlashblockFactory:
             return None
         if build.index:
             assert followed is not None
-            block = followed.fork_open_block()
+            block = followed.copy_open_block()
             forced = tuple[Transaction, ...]()
         else:
             assert self._block_after_forced is not None, "the forced transactions were executed before index 0 is built"
             block, forced = self._block_after_forced
             assert block.attributes is not None
             if live.is_dev_chain and not block.attributes.is_on_demand:  # a flush starts the flashblock again
-                block = block.fork()
+                block = block.copy()
         fault_points.diverge_if_armed(block.state.delta_balance)
         return FlashblockBuilder(
             build.payload_id,
@@ -258,11 +258,13 @@ class CandidateBuilder:
                     if (frame := announcer.next_frame()) is not None:
                         self._on_candidate(frame)
                     await asyncio.sleep(0)
-                case SealStep() if required_tx and all(each.hash != required_tx for each in builder.packer.included):
+                case AssembleStep() if required_tx and all(
+                    each.hash != required_tx for each in builder.packer.included
+                ):
                     self._on_event(BuildFailedEvent(build.payload_id, build.index))
                     return
-                case SealStep():
-                    self._seal(builder, pacer)
+                case AssembleStep():
+                    self._assemble(builder, pacer)
                     self._on_event(CandidateBuiltEvent(build.payload_id, build.index))
                 case SleepStep(until_s):
                     await asyncio.sleep(max(0.0, until_s - began_s))
@@ -297,17 +299,17 @@ class CandidateBuilder:
         cpu_time = self._platform.cpu_time  # so that a busy machine does not shrink the flashblock
         began_s = cpu_time()
         exhausted = builder.run(until_s, deadline_s)
-        pacer.record_fill(cpu_time() - began_s, exhausted=exhausted, unsealed=builder.has_unsealed_changes)
+        pacer.record_fill(cpu_time() - began_s, exhausted=exhausted, unassembled=builder.has_unassembled_changes)
 
-    def _seal(self, builder: FlashblockBuilder, pacer: BuildPacer) -> None:
+    def _assemble(self, builder: FlashblockBuilder, pacer: BuildPacer) -> None:
         now = self._platform.schedule_time
         began_s = now()
-        built = builder.seal()
+        built = builder.assemble()
         observe_with_gauge(self._metrics, "state_root_calculation_duration", now() - began_s)
         body = builder.run_marked(lambda: encode_body(built.flashblock))
         ended_s = now()
-        pacer.record_seal(began_s, ended_s)
-        took_s = pacer.executed_s + pacer.sealing_s
+        pacer.record_assembly(began_s, ended_s)
+        took_s = pacer.executed_s + pacer.assembling_s
         fees = builder.packer.fees
         record_candidate(self._metrics, took_s, None if self._candidate is None else fees - self._candidate.fees)
         self._candidate = Candidate(built, body, ended_s, took_s, pacer.executed_s, fees, builder)

@@ -93,7 +93,7 @@ def observe_with_gauge(metrics: UpstreamMetrics, name: str, value: float) -> Non
 
 
 def record_candidate(metrics: UpstreamMetrics, took_s: float, fee_improvement: int | None) -> None:
-    """Record a sealed candidate. `fee_improvement` is its gain in wei over the previous one, or None for the first."""
+    """Record a candidate. `fee_improvement` is its gain in wei over the previous one, or None for the first."""
     metrics.observe("continuous_build_duration", took_s)
     metrics.count("continuous_candidates_evaluated")
     if fee_improvement is not None:

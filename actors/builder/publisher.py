@@ -59,7 +59,9 @@ class FlashblockPublisher:
             return False  # already adopted (no_tx_pool), or the chain has passed this block and pruned it
         if flashblock.base is not None and executor.header_and_state(flashblock.base.parent_hash) is None:
             return False  # a rewind has discarded the parent
-        executor.adopt(flashblock.payload_id, flashblock, built.sealed, built.working, transactions=built.transactions)
+        executor.adopt(
+            flashblock.payload_id, flashblock, built.assembled, built.working, transactions=built.transactions
+        )
         self._block_hashes[flashblock.index] = flashblock.diff.block_hash
         return True
 
@@ -99,7 +101,7 @@ class FlashblockPublisher:
 
     def _to_traced_frame(self, candidate: Candidate, parent_hash: bytes, hashes: list[bytes]) -> FlashblockFrame:
         flashblock = candidate.built.flashblock
-        ended_s = candidate.sealed_s
+        ended_s = candidate.assembled_s
         began_s = ended_s - candidate.took_s
         quiet = flashblock.whole and not any(transaction.is_signed for transaction in candidate.built.transactions)
         trace = self._live.build_trace.on_built(

@@ -123,7 +123,7 @@ class FlashblockSource:
         followed = self._live.executor.followed_block(payload_id)
         if followed is None or followed.last_index < 0:
             raise UnknownPayload(payload_id.hex())
-        sealed = followed.sealed()
+        sealed = followed.assembled()
         envelope = envelope_from_block(sealed.block, sealed.receipts)
         if ending is not None:
             flashblocks = sum(1 for frame in self.publisher.published if frame.index)

@@ -61,7 +61,7 @@ def warm_up(chain: Chain, platform: Platform = REAL_PLATFORM) -> None:
     try:
         block = OpenBlock.start(chain.spec, head.header, head.state, attributes)
         block.append(deposit)
-        block.seal()
+        block.assemble()
     except ExecutionError:
         pass  # the block only serves to load the modules
 

@@ -40,11 +40,13 @@ async def build_fallback_flashblock(
             opened = base_flashblock()
             built = opened if isinstance(opened, BuiltFlashblock) else await _fill_and_seal(opened, clock)
         else:
-            builder = create_flashblock_builder(live, payload_id, index, followed.fork_open_block())
+            builder = create_flashblock_builder(live, payload_id, index, followed.copy_open_block())
             if index == 1:  # early enough in the block to afford a delay
                 await run_long_running(builder)
             built = await _fill_and_seal(builder, clock)
-        live.executor.adopt(payload_id, built.flashblock, built.sealed, built.working, transactions=built.transactions)
+        live.executor.adopt(
+            payload_id, built.flashblock, built.assembled, built.working, transactions=built.transactions
+        )
         return built.flashblock
 
 
@@ -77,4 +79,4 @@ async def _fill_and_seal(builder: FlashblockBuilder, clock: Callable[[], float])
     while not exhausted and clock() < deadline_s:
         exhausted = builder.run(clock() + SLICE_S, deadline_s)
         await asyncio.sleep(0)
-    return builder.seal()
+    return builder.assemble()

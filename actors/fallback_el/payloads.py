@@ -11,6 +11,7 @@ from flashblocks.actors.fallback_el.fallback_building import (
     create_flashblock_builder,
     run_long_running,
 )
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.builder.flashblock_builder import (
     BuiltFlashblock,
     FlashblockBuilder,
@@ -43,7 +44,7 @@ class BlockBuild:
         self.base_flashblock = build_base_flashblock(opened, payload_id, attributes.transactions)
         self._flashblocks = [self.base_flashblock.flashblock]
         self._flashblock_builder: FlashblockBuilder | None = None
-        self.block = opened.fork()
+        self.block = opened.copy()
         self.uses_pool = not attributes.no_tx_pool
         self.task: asyncio.Task[None] | None = None
         self._long_running_lock = asyncio.Lock()
@@ -106,17 +107,17 @@ class BlockBuild:
         self._flashblock_builder = builder
         return builder
 
-    def sealed(self) -> BuiltBlock:
-        """Return the block so far, sealed."""
-        self.flashblocks()  # seals the latest transactions in a way that attributes a crash to them
-        return self.block.seal()
+    def assembled(self) -> BuiltBlock:
+        """Return the block so far."""
+        self.flashblocks()  # assembles the latest transactions in a way that attributes a crash to them
+        return self.block.assemble()
 
     def flashblocks(self) -> list[Flashblock]:
         """Return the block so far as flashblocks: index 0 with the forced transactions, then those from the pool."""
         builder = self._flashblock_builder
         self._flashblock_builder = None
         if builder is not None and builder.packer.included:
-            self._flashblocks.append(builder.seal().flashblock)
+            self._flashblocks.append(builder.assemble().flashblock)
         return self._flashblocks
 
 
@@ -159,17 +160,17 @@ class SingleFlashblockBuild:
         """Do nothing: this build has no background work."""
 
     def final_fill(self) -> None:
-        """Fill the block from the pool for a short period and seal it, just before the payload is returned."""
+        """Fill the block from the pool for a short period and assemble it, just before the payload is returned."""
         builder = self._flashblock_builder or self.base_flashblock
         builder.refresh_transactions()
         until_s = self._live.platform.monotonic() + FINAL_FILL_S
         builder.run(until_s, until_s + FINAL_FILL_S)  # a transaction started in time may finish
-        self._built = builder.seal()
+        self._built = builder.assemble()
 
-    def sealed(self) -> BuiltBlock:
-        """Return the sealed block."""
+    def assembled(self) -> BuiltBlock:
+        """Return the assembled block."""
         assert self._built is not None, "final_fill was called first"
-        return self._built.sealed
+        return self._built.assembled
 
     def flashblocks(self) -> list[Flashblock]:
         """Return the block's single flashblock."""
@@ -194,6 +195,7 @@ class FallbackPayloadSource:
         while len(self._builds) >= BUILDS_MAX:
             self._stop_build(next(iter(self._builds)))
         self._builds[payload_id] = build
+        self._live.build_trace.on_block_requested(CALLER.get().traceparent)
         if isinstance(build, BlockBuild) and build.uses_pool:
             build.task = asyncio.get_running_loop().create_task(build.fill())
 
@@ -202,7 +204,7 @@ class FallbackPayloadSource:
         build = self._builds.get(payload_id)
         if build is not None and build.uses_pool:
             await build.run_long_running()
-        sealed = self._finish(payload_id).sealed()
+        sealed = self._finish(payload_id).assembled()
         return envelope_from_block(sealed.block, sealed.receipts)
 
     def flashblocks(self, payload_id: bytes) -> list[Flashblock]:

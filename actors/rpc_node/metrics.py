@@ -1,4 +1,4 @@
-"""Metrics of the rpc-node's follower, under the upstream Flashblocks node's names where it has an equivalent."""
+"""Metrics of the rpc-node's driver, under the upstream Flashblocks node's names where it has an equivalent."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ COUNTERS = (
 )
 
 
-class FollowerMetrics:
-    """Counters and gauges of one follower. `upstream` holds those named exactly as in the upstream node.
+class DriverMetrics:
+    """Counters and gauges of one driver. `upstream` holds those named exactly as in the upstream node.
 
     The gauges call the given functions on each scrape. `snapshot` returns the newest pending block.
     """

@@ -7,7 +7,7 @@ paid for decoding the transaction and recovering its sender.
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.actors.rpc_node.send_pacer import SendPacer
 from flashblocks.execution.pool.load_shedding import (
     BUSY_MESSAGE,
@@ -27,15 +27,15 @@ WAITING_S_MAX = 60.0  # a transaction that waits longer is stuck for another rea
 class OverloadGuard:
     """Tracks the admitted transactions until they are included, and rejects new ones while that takes too long."""
 
-    def __init__(self, follower: PreconfFollower, pacer: SendPacer, now: Callable[[], float]) -> None:
-        self._follower = follower
+    def __init__(self, driver: PendingDriver, pacer: SendPacer, now: Callable[[], float]) -> None:
+        self._driver = driver
         self._pacer = pacer
         self._now = now
         self._shedder = LoadShedder()
         self._held = HeldTransactions()
         self._waiting = SentTransactions(seconds_max=WAITING_S_MAX)
         self._forwarding_s = 0.0  # of the latest transaction
-        follower.listeners.append(self._on_update)
+        driver.listeners.append(self._on_update)
 
     def check_undecoded(self, raw: bytes, client_ip: str) -> None:
         """Raise RpcError if the transaction can be rejected without decoding it."""
@@ -107,7 +107,7 @@ class OverloadGuard:
 
     def _next_nonce(self, transaction: Transaction) -> int:
         """Return the sender's next nonce in the pending state, or the transaction's own if that is unknown."""
-        state = (self._follower.pending() or self._follower.chain.head).state
+        state = (self._driver.pending() or self._driver.chain.head).state
         if state is None or (state.is_forked and state.stored_account(transaction.sender) is None):
             return transaction.nonce
         return state.nonce(transaction.sender)

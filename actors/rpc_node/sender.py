@@ -16,7 +16,7 @@ from flashblocks.actors.links.jsonrpc.caller import CALLER, EARLIER_CALLS
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
-from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.actors.rpc_node.forwarder import TransactionForwarder
 from flashblocks.actors.rpc_node.inclusion_waiters import InclusionWaiters
 from flashblocks.actors.rpc_node.overload import OverloadGuard
@@ -64,7 +64,7 @@ class RpcSender:
     def __init__(
         self,
         view: ChainView,
-        follower: PreconfFollower,
+        driver: PendingDriver,
         sent: SentTransactions,
         ingress_urls: Sequence[str],
         peers: ExecutionPeers,
@@ -83,7 +83,7 @@ class RpcSender:
         self._receipt_s_max = receipt_s_max
         self._trusted_proxies = trusted_proxies
         self._view = view
-        self._follower = follower
+        self._driver = driver
         self._sent = sent
         self._publish = publish
         self._trace = trace
@@ -93,19 +93,19 @@ class RpcSender:
             peers,
             sent,
             self._is_executable,
-            follower.forwarded_era,
+            driver.forwarded_era,
             self._on_dropped,
             secret,
             log,
             platform,
         )
         self._pacer = SendPacer()
-        self._overload = OverloadGuard(follower, self._pacer, platform.monotonic)
-        self._lookup = PoolLookup(sent, self._ingresses, peers, follower.dev_chain_position)
+        self._overload = OverloadGuard(driver, self._pacer, platform.monotonic)
+        self._lookup = PoolLookup(sent, self._ingresses, peers, driver.dev_chain_position)
         self._waiters = InclusionWaiters()
         self._forwarding: dict[tuple[bytes, int], asyncio.Event] = {}  # by sender and nonce
         self._nonce_queried_at = OrderedDict[bytes, float]()  # account → time of its last nonce query
-        follower.listeners.append(self._on_update)
+        driver.listeners.append(self._on_update)
 
     def methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name."""
@@ -287,7 +287,7 @@ class RpcSender:
 
     def _is_executable(self, transaction: Transaction) -> bool:
         """Return whether the sender has the transaction's nonce, and the funds for its gas and value, at `pending`."""
-        state = (self._follower.pending() or self._view.chain.head).state
+        state = (self._driver.pending() or self._view.chain.head).state
         account = None if state is None else state.stored_account(transaction.sender)
         cost = transaction.gas_limit * transaction.max_fee_per_gas + transaction.value
         return account is not None and account.nonce == transaction.nonce and account.balance >= cost
@@ -309,7 +309,7 @@ class RpcSender:
 
     def _on_update(self, update: ChainUpdate) -> None:
         if isinstance(update, HeadChanged):
-            if self._follower.forwarded_era() == UNKNOWN_ERA:  # a development chain drops them
+            if self._driver.forwarded_era() == UNKNOWN_ERA:  # a development chain drops them
                 self._forwarder.on_discarded(tx for block in reversed(update.removed) for tx in block.transactions)
             for block in update.added:
                 self._sent.on_sealed(block.transactions)

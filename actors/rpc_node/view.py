@@ -13,7 +13,7 @@ from collections.abc import Callable, Container
 from flashblocks.actors.execution.rpc.historical_states import HistoricalStateReader
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.links.jsonrpc.caller import CALLER
-from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import BlockId
@@ -46,19 +46,19 @@ class PreconfView(ChainView):
 
     def __init__(
         self,
-        follower: PreconfFollower,
+        driver: PendingDriver,
         past: HistoricalStateReader | None,
         seen: Callable[[WorldState], WorldState],
         trusted_proxies: Container[str],
         block_time_s: int,
     ) -> None:
-        super().__init__(follower.chain, past, seen)
-        self._follower = follower
+        super().__init__(driver.chain, past, seen)
+        self._driver = driver
         self._block_time_s = block_time_s
         self._trusted_proxies = trusted_proxies
         self._watermarks = ReceiptWatermarks()
         self._head_changed: asyncio.Future[None] | None = None
-        follower.listeners.append(self._on_update)
+        driver.listeners.append(self._on_update)
 
     async def find_block(self, name: BlockId) -> RpcBlock | None:
         """Return the block for a tag, number or hash, waiting for its seal if the caller has a receipt from it."""
@@ -76,7 +76,7 @@ class PreconfView(ChainView):
 
         Many libraries read the latest block between an estimate and its send, and so wait for the seal.
         """
-        pending = self._follower.pending()
+        pending = self._driver.pending()
         if pending is None or header.number != pending.number or self._watermark() is None:
             return None
         return header_after(self.spec, pending, self._block_time_s)
@@ -86,7 +86,7 @@ class PreconfView(ChainView):
         sealed = self.chain.find_transaction(tx_hash)
         if sealed is not None:
             return sealed
-        pending = self._follower.pending()
+        pending = self._driver.pending()
         position = None if pending is None else pending.find(tx_hash)
         if pending is not None and position is not None:
             return pending, position
@@ -97,7 +97,7 @@ class PreconfView(ChainView):
         """Return whether the open block or a sealed one has the transaction; in that order, to survive a concurrent
         seal.
         """
-        pending = self._follower.pending()
+        pending = self._driver.pending()
         return (pending is not None and pending.find(transaction.hash) is not None) or super().is_included(transaction)
 
     def find_transaction_for_caller(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
@@ -118,7 +118,7 @@ class PreconfView(ChainView):
         started_at = loop.time()
         while True:
             head = self.chain.head
-            pending = self._follower.pending_on(head)
+            pending = self._driver.pending_on(head)
             prefix = None if pending is None else BlockPrefix(pending.number, len(pending.transactions))
             match resolver(name, head.number, prefix, self._watermark()):
                 case UseSealedBlock(number):

@@ -75,7 +75,7 @@ class CommitLog:
 
     def watch_rpc_node(self, name: str, node: Any) -> None:
         """Record the rewinds that a new rpc-node process receives."""
-        machine = node.follower.machine
+        machine = node.driver.machine
         machine.on_rewind = partial(self._on_rewind, name, machine.on_rewind)
 
     def epoch_received_by(self, process: object) -> int:

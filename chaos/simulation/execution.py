@@ -232,7 +232,7 @@ class ExecutionLayer:
         slots = self._network.slots
         return {
             **{name: each.client.live.chain for name in self._clients if (each := slots[name].component)},
-            **{name: each.follower.chain for name in RPC_NODES if (each := slots[name].component)},
+            **{name: each.driver.chain for name in RPC_NODES if (each := slots[name].component)},
         }
 
     def with_damaged_blocks(self) -> Iterator[str]:

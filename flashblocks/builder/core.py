@@ -51,7 +51,7 @@ class BuilderCore:
         self._resolved: list[bytes] = []
         self.phase = JobPhase.IDLE
         self.has_candidate = False
-        """Whether the flashblock being built has a sealed candidate."""
+        """Whether the flashblock being built has an assembled candidate."""
         self.failed = False
         """Whether building the flashblock failed. It is retried at its trigger."""
         self.payload_id = b""

@@ -1,9 +1,9 @@
 """Attribute a client's crashes to the transactions that it was building with, so that none can crash it forever.
 
-While a transaction is executed or sealed, its hash is in the *marker*, a buffer that outlives the process. An exception
-or a fatal signal in that work is a *crash*. A death without such evidence is a *kill*, which is usually not the
-transaction's fault. Kills count only until the transaction completes, and less for one that may run for long, because
-an unrelated kill is likely to hit it.
+While a transaction is executed or assembled, its hash is in the *marker*, a buffer that outlives the process. An
+exception or a fatal signal in that work is a *crash*. A death without such evidence is a *kill*, which is usually not
+the transaction's fault. Kills count only until the transaction completes, and less for one that may run for long,
+because an unrelated kill is likely to hit it.
 """
 
 from collections.abc import Callable, Container, Sequence

@@ -39,13 +39,13 @@ REIMPORT_BYTES_MAX = 32 * 1024
 
 @dataclass(frozen=True, slots=True)
 class BuiltFlashblock:
-    """A sealed flashblock. ``working`` is the open block positioned after it, to be forked for the next one.
+    """An assembled flashblock. ``working`` is the open block positioned after it, to be copied for the next one.
 
     If ``working`` is None, the open block is reconstructed when the next flashblock starts.
     """
 
     flashblock: Flashblock
-    sealed: BuiltBlock
+    assembled: BuiltBlock
     working: OpenBlock | None
     transactions: tuple[Transaction, ...]
     counts: Counter[str] = field(default_factory=Counter)
@@ -98,10 +98,10 @@ class OpenBlockExecutor:
         return outcome
 
     def _append_suspect(self, ranked: RankedTransaction) -> Executed | Unexecutable:
-        """Append the transaction, then seal and encode it on trial, so that a crash in those steps is its own."""
+        """Append the transaction, then assemble and encode it on trial, so that a crash in those steps is its own."""
         outcome = self._append(ranked)
         if isinstance(outcome, Executed):
-            encode_body(_seal(self.block, TRIAL_PAYLOAD_ID, 1, self.block.transaction_count - 1, ()).flashblock)
+            encode_body(_assemble(self.block, TRIAL_PAYLOAD_ID, 1, self.block.transaction_count - 1, ()).flashblock)
         return outcome
 
     def _append(self, ranked: RankedTransaction) -> Executed | Unexecutable:
@@ -134,7 +134,7 @@ class OpenBlockExecutor:
 
 def build_base_flashblock(block: OpenBlock, payload_id: bytes, forced: tuple[bytes, ...]) -> BuiltFlashblock:
     """Build index 0, which contains only the attributes' forced transactions. Raises InvalidAttributes."""
-    return _seal(block, payload_id, 0, 0, execute_forced(block, forced))
+    return _assemble(block, payload_id, 0, 0, execute_forced(block, forced))
 
 
 def execute_forced(block: OpenBlock, forced: tuple[bytes, ...]) -> tuple[Transaction, ...]:
@@ -151,15 +151,15 @@ def execute_forced(block: OpenBlock, forced: tuple[bytes, ...]) -> tuple[Transac
 
 
 class FlashblockBuilder:
-    """Builds one flashblock incrementally between two triggers. The last sealed version is the candidate.
+    """Builds one flashblock incrementally between two triggers. The last assembled version is the candidate.
 
     The flashblock is index 1 or later, or the only one of a single-flashblock block. In that case it also contains
     ``forced``, the forced transactions already executed in ``block``.
 
-    ``refresh_transactions`` snapshots the pool, ``run`` executes transactions from that snapshot, ``seal`` creates a
-    candidate, and ``freeze`` returns it without anything executed since. ``run`` skips long-running transactions, which
-    need more than a flashblock interval. If the flashblock may be late, ``run_long_running`` goes first and runs one of
-    them without a deadline.
+    ``refresh_transactions`` snapshots the pool, ``run`` executes transactions from that snapshot, ``assemble`` creates
+    a candidate, and ``freeze`` returns it without anything executed since. ``run`` skips long-running transactions,
+    which need more than a flashblock interval. If the flashblock may be late, ``run_long_running`` goes first and runs
+    one of them without a deadline.
     """
 
     def __init__(
@@ -194,16 +194,16 @@ class FlashblockBuilder:
         )
         self._import_fork_state()
         self.candidate: BuiltFlashblock | None = None
-        self._sealed_count = 0
-        self._sealed_mark: BlockCheckpoint | None = block.checkpoint()
-        self._order_pinned = False  # a long-running transaction is included: higher tips no longer reorder sealed ones
+        self._assembled_count = 0
+        self._assembled_mark: BlockCheckpoint | None = block.checkpoint()
+        self._order_pinned = False  # after a long-running transaction, higher tips no longer reorder assembled ones
         self._dropped_reported = self._timed_out_reported = 0  # entries already reported to the pool
 
     @property
-    def has_unsealed_changes(self) -> bool:
-        """Whether there is no candidate yet, or the block has changed since it was sealed."""
-        sealed = self.candidate is not None and self._sealed_mark is not None
-        return not sealed or len(self.packer.included) != self._sealed_count
+    def has_unassembled_changes(self) -> bool:
+        """Whether there is no candidate yet, or the block has changed since it was assembled."""
+        assembled = self.candidate is not None and self._assembled_mark is not None
+        return not assembled or len(self.packer.included) != self._assembled_count
 
     @property
     def transactions(self) -> tuple[Transaction, ...]:
@@ -222,12 +222,12 @@ class FlashblockBuilder:
             # Import at once: a slot that depends on this block's hash or randomness is of no use in the next block.
             packer.rollback_to(0)
             self._import_fork_state()
-            self._sealed_mark = None
+            self._assembled_mark = None
         self._rollback_to(self._first_withdrawn())
         if packer.included:
             insert_at = self._first_outbid()
             if self._order_pinned:
-                insert_at = max(insert_at, self._sealed_count, 1)  # avoid re-executing the long-running transaction
+                insert_at = max(insert_at, self._assembled_count, 1)  # avoid re-executing the long-running transaction
             self._rollback_to(insert_at)
         packer.best = self._best_transactions()
 
@@ -290,19 +290,21 @@ class FlashblockBuilder:
                 self._pool.drop_permanently(ranked.hash, reason)
         self._dropped_reported = len(dropped)
 
-    def seal(self) -> BuiltFlashblock:
-        """Seal the current transactions, even if there are none, as the new candidate."""
+    def assemble(self) -> BuiltFlashblock:
+        """Assemble the current transactions, even if there are none, as the new candidate."""
         packer = self.packer
         transactions = self.transactions
         counts = Counter(packer.counts)
         try:
             self.candidate = self.run_marked(
-                partial(_seal, self._block, self.payload_id, self.index, self._first_transaction, transactions, counts)
+                partial(
+                    _assemble, self._block, self.payload_id, self.index, self._first_transaction, transactions, counts
+                )
             )
         except BaseException:
             packer.rollback_to(0)  # a fallback EL survives the exception, and continues with this block
             raise
-        self._sealed_count, self._sealed_mark = len(packer.included), self._block.checkpoint()
+        self._assembled_count, self._assembled_mark = len(packer.included), self._block.checkpoint()
         return self.candidate
 
     def run_marked(self, work: Callable[[], T]) -> T:
@@ -310,13 +312,13 @@ class FlashblockBuilder:
         return self._guard.run_marked([ranked.transaction for ranked in self.packer.included], work)
 
     def freeze(self) -> BuiltFlashblock | None:
-        """Roll the block back to the candidate and return the candidate, or None before the first ``seal``."""
+        """Roll the block back to the candidate and return the candidate, or None before the first ``assemble``."""
         if self.candidate is None:
             return None
-        if self._sealed_mark is None:
+        if self._assembled_mark is None:
             return replace(self.candidate, working=None)
-        if len(self.packer.included) > self._sealed_count:
-            self._block.rollback(self._sealed_mark)
+        if len(self.packer.included) > self._assembled_count:
+            self._block.rollback(self._assembled_mark)
         return self.candidate
 
     def _import_fork_state(self) -> None:
@@ -346,8 +348,8 @@ class FlashblockBuilder:
         return MergedBestTransactions(best, RankedQueue(waiting), block.base_fee)
 
     def _rollback_to(self, count: int) -> None:
-        if count < self._sealed_count:
-            self._sealed_mark = None  # the candidate stays valid, but the open block no longer extends it
+        if count < self._assembled_count:
+            self._assembled_mark = None  # the candidate stays valid, but the open block no longer extends it
         self.packer.rollback_to(count)
 
     def _first_withdrawn(self) -> int:
@@ -388,7 +390,7 @@ def size_of_receipt(receipt: Receipt) -> int:
     return RECEIPT_BYTES + logs
 
 
-def _seal(
+def _assemble(
     block: OpenBlock,
     payload_id: bytes,
     index: int,
@@ -396,9 +398,9 @@ def _seal(
     transactions: tuple[Transaction, ...],
     counts: Counter[str] | None = None,
 ) -> BuiltFlashblock:
-    sealed = block.seal()
-    flashblock = build_flashblock(payload_id, index, sealed, block.new_account_balances(), first)
-    return BuiltFlashblock(flashblock, sealed, block, transactions, counts or Counter())
+    assembled = block.assemble()
+    flashblock = build_flashblock(payload_id, index, assembled, block.new_account_balances(), first)
+    return BuiltFlashblock(flashblock, assembled, block, transactions, counts or Counter())
 
 
 def _nonce_of(block: OpenBlock, pool: TransactionPool, sender: bytes) -> int:

@@ -1,7 +1,7 @@
 """Pace the work between two triggers, so that a candidate is ready at the next one. Times are seconds.
 
 Building at the trigger, or once and timed to end there, would make the flashblock late whenever that one build is slow.
-Instead the candidate grows in short passes from the previous publication on. It is sealed once in between, so that
+Instead the candidate grows in short passes from the previous publication on. It is assembled once in between, so that
 there always is one, and again just before the trigger, when nearly all of its transactions are already executed.
 
 The execution time per flashblock is bounded, because the validator must re-execute it before it can be committed. If a
@@ -22,10 +22,10 @@ CATCH_UP_FILL_S = 0.100
 """A block this late is catching up. It gets longer to fill: transactions have queued, and empty blocks gain nothing."""
 SCAN_PAUSE_S_MIN = 0.025  # between two scans of a pool that keeps changing
 SCAN_PAUSE_FACTOR = 4  # pause this many times a scan's duration before the next scan
-SEAL_EVERY_S = 0.090
+ASSEMBLE_EVERY_S = 0.090
 MARGIN_S = 0.002
-RESEAL_DELAY_S_MAX = 0.004  # if sealing again would be later than this, the older candidate is published
-INITIAL_SEAL_COST_S = 0.005
+REASSEMBLY_DELAY_S_MAX = 0.004  # if assembling again would be later than this, the older candidate is published
+INITIAL_ASSEMBLY_COST_S = 0.005
 INITIAL_PASS_COST_S = 0.003
 PASS_COST_S_MAX = 0.020
 COST_DECAY = 0.9
@@ -48,8 +48,8 @@ class FillStep(msgspec.Struct, frozen=True):
     rescan: bool
 
 
-class SealStep(msgspec.Struct, frozen=True):
-    """Seal the current transactions as the candidate."""
+class AssembleStep(msgspec.Struct, frozen=True):
+    """Assemble the current transactions as the candidate."""
 
 
 class SleepStep(msgspec.Struct, frozen=True):
@@ -62,19 +62,19 @@ class DoneStep(msgspec.Struct, frozen=True):
     """Stop: the candidate is final."""
 
 
-PacerStep = FillStep | SealStep | SleepStep | DoneStep
+PacerStep = FillStep | AssembleStep | SleepStep | DoneStep
 
 
 class CostEstimates:
-    """Estimated durations of sealing and of a fill pass, as slowly decaying maxima."""
+    """Estimated durations of assembling and of a fill pass, as slowly decaying maxima."""
 
     def __init__(self) -> None:
-        self.seal_s = INITIAL_SEAL_COST_S
+        self.assembly_s = INITIAL_ASSEMBLY_COST_S
         self.pass_s = INITIAL_PASS_COST_S
 
-    def record_seal(self, took_s: float) -> None:
-        """Record the duration of one sealing."""
-        self.seal_s = max(took_s, COST_DECAY * self.seal_s)
+    def record_assembly(self, took_s: float) -> None:
+        """Record the duration of one assembly."""
+        self.assembly_s = max(took_s, COST_DECAY * self.assembly_s)
 
     def record_pass(self, took_s: float) -> None:
         """Record the duration of one pool scan plus the execution that followed it."""
@@ -105,7 +105,7 @@ class ExecutionAllowance:
 
 
 class BuildPacer:
-    """Schedules the scanning, filling and sealing of one flashblock until its trigger at ``due_s``."""
+    """Schedules the scanning, filling and assembling of one flashblock until its trigger at ``due_s``."""
 
     def __init__(
         self, began_s: float, due_s: float, allowance_s: float, costs: CostEstimates, *, last: bool = False
@@ -119,37 +119,37 @@ class BuildPacer:
         self._began_s = began_s
         self._is_overdue = due_s <= began_s
         self._scan_at_s = began_s + (FIRST_SCAN_DELAY_S if due_s - began_s > 2 * FIRST_SCAN_DELAY_S else 0.0)
-        self._sealed_at_s = began_s
+        self._assembled_at_s = began_s
         self._pass_s = 0.0
-        self.sealed_any = False
-        self.has_unsealed_changes = True  # the first candidate may be empty, but there must be one
-        self.executed_s = self.sealing_s = 0.0
+        self.assembled_any = False
+        self.has_unassembled_changes = True  # the first candidate may be empty, but there must be one
+        self.executed_s = self.assembling_s = 0.0
 
     @property
     def freeze_s(self) -> float:
-        """The time at which the final sealing must start."""
+        """The time at which the final assembly must start."""
         fill_s = CATCH_UP_FILL_S if self._due_s <= self._began_s - CATCH_UP_LAG_S else FILL_S_MIN
-        return max(self._due_s - self._costs.seal_s - MARGIN_S, self._began_s + fill_s)
+        return max(self._due_s - self._costs.assembly_s - MARGIN_S, self._began_s + fill_s)
 
     def next_step(self, now_s: float, revision: int) -> PacerStep:
         """Return the next step. ``revision`` is the pool's change counter."""
         if now_s >= self.freeze_s:
-            late = now_s + self._costs.seal_s > self._due_s + RESEAL_DELAY_S_MAX
-            return SealStep() if self.has_unsealed_changes and not (late and self.sealed_any) else DoneStep()
+            late = now_s + self._costs.assembly_s > self._due_s + REASSEMBLY_DELAY_S_MAX
+            return AssembleStep() if self.has_unassembled_changes and not (late and self.assembled_any) else DoneStep()
         left_s = self._allowance_s - self.executed_s
         if now_s + left_s <= now_s:
             left_s = 0.0  # also if it is below the clock's resolution: no work would fit, and the loop would spin
         if self._is_overdue and self._revision >= 0 and (self._exhausted or left_s <= 0):
-            return SealStep() if self.has_unsealed_changes else DoneStep()
+            return AssembleStep() if self.has_unassembled_changes else DoneStep()
         rescan = revision != self._revision and now_s >= min(self._scan_at_s, self._last_scan_s)
         if (rescan or not self._exhausted) and left_s > 0:
             stop_s = min(self.freeze_s, now_s + left_s)
             # One long transaction may run until the freeze, except in the last flashblock: validation needs that time.
             deadline_s = stop_s if self.last else self.freeze_s
             return FillStep(min(now_s + SLICE_S, stop_s), deadline_s, rescan)
-        if self.has_unsealed_changes and now_s >= self._sealed_at_s + SEAL_EVERY_S:
-            return SealStep()
-        return SleepStep(min(self._next_scan_s(now_s, revision, left_s), self._next_seal_s(), self.freeze_s))
+        if self.has_unassembled_changes and now_s >= self._assembled_at_s + ASSEMBLE_EVERY_S:
+            return AssembleStep()
+        return SleepStep(min(self._next_scan_s(now_s, revision, left_s), self._next_assembly_s(), self.freeze_s))
 
     @property
     def _last_scan_s(self) -> float:
@@ -162,8 +162,8 @@ class BuildPacer:
         scan_s = self._scan_at_s if revision != self._revision else now_s + SCAN_PAUSE_S_MIN
         return min(scan_s, self._last_scan_s) if now_s < self._last_scan_s else scan_s
 
-    def _next_seal_s(self) -> float:
-        return self._sealed_at_s + SEAL_EVERY_S if self.has_unsealed_changes else self.freeze_s
+    def _next_assembly_s(self) -> float:
+        return self._assembled_at_s + ASSEMBLE_EVERY_S if self.has_unassembled_changes else self.freeze_s
 
     def record_scan(self, began_s: float, ended_s: float, revision: int) -> None:
         """Record a pool scan at this revision. An expensive scan postpones the next one."""
@@ -171,19 +171,19 @@ class BuildPacer:
         self._pass_s = ended_s - began_s
         self._scan_at_s = ended_s + max(SCAN_PAUSE_S_MIN, SCAN_PAUSE_FACTOR * (ended_s - began_s))
 
-    def record_fill(self, took_s: float, *, exhausted: bool, unsealed: bool) -> None:
+    def record_fill(self, took_s: float, *, exhausted: bool, unassembled: bool) -> None:
         """Record a fill pass: whether it ran out of transactions, and whether the candidate is now outdated."""
         self.executed_s += took_s
         self._pass_s += took_s
         self._exhausted = exhausted
         if exhausted:
             self._costs.record_pass(self._pass_s)
-        self.has_unsealed_changes = unsealed or not self.sealed_any
+        self.has_unassembled_changes = unassembled or not self.assembled_any
 
-    def record_seal(self, began_s: float, ended_s: float) -> None:
-        """Record that a candidate was sealed."""
-        self._costs.record_seal(ended_s - began_s)
-        self.sealing_s += ended_s - began_s
-        self.sealed_any = True
-        self.has_unsealed_changes = False
-        self._sealed_at_s = ended_s
+    def record_assembly(self, began_s: float, ended_s: float) -> None:
+        """Record that a candidate was assembled."""
+        self._costs.record_assembly(ended_s - began_s)
+        self.assembling_s += ended_s - began_s
+        self.assembled_any = True
+        self.has_unassembled_changes = False
+        self._assembled_at_s = ended_s

@@ -105,7 +105,7 @@ def rebuild_block(fixture: BlockFixture, sub_blocks: int = 1) -> Header:
             block.append(tx)
         at = end
         try:
-            sealed = block.seal()
+            sealed = block.assemble()
         except MissingState:
             # A witness covers only the complete block. If a slot is cleared and set again, an intermediate root may
             # need a trie node that the witness lacks.

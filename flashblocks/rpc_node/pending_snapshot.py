@@ -28,7 +28,7 @@ class PendingSnapshot:
     )
 
     def __init__(self, followed: FollowedBlock, index: int, before: "PendingSnapshot | None" = None) -> None:
-        sealed = followed.sealed(index)
+        sealed = followed.assembled(index)
         self.payload_id: bytes = followed.payload_id
         self.index: int = index
         self.header: Header = sealed.header

@@ -33,11 +33,11 @@ def build(open_block, block_payload_id, deposit, pool, guard):
     budget = flashblock_budget(BlockLimits(gas_limit=140_000_000), 1, 1)
 
     def build():
-        block = base.working.fork()
+        block = base.working.copy()
         builder = FlashblockBuilder(block_payload_id, 1, block, pool, BundlePool(), budget, lambda: 0.0, guard=guard)
         builder.refresh_transactions()
         builder.run(NEVER, NEVER)
-        return list(builder.seal().transactions)
+        return list(builder.assemble().transactions)
 
     return build
 
@@ -54,7 +54,7 @@ def fail_after(monkeypatch, method, transaction, error):
     monkeypatch.setattr(OpenBlock, method, failing)
 
 
-@pytest.mark.parametrize("method", ["append", "seal"])
+@pytest.mark.parametrize("method", ["append", "assemble"])
 @pytest.mark.parametrize("error", [OSError, BaseException])
 def test_only_the_crashing_transaction_is_dropped(build, pool, transactions, monkeypatch, method, error):
     first, crashing, last = transactions

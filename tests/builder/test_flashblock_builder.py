@@ -68,7 +68,7 @@ def new_builder(
     share: FlashblockBudget = FULL_BUDGET,
 ) -> FlashblockBuilder:
     assert after.working is not None
-    block = after.working.fork()
+    block = after.working.copy()
     return FlashblockBuilder(
         after.flashblock.payload_id, index, block, pool, bundles or BundlePool(), share, SteppingClock()
     )
@@ -77,7 +77,7 @@ def new_builder(
 def fill_and_seal(builder: FlashblockBuilder) -> BuiltFlashblock:
     builder.refresh_transactions()
     assert builder.run(NEVER, NEVER)
-    builder.seal()
+    builder.assemble()
     built = builder.freeze()
     assert built is not None
     return built
@@ -118,10 +118,10 @@ def test_every_flashblock_prefix_passes_validation(
     assert [len(each.flashblock.diff.transactions) for each in built] == [1, 1, 2, 3, 4]
     for each in built:
         result = validator.apply(each.flashblock)
-        assert (result.status, result.block_hash) == ("VALID", each.sealed.header.hash)
+        assert (result.status, result.block_hash) == ("VALID", each.assembled.header.hash)
     whole = assemble([each.flashblock for each in built]).payload
-    assert whole.block_hash == built[-1].sealed.header.hash
-    assert whole.transactions == built[-1].sealed.transactions
+    assert whole.block_hash == built[-1].assembled.header.hash
+    assert whole.transactions == built[-1].assembled.transactions
 
 
 def test_an_empty_pool_gives_an_empty_flashblock(
@@ -164,7 +164,7 @@ def test_order_does_not_depend_on_arrival_within_a_flashblock(base, pool, sign, 
             pool.add(sign(account, nonce, tip=tip), now=0)
         builder.refresh_transactions()
         builder.run(NEVER, NEVER)
-        builder.seal()
+        builder.assemble()
     assert tips(builder.freeze()) == tips(fill_and_seal(new_builder(base, pool))) == order
 
 
@@ -223,7 +223,7 @@ def test_transaction_running_past_the_deadline_is_rolled_back(
     builder._clock = builder.executor._clock = SteppingClock(step_s=0.001)
     builder.refresh_transactions()
     builder.run(NEVER, deadline_s=0.02)
-    built = builder.seal()
+    built = builder.assemble()
     assert len(builder.executor.timed_out) == 1
     assert all(tx.to != SPINS for tx in built.transactions)
 
@@ -247,7 +247,7 @@ def test_long_running_transaction_times_out_once_then_runs_without_deadline(
     assert candidate is not None and candidate.hash == long.hash
     second.run_long_running(candidate)
     assert second.next_long_running() is None
-    second.seal()
+    second.assemble()
     pool.add(sign(2, 0, tip=99), now=0)
     last = fill_and_seal(second)
     assert last.transactions[0].hash == long.hash, "a higher tip does not reorder the long-running transaction"
@@ -365,13 +365,13 @@ def test_candidate_is_reordered_when_a_higher_tip_arrives(
     for account, tip in ((0, 10), (1, 30)):
         pool.add(sign(account, 0, tip=tip), now=0)
     fill(builder)
-    assert tips(builder.seal()) == [30, 10]
+    assert tips(builder.assemble()) == [30, 10]
     pool.add(sign(2, 0, tip=5), now=0)
     fill(builder)
     pool.add(sign(3, 0, tip=20), now=0)
     pool.add(sign(1, 1, tip=40), now=0)
     fill(builder)
-    built = builder.seal()
+    built = builder.assemble()
     assert tips(built) == [30, 40, 20, 10, 5], "by tip, each sender's by nonce"
     assert built.flashblock == fill_and_seal(new_builder(base, pool)).flashblock, (
         "as if everything had been there from the start"
@@ -389,10 +389,10 @@ def test_transaction_dropped_by_operator_leaves_the_candidate(
         pool.add(each, now=0)
     builder = new_builder(base, pool)
     fill(builder)
-    assert builder.seal().transactions == (first, stuck, last)
+    assert builder.assemble().transactions == (first, stuck, last)
     pool.drop_by_operator((stuck.hash,))
     fill(builder)
-    assert builder.seal().transactions == (first, last)
+    assert builder.assemble().transactions == (first, last)
     built = builder.freeze()
     assert built is not None and built.flashblock == fill_and_seal(new_builder(base, pool)).flashblock
 
@@ -403,16 +403,18 @@ def test_freeze_excludes_transactions_executed_after_the_last_seal(
     builder = new_builder(base, pool)
     pool.add(sign(0, 0), now=0)
     fill(builder)
-    builder.seal()
-    assert not builder.has_unsealed_changes
+    builder.assemble()
+    assert not builder.has_unassembled_changes
     pool.add(sign(1, 0), now=0)
     fill(builder)
-    assert builder.has_unsealed_changes
+    assert builder.has_unassembled_changes
     built = builder.freeze()
     assert built is not None
     assert built.working is not None
     assert len(built.transactions) == 1
-    assert built.working.transaction_count == len(built.sealed.transactions) == 2, "the deposit and the first transfer"
+    assert built.working.transaction_count == len(built.assembled.transactions) == 2, (
+        "the deposit and the first transfer"
+    )
     second = fill_and_seal(new_builder(built, pool, 2))
     assert len(second.transactions) == 1
     statuses = [validator.apply(each.flashblock).status for each in (base, built, second)]
@@ -425,7 +427,7 @@ def test_freeze_after_reordering_returns_candidate_without_open_block(
     builder = new_builder(base, pool)
     pool.add(sign(0, 0, tip=1), now=0)
     fill(builder)
-    builder.seal()
+    builder.assemble()
     pool.add(sign(1, 0, tip=2), now=0)
     fill(builder)
     built = builder.freeze()
@@ -444,4 +446,4 @@ def test_transaction_that_does_not_fit_causes_no_reexecution_on_refresh(
     pool.add(sign(2, 0, tip=1), now=0)
     fill(builder)
     assert builder.packer.counts["payload_num_tx_simulated"] == simulated + 1
-    assert len(builder.seal().transactions) == 2
+    assert len(builder.assemble().transactions) == 2

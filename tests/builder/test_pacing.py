@@ -4,21 +4,21 @@ from hypothesis import strategies as st
 
 from flashblocks.builder.pacing import (
     ALLOWANCE_S_MIN,
+    ASSEMBLE_EVERY_S,
     CATCH_UP_FILL_S,
     FILL_S_MIN,
     FIRST_SCAN_DELAY_S,
     MARGIN_S,
-    RESEAL_DELAY_S_MAX,
+    REASSEMBLY_DELAY_S_MAX,
     SCAN_PAUSE_S_MIN,
-    SEAL_EVERY_S,
     SLICE_S,
+    AssembleStep,
     BuildPacer,
     CostEstimates,
     DoneStep,
     ExecutionAllowance,
     FillStep,
     PacerStep,
-    SealStep,
     SleepStep,
 )
 from flashblocks.builder.schedule import FlashblockTiming
@@ -31,11 +31,11 @@ class FakeBuildLoop:
     """A simulated build loop with fixed costs for a transaction, a pool scan and a sealing."""
 
     def __init__(
-        self, pacer: BuildPacer, transaction_s: float = 0.0005, seal_s: float = 0.004, look_s: float = 0.0001
+        self, pacer: BuildPacer, transaction_s: float = 0.0005, assembly_s: float = 0.004, look_s: float = 0.0001
     ) -> None:
         self.pacer = pacer
         self.transaction_s = transaction_s
-        self.seal_s = seal_s
+        self.assembly_s = assembly_s
         self.scan_s = look_s
         self.now = 0.0
         self.arrived = self.included = self.sealed = 0
@@ -54,11 +54,11 @@ class FakeBuildLoop:
             match work:
                 case FillStep():
                     self.fill(work)
-                case SealStep():
+                case AssembleStep():
                     began = self.now
-                    self.now += self.seal_s
+                    self.now += self.assembly_s
                     self.sealed = self.included
-                    self.pacer.record_seal(began, self.now)
+                    self.pacer.record_assembly(began, self.now)
                 case SleepStep(until):
                     assert until > self.now, "the pacer must not busy-loop"
                     self.now = until
@@ -76,7 +76,7 @@ class FakeBuildLoop:
             self.included += 1
             self.now += self.transaction_s
         exhausted = self.included == self.scanned
-        self.pacer.record_fill(self.now - before, exhausted=exhausted, unsealed=self.included != self.sealed)
+        self.pacer.record_fill(self.now - before, exhausted=exhausted, unassembled=self.included != self.sealed)
 
 
 def new_pacer(due_s: float = DUE, allowance_s: float = ALLOWANCE, last: bool = False) -> BuildPacer:
@@ -93,16 +93,16 @@ def test_arrivals_are_included_and_sealed_just_before_the_trigger() -> None:
 def test_without_transactions_there_is_one_candidate_and_hardly_any_work() -> None:
     loop = FakeBuildLoop(new_pacer())
     loop.run([])
-    assert sum(isinstance(work, SealStep) for work in loop.log) == 1
+    assert sum(isinstance(work, AssembleStep) for work in loop.log) == 1
     assert len(loop.log) < 20
 
 
 def test_there_is_a_candidate_long_before_the_trigger() -> None:
     loop = FakeBuildLoop(new_pacer())
     loop.run([0.0])
-    first = next(at for at, work in enumerate(loop.log) if isinstance(work, SealStep))
+    first = next(at for at, work in enumerate(loop.log) if isinstance(work, AssembleStep))
     assert first < len(loop.log) - 1
-    assert loop.pacer.sealed_any
+    assert loop.pacer.assembled_any
 
 
 def test_overdue_block_takes_queued_transactions_and_seals_immediately() -> None:
@@ -125,7 +125,7 @@ def test_fills_in_slices_and_pauses_between_scans() -> None:
     work = pacer.next_step(0.05, 1)
     assert work == FillStep(0.05 + SLICE_S, pacer.freeze_s, rescan=True)
     pacer.record_scan(0.05, 0.051, 1)
-    pacer.record_fill(0.003, exhausted=True, unsealed=True)
+    pacer.record_fill(0.003, exhausted=True, unassembled=True)
     step = pacer.next_step(0.055, 2)
     assert isinstance(step, SleepStep)
     assert step.until_s == pytest.approx(0.051 + SCAN_PAUSE_S_MIN)
@@ -134,18 +134,18 @@ def test_fills_in_slices_and_pauses_between_scans() -> None:
 def test_allowance_below_clock_resolution_counts_as_exhausted() -> None:
     pacer = new_pacer(allowance_s=0.04)
     pacer.record_scan(0.07, 0.07, 1)
-    pacer.record_fill(0.039999999999999994, exhausted=False, unsealed=False)
-    pacer.record_seal(0.07, 0.071)
+    pacer.record_fill(0.039999999999999994, exhausted=False, unassembled=False)
+    pacer.record_assembly(0.07, 0.071)
     assert pacer.next_step(0.0763, 1) == SleepStep(pacer.freeze_s)
 
 
 def test_expensive_scan_is_repeated_less_often() -> None:
     pacer = new_pacer(due_s=2.0)
     pacer.record_scan(0.05, 0.07, 1)
-    pacer.record_fill(0.0, exhausted=True, unsealed=False)
+    pacer.record_fill(0.0, exhausted=True, unassembled=False)
     step = pacer.next_step(0.08, 2)
     assert isinstance(step, SleepStep)
-    assert step.until_s == pytest.approx(min(0.07 + 4 * 0.02, SEAL_EVERY_S))
+    assert step.until_s == pytest.approx(min(0.07 + 4 * 0.02, ASSEMBLE_EVERY_S))
 
 
 def test_under_any_load_execution_stays_within_the_allowance_and_the_candidate_is_on_time() -> None:
@@ -160,30 +160,32 @@ def test_under_any_load_execution_stays_within_the_allowance_and_the_candidate_i
 @given(
     arrivals=st.lists(st.floats(0, DUE), max_size=60),
     transaction_s=st.floats(0.0001, 0.02),
-    seal_s=st.floats(0.0005, 0.03),
+    assembly_s=st.floats(0.0005, 0.03),
     look_s=st.floats(0.00005, 0.01),
     last=st.booleans(),
 )
 @settings(max_examples=200, deadline=None)
 def test_candidate_is_at_most_one_step_late_for_any_costs(
-    arrivals: list[float], transaction_s: float, seal_s: float, look_s: float, last: bool
+    arrivals: list[float], transaction_s: float, assembly_s: float, look_s: float, last: bool
 ) -> None:
-    loop = FakeBuildLoop(new_pacer(allowance_s=0.04 if last else ALLOWANCE, last=last), transaction_s, seal_s, look_s)
+    loop = FakeBuildLoop(
+        new_pacer(allowance_s=0.04 if last else ALLOWANCE, last=last), transaction_s, assembly_s, look_s
+    )
     ended = loop.run(sorted(arrivals))
-    assert loop.pacer.sealed_any
-    assert ended <= DUE + max(seal_s, look_s + transaction_s) + RESEAL_DELAY_S_MAX
+    assert loop.pacer.assembled_any
+    assert ended <= DUE + max(assembly_s, look_s + transaction_s) + REASSEMBLY_DELAY_S_MAX
     assert loop.pacer.executed_s <= (0.04 if last else ALLOWANCE) + SLICE_S + transaction_s
     assert len(loop.log) < 400, "the pacer must not busy-loop"
 
 
-def test_keeps_older_candidate_when_resealing_would_be_late() -> None:
+def test_keeps_older_candidate_when_reassembling_would_be_late() -> None:
     pacer = new_pacer()
     pacer.record_scan(0.08, 0.08, 0)
-    assert pacer.next_step(SEAL_EVERY_S, 0) == SealStep()
-    pacer.record_seal(SEAL_EVERY_S, SEAL_EVERY_S + 0.004)
+    assert pacer.next_step(ASSEMBLE_EVERY_S, 0) == AssembleStep()
+    pacer.record_assembly(ASSEMBLE_EVERY_S, ASSEMBLE_EVERY_S + 0.004)
     pacer.record_scan(0.15, 0.15, 1)
-    pacer.record_fill(0.001, exhausted=True, unsealed=True)
-    assert pacer.next_step(DUE - 0.006, 1) == SealStep()
+    pacer.record_fill(0.001, exhausted=True, unassembled=True)
+    assert pacer.next_step(DUE - 0.006, 1) == AssembleStep()
     assert pacer.next_step(DUE + 0.001, 1) == DoneStep()
 
 
@@ -196,14 +198,14 @@ def test_late_start_gives_non_empty_block_with_little_extra_delay(due_s: float) 
 
 
 def test_first_candidate_is_sealed_however_late() -> None:
-    assert new_pacer().next_step(DUE + 1.0, 0) == SealStep()
+    assert new_pacer().next_step(DUE + 1.0, 0) == AssembleStep()
 
 
 def test_seal_cost_estimate_advances_the_freeze_and_decays() -> None:
     costs = CostEstimates()
-    costs.record_seal(0.030)
+    costs.record_assembly(0.030)
     assert BuildPacer(0.0, DUE, ALLOWANCE, costs).freeze_s == pytest.approx(DUE - 0.030 - MARGIN_S)
-    costs.record_seal(0.001)
+    costs.record_assembly(0.001)
     assert BuildPacer(0.0, DUE, ALLOWANCE, costs).freeze_s == pytest.approx(DUE - 0.027 - MARGIN_S)
 
 

@@ -61,7 +61,7 @@ def test_key_in_place_of_its_file_is_not_printed(stack, capsys):
 @pytest.mark.extended
 def test_loads_a_node_without_a_stream_within_the_stated_cost(stack, key_file, capsys):
     def balance():
-        return stack.run_on_loop(lambda: stack.node.follower.chain.head.state.balance(TEST_ACCOUNTS[0].address))
+        return stack.run_on_loop(lambda: stack.node.driver.chain.head.state.balance(TEST_ACCOUNTS[0].address))
 
     before = balance()
     assert main(["load", "--rpc", stack.url, "--key-file", str(key_file), "--burst", "5", "--json"]) == 0

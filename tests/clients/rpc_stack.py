@@ -97,7 +97,7 @@ class RpcStack:
                 self.node = node
                 self.url = node.server.url
                 self.ws_url = f"ws://127.0.0.1:{node.server.port}"
-                await until(lambda: node.follower.pending() is not None, "the node has a pending block")
+                await until(lambda: node.driver.pending() is not None, "the node has a pending block")
                 self._ready.set()
                 await asyncio.wait(
                     [*tasks, asyncio.create_task(self._stop.wait())], return_when=asyncio.FIRST_COMPLETED

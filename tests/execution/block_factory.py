@@ -108,7 +108,7 @@ class BlockFactory:
         working = OpenBlock.start(self.spec, parent, state, attributes)
         for raw in (*attributes.transactions, *transactions):
             working.append(raw)
-        return working.seal()
+        return working.assemble()
 
     def blocks(self, count: int, *, randao: int = 7) -> list[Block]:
         """Build `count` consecutive blocks after genesis, with one transfer in each."""
@@ -134,5 +134,5 @@ class BlockFactory:
             before = working.transaction_count
             for raw in piece:
                 working.append(raw)
-            built.append(build_flashblock(name, index, working.seal(), working.new_account_balances(), before))
+            built.append(build_flashblock(name, index, working.assemble(), working.new_account_balances(), before))
         return built

@@ -97,7 +97,7 @@ class DenimChain:
         return block
 
     def add_block(self, step_ms=200, **fields):
-        sealed = self.open_block(self.time_ms + step_ms, **fields).seal()
+        sealed = self.open_block(self.time_ms + step_ms, **fields).assemble()
         execute_block(self.chain.spec, self.chain.head, self.chain.state, sealed.block)
         self.chain.head = sealed.header
         self.chain.state = sealed.state
@@ -198,7 +198,7 @@ def test_rejects_invalid_base_time_deposit(denim, wrong):
 
 
 def test_block_without_base_time_deposit_is_invalid(denim):
-    block = denim.open_block(denim.time_ms + 200, second=b"").seal().block
+    block = denim.open_block(denim.time_ms + 200, second=b"").assemble().block
     with pytest.raises(InvalidBlock, match="BaseTime"):
         execute_block(denim.chain.spec, denim.chain.head, denim.chain.state, block)
 

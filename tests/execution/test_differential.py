@@ -280,7 +280,7 @@ def run_ours(
             found.append(block.append(raw).consensus_rlp())
         except InvalidTransaction:
             found.append("invalid")
-    sealed = block.seal()
+    sealed = block.assemble()
     return (found, sealed.header.state_root), sealed.header
 
 

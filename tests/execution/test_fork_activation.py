@@ -96,7 +96,7 @@ def build_block(chain: Any, raws: list[bytes], pieces: int) -> tuple[BuiltBlock,
         for raw in raws[at:end]:
             block.append(raw)
         at = end
-        seals.append(block.seal())
+        seals.append(block.assemble())
     return seals[-1], seals
 
 

@@ -165,7 +165,7 @@ def recorded_block(request: pytest.FixtureRequest, new_chain: Any, tmp_path: Pat
     block = OpenBlock.start(chain.spec, chain.head, chain.state, attributes)
     for raw in raws:
         block.append(raw)
-    sealed = block.seal()
+    sealed = block.assemble()
     return fixture_file(tmp_path / "block.json.gz", chain, raws, attributes, sealed.header.hash), sealed
 
 
@@ -223,7 +223,7 @@ def test_replays_empty_and_deposit_only_blocks(new_chain: Any, tmp_path: Path) -
         block = OpenBlock.start(chain.spec, chain.head, chain.state, attributes)
         for raw in transactions:
             block.append(raw)
-        expected = block.seal().header.hash
+        expected = block.assemble().header.hash
         path = fixture_file(tmp_path / "block.json.gz", chain, transactions, attributes, expected)
         for engine in (rebuild_block, build_stock):
             assert replay_file(path, 10, build=engine).hash_match
@@ -267,7 +267,7 @@ def minimal_fixture(path: Path, chain: Any, raws: list[bytes]) -> Path:
     block = OpenBlock.start(chain.spec, chain.head, state, attributes)
     for raw in raws:
         block.append(raw)
-    fixture_file(path, chain, raws, attributes, block.seal().header.hash)
+    fixture_file(path, chain, raws, attributes, block.assemble().header.hash)
     vector = json.loads(gzip.decompress(path.read_bytes()))
     assert len(witness.read) < len(vector["witness"])
     vector["witness"] = {key.hex(): "0x" + value.hex() for key, value in witness.read.items()}
@@ -294,16 +294,16 @@ def test_skips_intermediate_root_missing_from_witness(
     toggles = [chain.send(account, STORE, data=bytes(32), gas_limit=100_000) for account in (1, 2, 1, 2)]
     path = minimal_fixture(tmp_path / "block.json.gz", chain, [chain.l1_deposit(), *toggles])
     missed = []
-    seal = OpenBlock.seal
+    assemble = OpenBlock.assemble
 
     def counting(block: OpenBlock) -> Any:
         try:
-            return seal(block)
+            return assemble(block)
         except MissingState:
             missed.append(block.transaction_count)
             raise
 
-    monkeypatch.setattr(OpenBlock, "seal", counting)
+    monkeypatch.setattr(OpenBlock, "assemble", counting)
     for pieces in (1, 2, 5):
         assert replay_file(path, pieces).hash_match, pieces
     assert missed == [2, 2, 4]

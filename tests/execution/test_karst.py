@@ -128,12 +128,12 @@ def test_activation_block_allows_only_deposits(new_chain: Any) -> None:
     with pytest.raises(InvalidTransaction, match="deposits only"):
         block.append(raw)
     block.append(chain.deposit(RECIPIENT, RECIPIENT, mint=0, value=0, gas=50_000))
-    execute_block(chain.spec, chain.head, chain.state, block.seal().block)
+    execute_block(chain.spec, chain.head, chain.state, block.assemble().block)
     chain.spec, karst = as_jovian, chain.spec
     block = chain.open()
     block.append(raw)
     with pytest.raises(InvalidBlock, match=r"could not apply tx 1: .* deposits only"):
-        execute_block(karst, chain.head, chain.state, block.seal().block)
+        execute_block(karst, chain.head, chain.state, block.assemble().block)
     chain.spec = karst
-    chain.advance(chain.open().seal())
+    chain.advance(chain.open().assemble())
     assert chain.open().append(raw).status == 1

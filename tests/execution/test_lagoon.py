@@ -55,10 +55,10 @@ def build_block(
     block.expect_refunds(refunds)
     for raw in (chain.l1_deposit(), *raws):
         block.append(raw)
-    sealed = block.seal()
+    sealed = block.assemble()
     if post_exec is None:
         block.append(encode_post_exec(block.number, refunds))
-        return block.seal()
+        return block.assemble()
     return msgspec.structs.replace(sealed, transactions=(*sealed.transactions, post_exec))
 
 
@@ -101,7 +101,7 @@ def test_refund_moves_from_fee_vaults_to_sender(lagoon: Any) -> None:
     block = build_block(lagoon, {2: refund}, raws)
     for raw in raws:
         plain.append(raw)
-    without = plain.seal()
+    without = plain.assemble()
     base_fee = without.header.base_fee_per_gas
     price = without.receipts[2].effective_gas_price
     operator = refund * 2_000_000 * 100
@@ -132,7 +132,7 @@ def test_settlement_matches_specification_example(lagoon: Any) -> None:
     plain = lagoon.open()
     block = build_block(lagoon, {1: 2_100}, [raw])
     assert (plain.append(raw).gas_used, block.receipts[1].gas_used) == (50_000, 47_900)
-    without = plain.seal()
+    without = plain.assemble()
     paid = (TEST_ACCOUNTS[1].address, SEQUENCER_FEE_VAULT, BASE_FEE_VAULT, OPERATOR_FEE_VAULT)
     changes = [block.state.balance(address) - without.state.balance(address) for address in paid]
     assert changes == [6_301_470_000, -4_200_000_000, -2_100_000_000, -1_470_000]
@@ -199,7 +199,7 @@ def test_block_followed_without_refunds_is_reexecuted(lagoon: Any) -> None:
         before = working.transaction_count
         for raw in piece:
             working.append(raw)
-        flashblock = build_flashblock(bytes(8), index, working.seal(), working.new_account_balances(), before)
+        flashblock = build_flashblock(bytes(8), index, working.assemble(), working.new_account_balances(), before)
         assert executor.apply(flashblock).status == "VALID"
     for refunds in ({1: 500}, {3: 500}):
         block = build_block(lagoon, refunds, raws)
@@ -263,7 +263,7 @@ def test_subblocks_may_revise_earlier_refunds(lagoon: Any) -> None:
             block.append(raw)
         if refunds:
             block.append(encode_post_exec(1, refunds))
-        sealed = block.seal()
+        sealed = block.assemble()
         flashblock = build_flashblock(bytes(8), index, sealed, block.new_account_balances(), len(published))
         assert (flashblock.diff.transactions, flashblock.diff.post_exec_tx is not None) == (tuple(piece), bool(refunds))
         assert decode_body(encode_body(flashblock)) == flashblock == decode_json(encode_json(flashblock))

@@ -120,9 +120,9 @@ def compare(new_chain: Any, fork: str, seed: int, count: int) -> None:
         accepted += 1
         assert receipt.consensus_rlp() == stock.append(raw).encode()
         if index % 10 == 0:
-            assert fast.seal().header == stock.seal()
+            assert fast.assemble().header == stock.seal()
     assert accepted > count // 3
-    assert fast.seal().header == stock.seal()
+    assert fast.assemble().header == stock.seal()
 
 
 @pytest.mark.extended

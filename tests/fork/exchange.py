@@ -62,7 +62,7 @@ def live_exchange(**options: Any) -> Exchange:
         opened = chain.open()
         receipts = [opened.append(raw) for raw in transactions]
         assert all(receipt.status for receipt in receipts)
-        blocks.append(opened.seal())
+        blocks.append(opened.assemble())
         chain.advance(blocks[-1])
         emitters.extend(log.address for receipt in receipts for log in receipt.logs)
         return [str(Web3.to_checksum_address(one.contract_address or bytes(20))) for one in receipts]

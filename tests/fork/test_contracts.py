@@ -55,7 +55,7 @@ def live_contracts() -> tuple[Chain, FakeEndpoint, list[bytes]]:
             authorization = sign_authorization(TEST_ACCOUNTS[DELEGATED].private_key, chain.spec.chain_id, STORE, 0)
             block.append(chain.send(4, None, data=b"", gas_limit=100_000))
             block.append(chain.send(4, STORE, kind=4, authorization_list=[authorization], gas_limit=200_000))
-        chain.advance(block.seal())
+        chain.advance(block.assemble())
         hashes.append(chain.head.hash)
     live = FakeEndpoint(chain.spec.chain_id, chain.head, chain.state, decode_l1_info(chain.l1_deposit()))
     return chain, live, hashes

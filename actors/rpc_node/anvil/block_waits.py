@@ -7,7 +7,7 @@ from typing import Any
 
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.anvil.arguments import parse_quantity
-from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.execution.rpc.serialization import block_time_ms
 from flashblocks.rpc_node.chain_updates import ChainUpdate, HeadChanged
 from flashblocks.rpc_node.unsupported_methods import NEEDS_DEV_CHAIN, UNSUPPORTED_METHODS
@@ -22,10 +22,10 @@ BLOCK_S_MAX = 30.0
 class RpcBlockWaits:
     """The mining methods of a chain that produces blocks on a schedule: they wait for blocks."""
 
-    def __init__(self, follower: PreconfFollower) -> None:
-        self._follower = follower
+    def __init__(self, driver: PendingDriver) -> None:
+        self._driver = driver
         self._head_changed = asyncio.Event()
-        follower.listeners.append(self._on_update)
+        driver.listeners.append(self._on_update)
 
     def methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name."""
@@ -42,13 +42,13 @@ class RpcBlockWaits:
         # Hardhat always names an interval of 1, also for a single block.
         if interval is not None and parse_quantity(interval, "interval") > (1 if count <= 1 else 0):
             raise RpcError(SERVER_ERROR, f"an interval {NEEDS_DEV_CHAIN}")
-        head = self._follower.chain.head
+        head = self._driver.chain.head
         limit = MINED_BLOCKS_MAX * (BLOCKS_IN_TWO_SECONDS if block_time_ms(head) is not None else 1)
         if count > limit:
             raise RpcError(SERVER_ERROR, f"mining more than {limit} blocks at a time {NEEDS_DEV_CHAIN}")
         wanted = head.number + count
         try:
-            while self._follower.chain.head.number < wanted:
+            while self._driver.chain.head.number < wanted:
                 self._head_changed.clear()
                 async with asyncio.timeout(BLOCK_S_MAX):
                     await self._head_changed.wait()

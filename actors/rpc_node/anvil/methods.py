@@ -17,7 +17,7 @@ from flashblocks.actors.rpc_node.anvil.deposit_injector import DepositInjector
 from flashblocks.actors.rpc_node.anvil.fork_deposits import ForkDeposits
 from flashblocks.actors.rpc_node.anvil.method_table import rejecting_methods, with_aliases
 from flashblocks.actors.rpc_node.anvil.node_info import RpcNodeInfo
-from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.actors.rpc_node.keys import RpcKeys
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.actors.rpc_node.settings import Settings
@@ -34,7 +34,7 @@ class NodeParts(NamedTuple):
     settings: Settings
     secret: Secret | None
     platform: Platform
-    follower: PreconfFollower
+    driver: PendingDriver
     view: PreconfView
     reader: ForkReader | None
     executor: CallExecutor
@@ -58,7 +58,7 @@ class AnvilMethods:
         self._info = RpcNodeInfo(
             node.view, node.reads, None if node.reader is None else node.reader.file, self._snapshots
         )
-        self._waits = RpcBlockWaits(node.follower)
+        self._waits = RpcBlockWaits(node.driver)
 
     def methods(self, others: dict[str, Method]) -> dict[str, Method]:
         """Return the node's other handlers with the test methods added, under all of their names."""

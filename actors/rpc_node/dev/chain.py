@@ -30,7 +30,7 @@ class DevChain(AnvilMethods):
         self._sealer = self._injector.sealer = sealer
         self._queues = ClusterQueues(node)
         self._rewind = RpcRewind(node, self._queues, sealer, self._snapshots)
-        self._clock = RpcClock(node.follower, sealer, self._rewind.replace_empty_block)
+        self._clock = RpcClock(node.driver, sealer, self._rewind.replace_empty_block)
         self._miner = RpcMiner(node, self._queues, sealer, self._clock)
         self._pool = RpcPool(node.view, node.reads, node.sent, self._queues, sealer)
 

@@ -9,7 +9,7 @@ from typing import Any
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.anvil.arguments import parse_quantity
 from flashblocks.actors.rpc_node.dev.sealer import Sealer
-from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.execution.rpc.serialization import RpcBlock
 from flashblocks.rpc_node.requested_time import RequestedTime
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
@@ -27,11 +27,11 @@ class RpcClock:
 
     def __init__(
         self,
-        follower: PreconfFollower,
+        driver: PendingDriver,
         sealer: Sealer,
         replace_empty_block: Callable[[int, Sequence[bytes]], Awaitable[bool]],
     ) -> None:
-        self._follower = follower
+        self._driver = driver
         self._sealer = sealer
         self._replace_empty_block = replace_empty_block
         self._lock = asyncio.Lock()
@@ -57,10 +57,10 @@ class RpcClock:
         """evm_setTime: set the clock, in seconds or milliseconds, and return the seconds by which it moves."""
         wanted = parse_quantity(timestamp, "timestamp")
         self._set(wanted // 1000 if wanted > MILLISECONDS_ABOVE else wanted, is_fixed=False)
-        return self._sealer.requested_timestamp() - self._follower.chain.head.header.timestamp
+        return self._sealer.requested_timestamp() - self._driver.chain.head.header.timestamp
 
     def _set(self, wanted: int, *, is_fixed: bool) -> None:
-        head_time = self._follower.chain.head.header.timestamp
+        head_time = self._driver.chain.head.header.timestamp
         if wanted < head_time:
             raise RpcError(INVALID_PARAMS, f"Timestamp error: {wanted} is lower than previous block's timestamp")
         if wanted == head_time and not self._sealer.has_subsecond_blocks:
@@ -70,7 +70,7 @@ class RpcClock:
         self._hold(self._sealer.requested_time.at(wanted, is_fixed=is_fixed))
 
     def _hold(self, requested: RequestedTime) -> None:
-        check_timestamp(requested.next_timestamp(self._follower.chain.head, self._follower.pending()))
+        check_timestamp(requested.next_timestamp(self._driver.chain.head, self._driver.pending()))
         self._sealer.requested_time = requested
 
     async def apply(self) -> RpcBlock | None:
@@ -107,7 +107,7 @@ class RpcClock:
         """Return the open block once there is one, or the head if blocks are never open. A new one gets `timestamp`."""
         sealer = self._sealer
         sealer.open_block(timestamp)
-        await sealer.wait_until(lambda: sealer.has_subsecond_blocks or self._follower.pending() is not None)
+        await sealer.wait_until(lambda: sealer.has_subsecond_blocks or self._driver.pending() is not None)
         return sealer.newest_block()
 
     def _take(self) -> tuple[int, bool]:
@@ -121,7 +121,7 @@ class RpcClock:
 
         Deposits cannot join an open block. It must therefore be earlier, or start again with them.
         """
-        chain = self._follower.chain
+        chain = self._driver.chain
         if timestamp > chain.head.header.timestamp + OPEN_BLOCK_LEAD_S_MAX:
             return
         latest = timestamp - 1 if deposits and not self._sealer.has_subsecond_blocks else timestamp

@@ -40,7 +40,7 @@ class ClusterQueues:
         self.ingresses = ClientList(node.settings.ingress_urls, connect)
         self._pools = ClientList(node.settings.execution_urls, connect)
         self._op_nodes = ClientList(node.settings.deposit_urls, connect)
-        node.follower.listeners.append(self._on_update)
+        node.driver.listeners.append(self._on_update)
 
     async def set_urls(self, settings: Settings) -> None:
         """Replace the execution clients and the op-nodes."""

@@ -25,7 +25,7 @@ class RpcMiner:
 
     def __init__(self, node: NodeParts, queues: ClusterQueues, sealer: Sealer, clock: RpcClock) -> None:
         self._is_forked = node.reader is not None
-        self._chain = node.follower.chain
+        self._chain = node.driver.chain
         self._reads = node.reads
         self._sender = node.sender
         self._sent = node.sent

@@ -52,7 +52,7 @@ class RpcRewind:
         self._snapshots = snapshots
         self._fork = None if node.reader is None else node.reader.file
         self._now = node.platform.monotonic
-        self._follower = node.follower
+        self._driver = node.driver
         self._queues = queues
         self._sealer = sealer
         self._lock = asyncio.Lock()
@@ -67,7 +67,7 @@ class RpcRewind:
         A snapshot is a sealed block. So it first seals forced deposits, and an open block that has more than its L1
         attributes.
         """
-        chain = self._follower.chain
+        chain = self._driver.chain
         async with self._lock:
             # Read the queues before the head: whatever leaves them in between is then in the snapshot's block.
             queued, forced = await self._queues.read_with_forced()
@@ -100,7 +100,7 @@ class RpcRewind:
         if options is not None:
             fields = to_object(options, "reset options")
             _check_same_fork(to_object(fields.get("forking") or fields, "forking"), self._fork)
-        chain = self._follower.chain
+        chain = self._driver.chain
         genesis_hash = chain.canonical_hash(chain.genesis_number)
         assert genesis_hash is not None, "every chain keeps its first block"
         async with self._lock:
@@ -111,7 +111,7 @@ class RpcRewind:
         """Start the open block again with this time and these deposits. Return False if it has a user's transaction."""
         async with self._lock:
             queued = await self._queues.read()
-            pending = self._follower.pending()
+            pending = self._driver.pending()
             if pending is None or pending.transaction_count > 1:
                 return False
             head = BlockRef(pending.number - 1, pending.header.parent_hash)
@@ -120,14 +120,14 @@ class RpcRewind:
             return True
 
     def _unsealed(self, queued: QueueContents) -> QueueContents:
-        chain = self._follower.chain
+        chain = self._driver.chain
         unsealed = tuple(raw for raw in queued.transactions if chain.find_transaction(keccak256(raw)) is None)
         return msgspec.structs.replace(queued, transactions=unsealed)
 
     async def _is_unchanged(self, snapshot: EvmSnapshot) -> bool:
         """Return whether the chain and the queues are as a rewind would leave them, as after a test that only reads."""
-        head = self._follower.chain.head
-        pending = self._follower.pending()
+        head = self._driver.chain.head
+        pending = self._driver.pending()
         if pending is None:
             is_fresh = self._sealer.is_paused
         else:
@@ -147,14 +147,14 @@ class RpcRewind:
 
     async def _restore(self, snapshot: EvmSnapshot, reason: str) -> None:
         block = snapshot.block
-        peers = self._follower.peers
+        peers = self._driver.peers
 
         async def commit() -> int:
             epoch = await self._request_rewind(block, reason)
             await _wait_for_all(self._queues.ingresses, partial(_has_ingress_rewound, epoch))
             return epoch
 
-        chain = self._follower.chain
+        chain = self._driver.chain
         if block.number == chain.genesis_number or chain.head.number - block.number > UNCHECKED_BLOCKS_MAX:
             await self._check_rewind(block)
         old_eras = await self._queues.clear(snapshot.queued)
@@ -166,7 +166,7 @@ class RpcRewind:
 
     async def _has_client_rewound(self, first_number: int, client: RpcClient) -> bool:
         block = await client.call("eth_getBlockByNumber", quantity(first_number), False)
-        ours = self._follower.chain.canonical_hash(first_number)
+        ours = self._driver.chain.canonical_hash(first_number)
         return block is None or (ours is not None and block["hash"] == data(ours))
 
     async def _check_rewind(self, block: BlockRef) -> None:
@@ -182,12 +182,12 @@ class RpcRewind:
         """Ask the conductors in turn until the leader commits the rewind, and return the rewind's leader epoch."""
         deadline = self._now() + REWIND_S_MAX
         problem = ""
-        follower = self._follower
-        epoch_before = follower.rewind_epoch
+        driver = self._driver
+        epoch_before = driver.rewind_epoch
         while self._now() < deadline:
             for conductor in self.conductors:
-                if follower.rewind_epoch != epoch_before and follower.chain.head.hash == block.hash:
-                    return follower.rewind_epoch  # committed by a leader that died before it could respond
+                if driver.rewind_epoch != epoch_before and driver.chain.head.hash == block.hash:
+                    return driver.rewind_epoch  # committed by a leader that died before it could respond
                 try:
                     return to_int(
                         await conductor.call("conductor_rewind", quantity(block.number), data(block.hash), reason)

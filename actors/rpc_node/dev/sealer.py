@@ -17,7 +17,7 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.platform import Platform
-from flashblocks.actors.rpc_node.follower import PreconfFollower
+from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.actors.rpc_node.settings import Settings
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.rpc.serialization import RpcBlock, block_time_ms
@@ -55,15 +55,15 @@ class Sealer:
     """
 
     def __init__(
-        self, settings: Settings, follower: PreconfFollower, jwt_secret: Secret | None, platform: Platform
+        self, settings: Settings, driver: PendingDriver, jwt_secret: Secret | None, platform: Platform
     ) -> None:
         def connect(url: str) -> RpcClient:
             return platform.rpc_client(url, jwt_secret=jwt_secret, timeout_s=RESPONSE_S_MAX)
 
         self.requested_time = RequestedTime()
         self.tasks = Tasks()
-        self._follower = follower
-        self._chain = follower.chain
+        self._driver = driver
+        self._chain = driver.chain
         self._clients = {
             SEAL_METHOD: ClientList(settings.deposit_urls, connect),
             FLUSH_METHOD: ClientList(settings.execution_urls, connect),
@@ -74,7 +74,7 @@ class Sealer:
         self._last_request: SealRequest | None = None
         self._leader_head: tuple[int, BlockRef] | None = None  # the era and the head in the latest response
         self._changed = asyncio.Event()
-        follower.listeners.append(self._on_update)
+        driver.listeners.append(self._on_update)
 
     async def close(self) -> None:
         """Stop sending and close the connections."""
@@ -98,24 +98,24 @@ class Sealer:
 
     @property
     def _next_era(self) -> int:
-        return era_for_rewind_count(self._follower.era + 1)
+        return era_for_rewind_count(self._driver.era + 1)
 
     @property
     def is_paused(self) -> bool:
         """Whether the leader, as far as this node knows, waits for a request before it opens the next block."""
         head = self._chain.head
         last = self._last_request
-        if last is None or (last.era, last.number) != (self._follower.era, head.number):
+        if last is None or (last.era, last.number) != (self._driver.era, head.number):
             return False
-        return self._follower.pending() is None and not last.covers(head.number + 1, head.header.timestamp)
+        return self._driver.pending() is None and not last.covers(head.number + 1, head.header.timestamp)
 
     def newest_block(self) -> RpcBlock:
         """Return the open block, or the head if none is open."""
-        return self._follower.pending() or self._chain.head
+        return self._driver.pending() or self._chain.head
 
     def requested_timestamp(self) -> int:
         """Return the timestamp that a client has requested for the next block, or 0."""
-        return self.requested_time.next_timestamp(self._chain.head, self._follower.pending())
+        return self.requested_time.next_timestamp(self._chain.head, self._driver.pending())
 
     def next_header(self, newest: RpcBlock | None = None) -> Header:
         """Return the number, time and fees of the block that a transaction sent now will be in."""
@@ -124,7 +124,7 @@ class Sealer:
     def seal_for_read(self, number: int) -> None:
         """Ask once for a block that a client's read waits for."""
         self._sealed_for_read = number
-        self._request(SealRequest(era=self._follower.era, number=number))
+        self._request(SealRequest(era=self._driver.era, number=number))
 
     def on_raw_sent(self, tx_hash: bytes) -> None:
         """Have a transaction published now if it follows such a read: its client sends one transaction at a time."""
@@ -135,7 +135,7 @@ class Sealer:
 
     def open_block(self, timestamp: int = 0) -> None:
         """End the leader's pause after a seal on demand, so that the next block opens, at `timestamp` if given."""
-        if self._follower.pending() is None and not self.has_subsecond_blocks:
+        if self._driver.pending() is None and not self.has_subsecond_blocks:
             self._request(self.request_for(max(timestamp, self._chain.head.header.timestamp + BLOCK_STEP_S)))
 
     def request_block_for(self, tx_hash: bytes) -> int:
@@ -146,14 +146,14 @@ class Sealer:
         if not self.is_paused or not self._builds_on_demand:
             return 0
         number = self._chain.head.number + 1
-        self._request(SealRequest(era=self._follower.era, number=number, single_flashblock=True, required_tx=tx_hash))
+        self._request(SealRequest(era=self._driver.era, number=number, single_flashblock=True, required_tx=tx_hash))
         return number
 
     async def wait_until_sealed_or_open(self, number: int) -> None:
         """Wait until a requested block is sealed, or the leader has opened an ordinary block in its place."""
 
         def is_sealed_or_open() -> bool:
-            pending = self._follower.pending()
+            pending = self._driver.pending()
             is_open = pending is not None and not pending.header.parent_beacon_root.startswith(ON_DEMAND_PREFIX)
             return is_open or self._chain.head.number >= number
 
@@ -171,14 +171,14 @@ class Sealer:
 
     async def seal_open_block(self) -> None:
         """Seal the open block if it has more than its L1 attributes, so that the head has every receipt."""
-        pending = self._follower.pending()
+        pending = self._driver.pending()
         if pending is not None and pending.transaction_count > 1:
             await self.seal_through(pending.number)
-        await self._follower.wait_until_published()  # a block's transactions are found just before it is the head
+        await self._driver.wait_until_published()  # a block's transactions are found just before it is the head
 
     async def seal_at(self, timestamp: int) -> None:
         """Seal the blocks before this time, and one that has it."""
-        pending = self._follower.pending()
+        pending = self._driver.pending()
         is_too_early = pending is not None and pending.header.timestamp < timestamp
         await self.seal_through(self._chain.head.number + 1 + is_too_early, timestamp)
         if self._chain.head.header.timestamp < timestamp:  # the leader had just opened a block
@@ -188,13 +188,13 @@ class Sealer:
         """Seal the blocks before this time, and return the newest block once it has that time or a later one."""
         if all(client.url in self._without_method for client in self._clients[SEAL_METHOD]):
             raise RpcError(SERVER_ERROR, "external op-nodes cannot change the time; start the chain without them")
-        give_up_at = self._follower.flashblock_count + JUMP_FLASHBLOCKS_MAX
+        give_up_at = self._driver.flashblock_count + JUMP_FLASHBLOCKS_MAX
 
         def has_jumped() -> bool:
             return self.newest_block().header.timestamp >= timestamp
 
         with nullcontext() if has_jumped() else self._requesting(SealRequest(era=0, timestamp=timestamp)):
-            await self.wait_until(lambda: has_jumped() or self._follower.flashblock_count >= give_up_at)
+            await self.wait_until(lambda: has_jumped() or self._driver.flashblock_count >= give_up_at)
         if not has_jumped():
             raise RpcError(SERVER_ERROR, "the leader does not change the time; start its op-node with --rewindable")
         return self.newest_block()
@@ -212,15 +212,15 @@ class Sealer:
         If sealed blocks are dropped, the leader then pauses as after a seal on demand instead of opening a block. The
         next send or mine then needs one commit instead of three.
         """
-        follower = self._follower
+        driver = self._driver
         may_pause = self._builds_on_demand and self._chain.genesis_number < target.number < self._chain.head.number
         request = SealRequest(era=self._next_era, number=target.number)
         self._leader_head = None
 
         def has_followed() -> bool:
-            if follower.rewind_epoch < epoch or self._chain.canonical_hash(target.number) != target.hash:
+            if driver.rewind_epoch < epoch or self._chain.canonical_hash(target.number) != target.hash:
                 return False
-            has_paused = may_pause and self._leader_head == (follower.era, target)
+            has_paused = may_pause and self._leader_head == (driver.era, target)
             return has_paused or self.newest_block().number > target.number
 
         with self._requesting(request, keep_era=True) if may_pause else nullcontext():
@@ -231,7 +231,7 @@ class Sealer:
 
     def request_for(self, timestamp: int) -> SealRequest:
         """Return the request that gives the next block to be opened this timestamp."""
-        return SealRequest(era=self._follower.era, timestamp=timestamp)
+        return SealRequest(era=self._driver.era, timestamp=timestamp)
 
     async def seal_deposit(self, tx_hash: bytes, timestamp: int = 0) -> bool:
         """Seal the block that takes a forced deposit, at `timestamp` if given. Return False if no block takes it."""
@@ -247,7 +247,7 @@ class Sealer:
 
     async def preconfirm(self, tx_hashes: Sequence[bytes], is_dropped: Callable[[bytes], object]) -> int:
         """Have pool transactions published now. Return the number of the last block with any of them, or 0."""
-        give_up_at = self._follower.flashblock_count + INCLUSION_FLASHBLOCKS_MAX
+        give_up_at = self._driver.flashblock_count + INCLUSION_FLASHBLOCKS_MAX
         waiting = list(tx_hashes)
         flushed_on = None
 
@@ -258,22 +258,22 @@ class Sealer:
                 flushed_on = self._chain.head
                 self.open_block()
                 self._broadcast(FLUSH_METHOD, data(waiting[-1]))
-            return not waiting or self._follower.flashblock_count >= give_up_at
+            return not waiting or self._driver.flashblock_count >= give_up_at
 
         await self.wait_until(is_done)
         return max((self._number_of(each) or 0 for each in tx_hashes), default=0)
 
     async def wait_until(self, condition: Callable[[], bool]) -> None:
         """Wait for a condition on the chain. Raise RpcError if the chain stalls or is rewound first."""
-        epoch = self._follower.rewind_epoch
+        epoch = self._driver.rewind_epoch
         while not condition():
             async with _fail_if_stalled():
                 await self._changed.wait()
-            if self._follower.rewind_epoch != epoch:
+            if self._driver.rewind_epoch != epoch:
                 raise RpcError(SERVER_ERROR, "the chain was rewound during this call")
 
     def _number_of(self, tx_hash: bytes) -> int | None:
-        pending = self._follower.pending()
+        pending = self._driver.pending()
         if pending is not None and pending.find(tx_hash) is not None:
             return pending.number
         found = self._chain.find_transaction(tx_hash)
@@ -283,7 +283,7 @@ class Sealer:
     def _requesting(self, request: SealRequest, *, keep_era: bool = False) -> Iterator[None]:
         async def repeat() -> None:
             while True:
-                self._request(request if keep_era else msgspec.structs.replace(request, era=self._follower.era))
+                self._request(request if keep_era else msgspec.structs.replace(request, era=self._driver.era))
                 await asyncio.sleep(REPEAT_S)
 
         task = self.tasks.spawn(repeat(), "seal request")
@@ -303,7 +303,7 @@ class Sealer:
                 self.tasks.spawn(self._send(client, method, parameter), method)
 
     async def _send(self, client: RpcClient, method: str, parameter: Any) -> None:
-        epoch = self._follower.machine.epoch
+        epoch = self._driver.machine.epoch
         try:
             head = await client.call(method, parameter)
         except RpcNoResponse:
@@ -315,8 +315,8 @@ class Sealer:
         if not head:
             return
         block = BlockRef(head["number"], to_bytes(head["hash"], 32))
-        if self._follower.machine.epoch == epoch:  # after a rewind, an open block may have the same hash
-            self._follower.on_sealed(block)
+        if self._driver.machine.epoch == epoch:  # after a rewind, an open block may have the same hash
+            self._driver.on_sealed(block)
         self._leader_head = to_int(parameter["era"]), block
         self._notify()
 

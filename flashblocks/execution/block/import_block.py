@@ -80,7 +80,7 @@ def execute_block(
             raise InvalidBlock(f"could not apply tx {index}: {error}") from error
     if working.needs_base_time_deposit:
         raise InvalidBlock("transactions[1] must be the BaseTime deposit")
-    sealed = working.seal()
+    sealed = working.assemble()
     for field in COMPUTED_FIELDS:
         have = getattr(header, field)
         want = getattr(sealed.header, field)

@@ -1,4 +1,4 @@
-"""A block under construction, which can be sealed after any transaction and then extended further."""
+"""A block under construction, which can be assembled after any transaction and then extended further."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
@@ -78,9 +78,9 @@ class _RunningTotals(msgspec.Struct):
 
 
 class OpenBlock:
-    """A block being built on a parent. Each flashblock appends transactions and seals; the last seal is the block.
+    """A block being built on a parent. Each flashblock appends transactions, and assembles a valid block.
 
-    Each seal hashes only what changed since the previous one. Not thread-safe, but two forks of a block are
+    Each assembly hashes only what changed since the previous one. Not thread-safe, but two copies of a block are
     independent.
     """
 
@@ -114,7 +114,7 @@ class OpenBlock:
         self._transactions: list[bytes] = []
         self._receipts: list[Receipt] = []
         self._totals = _RunningTotals()
-        self._tries = OrderedTrie(), OrderedTrie()  # transactions and receipts, as of the last seal
+        self._tries = OrderedTrie(), OrderedTrie()  # transactions and receipts, as of the last assembly
 
     @staticmethod
     def start(
@@ -323,14 +323,14 @@ class OpenBlock:
     def _import_fork_state(self, tx: Transaction) -> Receipt:
         """Apply a deposit that imports fetched fork state, which later transactions may then access."""
         fetched = decode_import_deposit(tx)
-        self._state = self._state.fork(lambda state: with_fetched_state(state, fetched))
+        self._state = self._state.copy(lambda state: with_fetched_state(state, fetched))
         return self._record_receipt(tx, TransactionOutcome(True, 0, (), b"", None, None, 0, 0, 0), None, 0)
 
     def _edit_state(self, tx: Transaction, edit: StateEdit) -> Receipt:
         """Apply a development chain's state edit. Like any deposit, it is included even if it fails."""
         error = None
         try:
-            self._state = self._state.fork(lambda state: apply_state_edit(state, edit, tx.source_hash), [edit.address])
+            self._state = self._state.copy(lambda state: apply_state_edit(state, edit, tx.source_hash), [edit.address])
         except (InvalidTransaction, StateNotFetched) as failure:
             error = str(failure)
         return self._record_receipt(tx, TransactionOutcome(not error, 0, (), b"", error, None, 0, 0, 0), None, 0)
@@ -405,7 +405,7 @@ class OpenBlock:
         self._receipts.append(receipt)
         return receipt
 
-    def seal(self) -> BuiltBlock:
+    def assemble(self) -> BuiltBlock:
         """Return a valid block of all transactions so far, with its post-state. Appending may continue afterwards."""
         self._extend_tries()
         state = self._state.world_state()
@@ -452,36 +452,36 @@ class OpenBlock:
         """Return the current balance, in wei, of every account written since the block started."""
         return self._state.touched_balances()
 
-    def fork(self) -> "OpenBlock":
-        """Return an independent copy of the block. This costs a seal of the changes since the last seal."""
+    def copy(self) -> "OpenBlock":
+        """Return an independent copy of the block. This costs an assembly of the changes since the last assembly."""
         self._extend_tries()
         other = copy(self)
-        other._state = self._state.fork()
+        other._state = self._state.copy()
         other._transactions, other._receipts = list(self._transactions), list(self._receipts)
         other._totals = copy(self._totals)
         return other
 
     def resume_from(
-        self, sealed: BuiltBlock, transactions: Sequence[Transaction], touched: Iterable[bytes]
+        self, assembled: BuiltBlock, transactions: Sequence[Transaction], touched: Iterable[bytes]
     ) -> "OpenBlock":
-        """Return a copy of this newly opened block advanced to `sealed`, without executing anything.
+        """Return a copy of this newly opened block advanced to `assembled`, without executing anything.
 
         Args:
-            sealed: The same block, as sealed by another node.
-            transactions: The decoded transactions of `sealed`, without a post-exec transaction.
+            assembled: The same block, as assembled by another node.
+            transactions: The decoded transactions of `assembled`, without a post-exec transaction.
             touched: Every account that those transactions wrote.
         """
         count = len(transactions)
         other = copy(self)
-        other._state = self._state.fork(lambda _: sealed.state, touched)
-        other._transactions, other._receipts = list(sealed.transactions[:count]), list(sealed.receipts[:count])
+        other._state = self._state.copy(lambda _: assembled.state, touched)
+        other._transactions, other._receipts = list(assembled.transactions[:count]), list(assembled.receipts[:count])
         paid = [tx for tx in transactions if not tx.is_deposit]
         other._totals = _RunningTotals(
-            gas_used=sealed.header.gas_used,
+            gas_used=assembled.header.gas_used,
             gas_refunded=sum(receipt.gas_refund or 0 for receipt in other._receipts),
-            bloom=int.from_bytes(sealed.header.logs_bloom, "big"),
+            bloom=int.from_bytes(assembled.header.logs_bloom, "big"),
             da_size=sum(l1_gas_used(tx.fee_size) // 16 for tx in paid),
-            da_footprint=sealed.header.blob_gas_used,
+            da_footprint=assembled.header.blob_gas_used,
         )
         return other
 

@@ -106,7 +106,7 @@ class ValidationResult(msgspec.Struct, frozen=True):
 
 def _open_block_after(followed: FollowedBlock, index: int, refunds: Mapping[int, int]) -> OpenBlock:
     """Return an open block positioned after flashblock `index`, with these gas refunds applied (Lagoon)."""
-    working = followed.fork_open_block(index)
+    working = followed.copy_open_block(index)
     try:
         working.expect_refunds(refunds)
     except InvalidTransaction:  # an earlier transaction's refund changed, so everything after it may differ
@@ -330,7 +330,7 @@ class FlashblockExecutor:
                 raise InvalidBlock("the block lacks the transaction that sets its milliseconds")
         except (InvalidTransaction, InvalidBlock):
             return self.chain.import_block(block, decoded)  # hits the same failure and reports it
-        sealed = working.seal()
+        sealed = working.assemble()
         if sealed.header.hash != header.hash:
             return self.chain.import_block(block, decoded)
         self.chain.insert(header, decoded, sealed.receipts, sealed.state)
@@ -438,10 +438,10 @@ class FlashblockExecutor:
         post_exec = flashblock.diff.post_exec_tx
         if flashblock.index and not decoded and post_exec is None:
             last = followed.steps[flashblock.index - 1]
-            if last.sealed is not None and last.working is not None and last.flashblock.diff.post_exec_tx is None:
+            if last.assembled is not None and last.working is not None and last.flashblock.diff.post_exec_tx is None:
                 # An empty flashblock leaves the block as it was, so there is nothing to copy or hash.
-                self._validate(flashblock, last.sealed, last.working, last.working.transaction_count)
-                return FlashblockStep(flashblock, last.sealed, (), last.working)
+                self._validate(flashblock, last.assembled, last.working, last.working.transaction_count)
+                return FlashblockStep(flashblock, last.assembled, (), last.working)
         previous = followed.steps[flashblock.index - 1] if flashblock.index else None
         run, self._candidate = self._candidate, None
         if run is None or post_exec is not None or not run.leads_to(previous, flashblock.diff.transactions):
@@ -452,7 +452,7 @@ class FlashblockExecutor:
         end = working.checkpoint()
         if post_exec is not None:
             working.append(post_exec)
-        sealed = working.seal()
+        sealed = working.assemble()
         if post_exec is not None:  # the next flashblock brings its own post-exec transaction, or none
             working.rollback(end)
         self._validate(flashblock, sealed, working, run.first_position)
@@ -488,7 +488,7 @@ class FlashblockExecutor:
         known = self._followed_prefix(block)
         if known is not None:
             followed, index, count = known
-            return followed.fork_open_block(index), count
+            return followed.copy_open_block(index), count
         header = block.header
         found = self.header_and_state(header.parent_hash)
         assert found is not None, "known_status checked that the parent has its state"

@@ -23,10 +23,10 @@ from flashblocks.wire.flashblock import Flashblock, FlashblockBase
 
 @dataclass(slots=True, eq=False)
 class FlashblockStep:
-    """The block after one more flashblock. `working` is never modified: fork it to continue."""
+    """The block after one more flashblock. `working` is never modified: copy it to continue."""
 
     flashblock: Flashblock
-    sealed: BuiltBlock | None  # None if only a shared outcome is known; see `FollowedBlock.sealed`
+    assembled: BuiltBlock | None  # None if only a shared outcome is known; see `FollowedBlock.assembled`
     transactions: tuple[Transaction, ...] = ()  # of this flashblock only
     working: OpenBlock | None = None
     committed: bool = False
@@ -46,7 +46,7 @@ class FlashblockStep:
     @property
     def block_hash(self) -> bytes:
         """The hash of the block up to and including this flashblock."""
-        return self.flashblock.diff.block_hash if self.sealed is None else self.sealed.header.hash
+        return self.flashblock.diff.block_hash if self.assembled is None else self.assembled.header.hash
 
 
 @dataclass(slots=True)
@@ -90,32 +90,32 @@ class FollowedBlock:
         """Return flashblocks 0..last_index."""
         return [step.flashblock for step in self.steps]
 
-    def sealed(self, index: int = -1) -> BuiltBlock:
-        """Return the sealed block made of flashblocks 0..index (default: all), with its state."""
+    def assembled(self, index: int = -1) -> BuiltBlock:
+        """Return the assembled block made of flashblocks 0..index (default: all), with its state."""
         step = self.steps[index]
-        if step.sealed is None:
+        if step.assembled is None:
             block = self.block(index)
             assert block.state is not None
-            step.sealed = BuiltBlock(block.header, block.state, block.receipts, block.block().transactions)
-        return step.sealed
+            step.assembled = BuiltBlock(block.header, block.state, block.receipts, block.block().transactions)
+        return step.assembled
 
     def block(self, index: int = -1) -> ChainBlock:
         """Return flashblocks 0..index as a `ChainBlock`. Transactions with a shared outcome stay undecoded."""
         index %= len(self.steps)
         step = self.steps[index]
-        if step.sealed is None and step.materialized is None:
+        if step.assembled is None and step.materialized is None:
             self._materialize(index)
         if step.materialized is not None:
             return step.materialized
-        assert step.sealed is not None
-        sealed = step.sealed
+        assert step.assembled is not None
+        assembled = step.assembled
         transactions = self.transactions(index)
-        post_exec = map(decode_transaction, sealed.transactions[len(transactions) :])
-        return ChainBlock(sealed.header, (*transactions, *post_exec), sealed.receipts, sealed.state)
+        post_exec = map(decode_transaction, assembled.transactions[len(transactions) :])
+        return ChainBlock(assembled.header, (*transactions, *post_exec), assembled.receipts, assembled.state)
 
     def header_and_state(self, index: int = -1) -> tuple[Header, WorldState]:
         """Return the header and the state after flashblocks 0..index."""
-        block = self.steps[index].sealed or self.block(index)
+        block = self.steps[index].assembled or self.block(index)
         assert block.state is not None
         return block.header, block.state
 
@@ -127,10 +127,10 @@ class FollowedBlock:
             return steps[-1].materialized.transactions
         return tuple(chain.from_iterable(map(_decoded_transactions, steps)))
 
-    def fork_open_block(self, index: int | None = None) -> OpenBlock:
+    def copy_open_block(self, index: int | None = None) -> OpenBlock:
         """Return a private copy of the open block after `index` (default: the last), for the caller to extend."""
         index = self.last_index if index is None else index
-        return self.start() if index < 0 else self._open_block_at(index).fork()
+        return self.start() if index < 0 else self._open_block_at(index).copy()
 
     def outcome(self, index: int) -> FlashblockOutcome | None:
         """Return the flashblock's outcome for a client that trusts this one.
@@ -138,13 +138,13 @@ class FollowedBlock:
         Returns None if an outcome cannot describe the flashblock completely (post-exec transaction, forked chain).
         """
         step = self.steps[index]
-        sealed = self.sealed(index)
+        assembled = self.assembled(index)
         before = self.header_and_state(index - 1)[1] if index else self.parent_state
-        if step.flashblock.diff.post_exec_tx is not None or sealed.state.is_forked:
+        if step.flashblock.diff.post_exec_tx is not None or assembled.state.is_forked:
             return None
-        receipts = sealed.receipts[len(sealed.receipts) - len(step.transactions) :]
+        receipts = assembled.receipts[len(assembled.receipts) - len(step.transactions) :]
         packed = tuple(map(pack_receipt, receipts))
-        return FlashblockOutcome(sealed.header.rlp(), sealed.state.diff(before), packed, self.hash_before(index))
+        return FlashblockOutcome(assembled.header.rlp(), assembled.state.diff(before), packed, self.hash_before(index))
 
     def hash_before(self, index: int) -> bytes:
         """Return the hash of the block before flashblock `index`; for index 0, the parent's."""
@@ -154,13 +154,13 @@ class FollowedBlock:
         step = self.steps[index]
         if step.working is None:
             balances = step.flashblock.metadata.new_account_balances
-            step.working = self.start().resume_from(self.sealed(index), self.transactions(index), balances)
+            step.working = self.start().resume_from(self.assembled(index), self.transactions(index), balances)
         return step.working
 
     def _materialize(self, index: int) -> None:
         """Apply the shared outcomes up to `index` to the state. If they fail verification, execute everything."""
         known = index
-        while known >= 0 and self.steps[known].sealed is None and self.steps[known].materialized is None:
+        while known >= 0 and self.steps[known].assembled is None and self.steps[known].materialized is None:
             known -= 1
         try:
             self.steps[index].materialized = self._block_from_shared_results(known, index)
@@ -169,7 +169,7 @@ class FollowedBlock:
             block = self.start()
             for tx in self.transactions(index):
                 block.append(tx)
-            self.steps[index].sealed = block.seal()
+            self.steps[index].assembled = block.assemble()
 
     def _block_from_shared_results(self, known: int, index: int) -> ChainBlock:
         """Build the block after `index` from the block after `known`. Raises ExecutionError or ValueError."""

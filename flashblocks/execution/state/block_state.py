@@ -96,7 +96,7 @@ class BlockState(Journal):
             return stored.to_bytes(32, "big") if stored else b""
         return found or b""
 
-    def fork(
+    def copy(
         self, change: Callable[[WorldState], WorldState] = lambda state: state, touched: Iterable[bytes] = ()
     ) -> "BlockState":
         """Return an independent copy of this state, transformed by `change`.

@@ -42,11 +42,11 @@ class Journal:
         self._transaction_start = 0
         self._has_transaction_scoped_undo = False  # whether `undo` may have entries for `warm` or `transient`
         self._may_have_empty_accounts = False  # whether an empty account may have been written
-        self._touched_before: frozenset[bytes] = frozenset()  # accounts written before this journal was forked
+        self._touched_before: frozenset[bytes] = frozenset()  # accounts written before this journal was copied
         self._touched: set[bytes] = set()
         self._touched_upto = 0  # length of the prefix of `undo` that `_touched` covers
         # The state as of the last `world_state()`, and the writes since.
-        self._sealed = base
+        self._assembled = base
         self._dirty_accounts: set[bytes] = set()
         self._dirty_slots: dict[bytes, set[int]] = {}
         self._storage_nodes: dict[bytes, trie.Node | None] = {}
@@ -112,7 +112,7 @@ class Journal:
     def revert(self, checkpoint: int) -> None:
         """Undo all writes since `checkpoint`.
 
-        Restored values are marked dirty, because the reverted value may already be in the sealed trie.
+        Restored values are marked dirty, because the reverted value may already be in the assembled trie.
         """
         undo = self.undo
         while len(undo) > checkpoint:
@@ -383,7 +383,7 @@ class Journal:
     def world_state(self) -> WorldState:
         """Return the state after all writes so far. Only changes since the last call are hashed."""
         if not self._dirty_accounts and not self._dirty_slots:
-            return self._sealed
+            return self._assembled
         for address, slots in self._dirty_slots.items():
             values = self.storage[address]
             before = self._storage_node(address)
@@ -396,10 +396,10 @@ class Journal:
             accounts[hashed_address(address)] = (
                 None if record is None else Account(record[0], record[1], record[2], self._storage_node(address))
             )
-        self._sealed = self._sealed.with_accounts(accounts)
+        self._assembled = self._assembled.with_accounts(accounts)
         self._dirty_accounts.clear()
         self._dirty_slots.clear()
-        return self._sealed
+        return self._assembled
 
     def _storage_node(self, address: bytes) -> trie.Node | None:
         if address in self._storage_nodes:

@@ -157,7 +157,7 @@ class Driver:
             before = block.transaction_count
             for raw in piece:
                 block.append(raw)
-            built = build_flashblock(identifier, index, block.seal(), block.new_account_balances(), before)
+            built = build_flashblock(identifier, index, block.assemble(), block.new_account_balances(), before)
             frames.append(build_frame(built, encode_body(built), self.head.hash, epoch=3))
         return frames
 

@@ -147,7 +147,7 @@ async def test_lagoon_block_with_refunds_is_imported_served_traced_and_persisted
     working.expect_refunds({1: 1_000})
     for raw in (*attributes.transactions, forge.transfer(0, 0), encode_post_exec(1, {1: 1_000})):
         working.append(raw)
-    envelope = envelope_from_block(working.seal().block)
+    envelope = envelope_from_block(working.assemble().block)
     async with running_fallback_el(tmp_path, forge, data_dir=str(tmp_path / "data")) as (_, driver):
         assert (await driver.new_payload(envelope))["status"] == "VALID"
         await driver.forkchoice_updated(envelope.payload.block_hash)

@@ -43,7 +43,7 @@ def write_empty_blocks(directory):
         deposits = [decode_transaction(raw) for raw in attributes.transactions]
         for deposit in deposits:
             block.append(deposit)
-        sealed = block.seal()
+        sealed = block.assemble()
         chain.set_head(chain.insert(sealed.header, deposits, sealed.receipts, sealed.state).hash)
         tip = block_ref_from_payload(envelope_from_block(sealed.block).payload)
         persistence.maintain(chain)

@@ -197,7 +197,7 @@ def create(account: int, initcode: str, *, gas_limit: int = 20_000_000, max_prio
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("method", ["append", "seal"])
+@pytest.mark.parametrize("method", ["append", "assemble"])
 async def test_blocks_are_built_although_one_transaction_triggers_a_bug(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str
 ) -> None:

@@ -108,7 +108,7 @@ class SingleSequencer:
         if from_pool:
             self._fill_from_pool(block)
         self._index += 1
-        sealed = block.seal()
+        sealed = block.assemble()
         flashblock = build_flashblock(self._payload_id, self._index, sealed, block.new_account_balances(), before)
         frame = build_frame(flashblock, encode_body(flashblock), block.parent_hash, epoch=self.epoch)
         self.frames.append(frame)
@@ -128,7 +128,7 @@ class SingleSequencer:
     async def seal(self) -> BuiltBlock:
         """Seal the open block and make it the fallback EL's head."""
         assert self._open_block is not None
-        sealed = self._open_block.seal()
+        sealed = self._open_block.assemble()
         self._open_block = None
         await self.import_sealed(sealed)
         return sealed
@@ -172,7 +172,7 @@ async def following_rpc_node(
     await node.start()
     running = asyncio.create_task(node.run())
     try:
-        await until(lambda: node.follower.streams_up() or running.done(), "the rpc-node is subscribed to the stream")
+        await until(lambda: node.driver.streams_up() or running.done(), "the rpc-node is subscribed to the stream")
         yield node
         assert not running.done(), running.exception()
     finally:

@@ -166,11 +166,11 @@ class ScriptedSource:
             block = built[-1].working or block
             share = flashblock_budget(everything.limits, index, FLASHBLOCKS_PER_BLOCK)
             building = FlashblockBuilder(
-                payload_id, index, block.fork(), self.live.pool, BundlePool(), share, self.platform.schedule_time
+                payload_id, index, block.copy(), self.live.pool, BundlePool(), share, self.platform.schedule_time
             )
             building.refresh_transactions()
             building.run(float("inf"), float("inf"))
-            built.append(building.seal())
+            built.append(building.assemble())
         self.built = [build_frame(one.flashblock, encode_body(one.flashblock), parent.hash) for one in built]
         for frame in self.script(self.built):
             self.stream.publish(frame)

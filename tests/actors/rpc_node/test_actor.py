@@ -40,7 +40,7 @@ async def wallet(node: RpcNode) -> AsyncIterator[RpcClient]:
 
 async def wait_for_pending(node: RpcNode, number: int, index: int) -> None:
     await until(
-        lambda: (s := node.follower.pending()) is not None and (s.number, s.index) == (number, index),
+        lambda: (s := node.driver.pending()) is not None and (s.number, s.index) == (number, index),
         f"flashblock {number}.{index} is pending",
     )
 
@@ -94,7 +94,7 @@ async def test_next_block_seals_the_pending_block(node: RpcNode, wallet: RpcClie
     assert block["hash"] == data(sealed.header.hash)
     receipt = await wallet.call("eth_getTransactionReceipt", block["transactions"][1]["hash"])
     assert receipt["blockHash"] == data(sealed.header.hash)
-    await until(lambda: node.follower.machine.unconfirmed_blocks == 0, "the client confirms the sealed block")
+    await until(lambda: node.driver.machine.unconfirmed_blocks == 0, "the client confirms the sealed block")
 
 
 async def test_metrics_use_upstream_names(node: RpcNode, wallet: RpcClient, sequencer: SingleSequencer) -> None:
@@ -140,7 +140,7 @@ async def test_a_foreign_proxy_that_sends_brotli_is_followed(sequencer: SingleSe
         url = f"ws://127.0.0.1:{foreign.sockets[0].getsockname()[1]}/ws"
         async with following_rpc_node(sequencer, stale_after_ms=60_000, stream_urls=[url]) as node:
             await wait_for_pending(node, 1, 1)
-            assert node.follower.metrics.upstream.value("upstream_errors") == 0
+            assert node.driver.metrics.upstream.value("upstream_errors") == 0
 
 
 def to_base_dialect(text: bytes) -> bytes:
@@ -171,11 +171,11 @@ async def test_follows_and_validates_stream_without_hashes(
     async with serve(speak, "127.0.0.1", 0, compression=None) as foreign:
         url = f"ws://127.0.0.1:{foreign.sockets[0].getsockname()[1]}/ws"
         async with following_rpc_node(sequencer, stale_after_ms=60_000, stream_urls=[url]) as node:
-            counted = node.follower.metrics.upstream.value
+            counted = node.driver.metrics.upstream.value
             await until(lambda: counted("block_processing_error") == 1, "the flashblock with the wrong gas is rejected")
             await wait_for_pending(node, 2, 0)
-            assert node.follower.chain.head.hash == sealed.header.hash
-            assert (counted("upstream_errors"), node.follower.metrics.divergences._value.get()) == (0, 0)
+            assert node.driver.chain.head.hash == sealed.header.hash
+            assert (counted("upstream_errors"), node.driver.metrics.divergences._value.get()) == (0, 0)
 
 
 async def test_gap_is_filled_by_resend(node: RpcNode, sequencer: SingleSequencer) -> None:
@@ -197,7 +197,7 @@ async def test_late_start_backfills_and_joins_mid_block(sequencer: SingleSequenc
     async with following_rpc_node(sequencer, stale_after_ms=60_000) as node:
         sequencer.publish_flashblock(sequencer.forge.transfer(0, 4))
         await wait_for_pending(node, 4, 2)
-        assert node.follower.chain.head.number == 3
+        assert node.driver.chain.head.number == 3
 
 
 async def test_a_missing_tail_comes_from_the_sealed_block(node: RpcNode, sequencer: SingleSequencer) -> None:
@@ -210,8 +210,8 @@ async def test_a_missing_tail_comes_from_the_sealed_block(node: RpcNode, sequenc
     await sequencer.seal()
     sequencer.start_block()
     await wait_for_pending(node, 2, 0)
-    assert node.follower.metrics.divergences._value.get() == 0
-    assert node.follower.metrics.upstream.value("pending_clear_catchup") == 1
+    assert node.driver.metrics.divergences._value.get() == 0
+    assert node.driver.metrics.upstream.value("pending_clear_catchup") == 1
 
 
 async def test_divergence_is_counted_and_the_chain_goes_on(
@@ -226,7 +226,7 @@ async def test_divergence_is_counted_and_the_chain_goes_on(
     await sequencer.import_sealed(other)
     sequencer.start_block()
     await wait_for_pending(node, 2, 0)
-    assert node.follower.metrics.divergences._value.get() == 1
+    assert node.driver.metrics.divergences._value.get() == 1
     assert await wallet.call("eth_getTransactionReceipt", lost) is None
     assert (await wallet.call("eth_getBlockByNumber", "latest", False))["hash"] == data(other.header.hash)
 
@@ -238,7 +238,7 @@ async def test_pending_block_remains_while_stream_is_stale(sequencer: SingleSequ
         sequencer.start_block()
         sequencer.publish_flashblock(sequencer.forge.transfer(0, 0, value=5))
         await wait_for_pending(node, 1, 1)
-        await until(lambda: node.follower.machine.is_stale(time.monotonic()), "stale")
+        await until(lambda: node.driver.machine.is_stale(time.monotonic()), "stale")
         status, text = await client.get("/readyz")
         assert status == 503
         assert b"stream age" in text
@@ -248,10 +248,10 @@ async def test_pending_block_remains_while_stream_is_stale(sequencer: SingleSequ
         node_status = await client.call("flashblocks_status")
         assert (node_status["pending"], node_status["pending_reason"]) == ("flashblocks", "stream is stale")
         sealed = await sequencer.seal()
-        await until(lambda: node.follower.chain.head.number == 1, "the block comes from the client")
+        await until(lambda: node.driver.chain.head.number == 1, "the block comes from the client")
         assert (await client.call("eth_getBlockByNumber", "pending", False))["hash"] == data(sealed.header.hash)
         sequencer.start_block()
-        await until(lambda: node.follower.pending() is not None, "the stream is back")
+        await until(lambda: node.driver.pending() is not None, "the stream is back")
         await client.close()
 
 
@@ -263,10 +263,10 @@ async def test_a_restart_finds_its_chain_on_disk(sequencer: SingleSequencer, tmp
             sequencer.start_block()
             sequencer.publish_flashblock(sequencer.forge.transfer(0, turn))
             await sequencer.seal()
-        await until(lambda: node.follower.chain.head.number == 3, "followed")
-        head = node.follower.chain.head.hash
+        await until(lambda: node.driver.chain.head.number == 3, "followed")
+        head = node.driver.chain.head.hash
     async with following_rpc_node(sequencer, data_dir=directory, execution_urls=[]) as node:
-        assert node.follower.chain.head.hash == head
+        assert node.driver.chain.head.hash == head
         client = RpcClient(node.server.url)
         assert len((await client.call("eth_getBlockByNumber", "0x2", False))["transactions"]) == 2
         assert await client.call("eth_getTransactionCount", data(ALICE.address), "pending") == "0x3"
@@ -274,7 +274,7 @@ async def test_a_restart_finds_its_chain_on_disk(sequencer: SingleSequencer, tmp
     log = next((tmp_path / "rpc" / "chain").glob("blocks-*.log"))
     log.write_bytes(b"damage" + log.read_bytes()[6:])
     async with following_rpc_node(sequencer, data_dir=directory) as node:
-        await until(lambda: node.follower.chain.head.hash == head, "fetched again after the disk was damaged")
+        await until(lambda: node.driver.chain.head.hash == head, "fetched again after the disk was damaged")
 
 
 async def test_forwards_to_execution_clients_when_ingress_is_down(sequencer: SingleSequencer) -> None:

@@ -16,13 +16,13 @@ async def test_polled_filters(node: RpcNode, sequencer: SingleSequencer) -> None
     pool = await client.call("eth_newPendingTransactionFilter")
     sequencer.start_block()
     sequencer.publish_flashblock(deployment(), token_transfer(1, 10))
-    await until(lambda: (s := node.follower.pending()) and s.index == 1, "pending")
+    await until(lambda: (s := node.driver.pending()) and s.index == 1, "pending")
     assert len(await client.call("eth_getFilterChanges", pending)) == 1
     assert len(await client.call("eth_getFilterChanges", pool)) == 2
     assert await client.call("eth_getFilterChanges", logs) == []
     sealed = await sequencer.seal()
     sequencer.start_block()
-    await until(lambda: node.follower.chain.head.number == 1, "sealed")
+    await until(lambda: node.driver.chain.head.number == 1, "sealed")
     assert await client.call("eth_getFilterChanges", blocks) == [data(sealed.header.hash)]
     assert await client.call("eth_getFilterChanges", blocks) == []
     assert len(await client.call("eth_getFilterChanges", logs)) == 1
@@ -45,7 +45,7 @@ async def test_filter_respects_block_range(node: RpcNode, sequencer: SingleSeque
         sequencer.publish_flashblock(*raws)
         await sequencer.seal()
     sequencer.start_block()
-    await until(lambda: node.follower.chain.head.number == 2, "sealed")
+    await until(lambda: node.driver.chain.head.number == 2, "sealed")
     for text, amounts in ranges.items():
         logs = await client.call("eth_getFilterChanges", filters[text])
         assert [int(log["data"], 16) for log in logs] == amounts, text
@@ -67,7 +67,7 @@ async def test_logs_from_pending_cover_only_the_open_block(node: RpcNode, sequen
     await sequencer.seal()
     sequencer.start_block()
     sequencer.publish_flashblock(token_transfer(2, 20))
-    await until(lambda: (s := node.follower.pending()) and (s.number, s.index) == (2, 1), "pending")
+    await until(lambda: (s := node.driver.pending()) and (s.number, s.index) == (2, 1), "pending")
 
     async def amounts(**criteria: str) -> list[int]:
         return [int(log["data"], 16) for log in await client.call("eth_getLogs", criteria)]
@@ -79,6 +79,6 @@ async def test_logs_from_pending_cover_only_the_open_block(node: RpcNode, sequen
         await amounts(fromBlock="pending", toBlock="latest")
     filtered = await client.call("eth_newFilter", {"fromBlock": "pending"})
     sequencer.publish_flashblock(token_transfer(3, 30))
-    await until(lambda: (s := node.follower.pending()) and s.index == 2, "pending again")
+    await until(lambda: (s := node.driver.pending()) and s.index == 2, "pending again")
     assert [int(log["data"], 16) for log in await client.call("eth_getFilterChanges", filtered)] == [30]
     await client.close()

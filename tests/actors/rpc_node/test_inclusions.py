@@ -39,12 +39,12 @@ class Reader:
         for raw in raws:
             self.sequencer.publish_flashblock(raw, from_pool=False)
         if streamed:
-            await until(lambda: (s := self.node.follower.pending()) and (s.number, s.index) == (number, streamed - 1))
+            await until(lambda: (s := self.node.driver.pending()) and (s.number, s.index) == (number, streamed - 1))
 
     async def follow(self, sealed):
         """Open the next block, and wait until the node has the sealed one."""
         await self.publish([], streamed=1)
-        assert self.node.follower.chain.head.hash == sealed.header.hash
+        assert self.node.driver.chain.head.hash == sealed.header.hash
 
     async def logs(self):
         """Return all logs so far, on which the filter and the subscriptions must agree."""
@@ -84,7 +84,7 @@ async def test_each_transaction_is_reported_once_and_retracted_as_it_was_reporte
     assert reader.got("hashes")[1:-1] == hashes  # between the two blocks' deposits
 
     sequencer.proxy.publish(RewindFrame(2, 0, genesis.hash, 1, "test"))
-    await until(lambda: reader.node.follower.rewind_epoch == 2)
+    await until(lambda: reader.node.driver.rewind_epoch == 2)
     assert (await reader.logs())[2:] == [log | {"removed": True} for log in logs]
 
 
@@ -96,7 +96,7 @@ async def test_rewind_retracts_blocks_that_are_no_longer_remembered(reader, sequ
         await sequencer.seal()
     await reader.publish([token_transfer(3, 30)], streamed=2)
     sequencer.proxy.publish(RewindFrame(2, 0, genesis.hash, 1, "test"))
-    await until(lambda: reader.node.follower.rewind_epoch == 2)
+    await until(lambda: reader.node.driver.rewind_epoch == 2)
     assert amounts(await reader.logs()) == [10, 20, 30, -30, -20, -10]
 
 

@@ -25,7 +25,7 @@ async def wallet(sequencer: SingleSequencer) -> AsyncIterator[RpcClient]:
     async with following_rpc_node(sequencer, stale_after_ms=60_000) as node:
         client = RpcClient(node.server.url, timeout_s=10)
         sequencer.start_block()
-        await until(lambda: node.follower.pending() is not None, "pending")
+        await until(lambda: node.driver.pending() is not None, "pending")
         yield client
         await client.close()
 

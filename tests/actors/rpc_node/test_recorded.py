@@ -52,7 +52,7 @@ async def test_responses_match_recorded_examples(tmp_path: Path) -> None:
             sequencer.start_block()
             await sequencer.seal()
         sequencer.start_block()
-        await until(lambda: node.follower.chain.head.number == HEAD, "all blocks are here")
+        await until(lambda: node.driver.chain.head.number == HEAD, "all blocks are here")
         wallet = RpcClient(node.server.url, timeout_s=20)
         differ = []
         for name, method, params, expected in RECORDED["examples"]:

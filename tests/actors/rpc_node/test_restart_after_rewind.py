@@ -55,14 +55,14 @@ async def sequencer(tmp_path: Path) -> AsyncIterator[RewindingSequencer]:
 
 
 async def wait_for_head(node: RpcNode, block: BuiltBlock) -> None:
-    chain = node.follower.chain
+    chain = node.driver.chain
     await until(lambda: chain.head.hash == chain.finalized_hash == block.header.hash, "the node has the head")
 
 
 async def wait_for_next_block(node: RpcNode, sequencer: RewindingSequencer) -> None:
     frame = sequencer.start_block(randao=sequencer.epoch)
-    await until(lambda: (block := node.follower.pending()) and block.payload_id == frame.payload_id, "pending")
-    await until(lambda: node.follower.rewind_epoch == sequencer.epoch, "the node reports the rewind as applied")
+    await until(lambda: (block := node.driver.pending()) and block.payload_id == frame.payload_id, "pending")
+    await until(lambda: node.driver.rewind_epoch == sequencer.epoch, "the node reports the rewind as applied")
 
 
 def spoil_lineage_file(directory: Path, state: str) -> None:
@@ -86,8 +86,8 @@ async def test_restart_keeps_the_blocks_built_since_a_rewind(
     spoil_lineage_file(tmp_path / "rpc", file)
     async with following_rpc_node(sequencer, data_dir=str(tmp_path / "rpc")) as node:
         updates = []
-        node.follower.listeners.append(updates.append)
-        assert node.follower.chain.head.number == 5
+        node.driver.listeners.append(updates.append)
+        assert node.driver.chain.head.number == 5
         await wait_for_next_block(node, sequencer)
         assert not any(isinstance(update, HeadChanged) and update.removed for update in updates)
 

@@ -18,7 +18,7 @@ async def test_simulated_blocks_follow_the_block_time(sequencer: SingleSequencer
         sequencer.start_block()
         await sequencer.seal()
     async with following_rpc_node(sequencer, block_time_s=setting_s) as node:
-        chain = node.follower.chain
+        chain = node.driver.chain
         await until(lambda: chain.head.number == blocks, "the node has the blocks")
         for base in (chain.by_number(0), chain.head):
             simulated = await node.server.methods["eth_simulateV1"]({"blockStateCalls": [{}] * 2}, hex(base.number))

@@ -280,7 +280,7 @@ async def test_disconnect_while_waiting_for_receipt_logs_no_error(
     request.cancel()
     await client.close()
     sequencer.publish_flashblock()
-    await until(lambda: (s := node.follower.pending()) and s.index == 1, "pending")
+    await until(lambda: (s := node.driver.pending()) and s.index == 1, "pending")
     await until(lambda: node._sender._waiters.count == 0, "no receipt request is waiting")
     await node.server.close()  # waits for its request handlers to finish
     assert [record for record in caplog.records if record.name == "aiohttp.server"] == []

@@ -40,7 +40,7 @@ async def start(world: World, directory: Path, **changes: Any) -> tuple[SingleSe
     node = await world.start(RpcNode(settings, LOG, platform))
     sequencer.start_block()
     await asyncio.sleep(0.1)
-    assert node.follower.pending() is not None
+    assert node.driver.pending() is not None
     return sequencer, node, platform.rpc_client(node.server.url)
 
 

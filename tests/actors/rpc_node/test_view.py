@@ -58,7 +58,7 @@ TRANSFER_TX = signed(1, TOKEN, transfer_calldata(TEST_ACCOUNTS[9].address, 10))
 
 async def wait_for_pending(node: RpcNode, number: int, index: int) -> None:
     await until(
-        lambda: (s := node.follower.pending()) is not None and (s.number, s.index) == (number, index),
+        lambda: (s := node.driver.pending()) is not None and (s.number, s.index) == (number, index),
         f"flashblock {number}.{index} is pending",
     )
 
@@ -130,8 +130,8 @@ async def test_block_reads_after_a_receipt_wait_for_the_seal(
     assert other_results == {"eth_blockNumber": "0x0"}
     assert await client.call("eth_getBlockByNumber", "0x1", False, headers=OTHER_CLIENT) is None
     assert await client.call("eth_getBlockByNumber", "0x2", False) is None
-    monkeypatch.setattr(node.follower.machine, "_stale_after_s", 0.1)
-    await until(lambda: node.follower.machine.is_stale(asyncio.get_running_loop().time()), "silence")
+    monkeypatch.setattr(node.driver.machine, "_stale_after_s", 0.1)
+    await until(lambda: node.driver.machine.is_stale(asyncio.get_running_loop().time()), "silence")
     assert [method for method, task in in_flight.items() if task.done()] == []
     sealed = await sequencer.seal()
     sequencer.start_block()
@@ -158,7 +158,7 @@ async def test_receipt_in_a_batch_affects_only_later_calls(
     await wait_for_pending(node, 1, 1)
     has_receipt = ("eth_getTransactionReceipt", (data(keccak256(DEPLOY_TX)),))
     in_flight = asyncio.create_task(call_batch(client, [("eth_blockNumber", ()), has_receipt, ("eth_blockNumber", ())]))
-    await until(lambda: node.follower.metrics.upstream.value("rpc_get_transaction_receipt"), "the batch has arrived")
+    await until(lambda: node.driver.metrics.upstream.value("rpc_get_transaction_receipt"), "the batch has arrived")
     await sequencer.seal()
     sequencer.start_block()
     before, receipt, after = [response[0] for response in await in_flight if response is not None]
@@ -188,7 +188,7 @@ async def test_reads_and_filters_agree_while_a_block_becomes_the_head(
     """Pause the EVM thread once the block's receipts are readable, or once it is the head, but before its update."""
     rpc = node.server.methods
     logs, blocks = await rpc["eth_newFilter"]({"address": TOKEN}), await rpc["eth_newBlockFilter"]()
-    step = getattr(node.follower.chain, paused_after)
+    step = getattr(node.driver.chain, paused_after)
     paused = threading.Event()
     resumed = threading.Event()
 
@@ -199,7 +199,7 @@ async def test_reads_and_filters_agree_while_a_block_becomes_the_head(
         return result
 
     monkeypatch.setattr(LocalChain, "_is_idle", False)  # or a brief step would run on the event loop, and pause that
-    monkeypatch.setattr(node.follower.chain, paused_after, step_and_pause)
+    monkeypatch.setattr(node.driver.chain, paused_after, step_and_pause)
     sequencer.start_block()
     sequencer.publish_flashblock(DEPLOY_TX, TRANSFER_TX)
     sealed = await sequencer.seal()

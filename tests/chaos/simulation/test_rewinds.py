@@ -294,7 +294,7 @@ def test_catches_an_rpc_node_that_keeps_its_discarded_blocks(monkeypatch):
 def test_rpc_node_that_is_slow_to_rewind_holds_its_responses():
     scenario = Scenario()
     target = scenario.until_sealed(10)
-    follower = scenario.slots["rpc-0"].component.follower
+    follower = scenario.slots["rpc-0"].component.driver
     rewind = follower._local.rewind
 
     async def slow_rewind(block):

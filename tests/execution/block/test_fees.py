@@ -125,7 +125,7 @@ def test_jovian_block_records_and_limits_da_footprint(new_chain: Any) -> None:
         block.append(chain.send(1, RECIPIENT, value=1))
     with pytest.raises(InvalidTransaction, match="DA footprint"):
         block.append(chain.send(1, RECIPIENT, value=1))
-    sealed = block.seal()
+    sealed = block.assemble()
     assert sealed.header.blob_gas_used == 9 * 6_553_500
     assert sealed.header.extra_data[9:] == (7).to_bytes(8, "big")
     execute_block(chain.spec, chain.head, chain.state, sealed.block)
@@ -144,7 +144,7 @@ def test_jovian_activates_by_time(new_chain: Any) -> None:
         block = chain.open()
         if number != 1:  # a fork's first block may contain only deposits
             costs.append(block.append(chain.send(1, RECIPIENT, value=1)))
-        sealed = block.seal()
+        sealed = block.assemble()
         execute_block(chain.spec, chain.head, chain.state, sealed.block)
         chain.advance(sealed)
         assert len(sealed.header.extra_data) == (17 if chain.spec.is_jovian(sealed.header.timestamp) else 9)

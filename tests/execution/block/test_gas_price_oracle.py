@@ -71,7 +71,7 @@ def test_l1_fee_matches_receipt(chain: Any) -> None:
     for data in (b"", SAMPLE_DATA):
         raw = chain.send(1, b"\x31" * 20, data=data, gas_limit=100_000)
         charged = block.append(raw).l1_fee
-        state = block.seal().state
+        state = block.assemble().state
         unsigned = selector("getL1Fee(bytes)") + encode(["bytes"], [raw[: -SIGNATURE_BYTES + 1]])
         quote = call(chain.spec, chain.head, state, to=GAS_PRICE_ORACLE, data=unsigned)
         assert int.from_bytes(quote.output, "big") == pytest.approx(charged, rel=0.02)

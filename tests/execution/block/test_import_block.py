@@ -38,7 +38,7 @@ WRONG_HEADER_VALUES = {
 def test_rejects_block_with_any_header_field_changed(chain: Any, wallets: list[bytes], field: str) -> None:
     block = chain.open()
     block.append(chain.send(1, wallets[2], value=5))
-    good = block.seal().block
+    good = block.assemble().block
     execute_block(chain.spec, chain.head, chain.state, good)
     if field == "prev_randao":
         return
@@ -50,7 +50,7 @@ def test_rejects_block_with_any_header_field_changed(chain: Any, wallets: list[b
 def test_rejects_transactions_that_do_not_match_header(chain: Any, wallets: list[bytes]) -> None:
     block = chain.open()
     block.append(chain.send(1, wallets[2], value=5))
-    good = block.seal().block
+    good = block.assemble().block
     for transactions in ((), good.transactions[:1], (*good.transactions, good.transactions[1])):
         with pytest.raises(InvalidBlock):
             execute_block(chain.spec, chain.head, chain.state, Block(good.header, transactions))
@@ -60,7 +60,7 @@ def test_block_rlp_round_trip(chain: Any, wallets: list[bytes]) -> None:
     block = chain.open()
     for kind in (0, 1, 2):
         block.append(chain.send(1, wallets[2], value=5, kind=kind))
-    good = block.seal().block
+    good = block.assemble().block
     again = Block.from_rlp(good.rlp())
     assert again == good
     assert again.hash == good.hash

@@ -58,14 +58,14 @@ def mixed_transactions(chain: Any, wallets: list[bytes], count: int, seed: int) 
 
 
 def test_an_empty_block_imports(chain: Any) -> None:
-    sealed = OpenBlock.start(chain.spec, chain.head, chain.state, chain.attributes()).seal()
+    sealed = OpenBlock.start(chain.spec, chain.head, chain.state, chain.attributes()).assemble()
     state, receipts = execute_block(chain.spec, chain.head, chain.state, sealed.block)
     assert state.root == sealed.header.state_root
     assert receipts == ()
 
 
 def test_system_calls_store_beacon_root_and_parent_hash(chain: Any) -> None:
-    state = OpenBlock.start(chain.spec, chain.head, chain.state, chain.attributes()).seal().state
+    state = OpenBlock.start(chain.spec, chain.head, chain.state, chain.attributes()).assemble().state
     time = chain.head.timestamp + 2
     assert state.storage(BEACON_ROOTS_ADDRESS, time % 8191) == time
     assert state.storage(BEACON_ROOTS_ADDRESS, time % 8191 + 8191) == int.from_bytes(b"\x0b" * 32, "big")
@@ -84,10 +84,10 @@ def test_l1_fee_parameters_come_from_attributes_deposit(chain: Any) -> None:
 
 def test_every_wei_of_a_transfer_is_accounted_for(chain: Any, wallets: list[bytes]) -> None:
     block = chain.open()
-    before = block.seal().state
+    before = block.assemble().state
     raw = chain.send(1, RECIPIENT, value=12_345)
     receipt = block.append(raw)
-    after = block.seal().state
+    after = block.assemble().state
     tip = 10**6
     base_fee = block.base_fee
     assert receipt.gas_used == 21_000
@@ -130,7 +130,7 @@ def test_deposit_outcomes(chain: Any, fields: dict[str, Any], status: int, gas: 
     assert block.state.get_nonce(sender) == 1
     assert block.state.get_balance(RECIPIENT) == balance
     assert block.state.get_balance(sender) == fields.get("mint", 0) - balance
-    sealed = block.seal()
+    sealed = block.assemble()
     execute_block(chain.spec, chain.head, chain.state, sealed.block)
 
 
@@ -158,12 +158,12 @@ def test_incremental_seals_match_single_seal_and_import(
             invalid = chain.send(0, RECIPIENT, nonce=99)
             with pytest.raises(InvalidTransaction):
                 pieces.append(invalid)
-        seals.append(pieces.seal())
+        seals.append(pieces.assemble())
     for count, seal in zip(range(6, 61, 6), seals, strict=True):
         prefix = chain.open()
         for raw in raws[:count]:
             prefix.append(raw)
-        assert prefix.seal().header == seal.header
+        assert prefix.assemble().header == seal.header
         state, receipts = execute_block(chain.spec, chain.head, chain.state, seal.block)
         assert state.root == seal.header.state_root
         assert receipts == seal.receipts
@@ -177,22 +177,22 @@ def test_rollback_restores_everything(chain: Any, wallets: list[bytes], sealed_b
     block = chain.open()
     for raw in raws[:10]:
         block.append(raw)
-    first = block.seal()
+    first = block.assemble()
     balances = block.new_account_balances()
     mark = block.checkpoint()
     for raw in raws[10:20]:
         block.append(raw)
         if sealed_between:
-            block.seal()
+            block.assemble()
     block.rollback(mark)
-    assert block.seal().header == first.header
+    assert block.assemble().header == first.header
     assert block.new_account_balances() == balances
     for raw in raws[10:]:
         block.append(raw)
     straight = chain.open()
     for raw in raws:
         straight.append(raw)
-    assert block.seal().header == straight.seal().header
+    assert block.assemble().header == straight.assemble().header
     with pytest.raises(ValueError, match="ahead"):
         chain.open().rollback(mark)
 
@@ -202,19 +202,19 @@ def test_forked_blocks_are_independent(chain: Any, wallets: list[bytes]) -> None
     block = chain.open()
     for raw in raws[:15]:
         block.append(raw)
-    fork = block.fork()
-    header = block.seal().header
+    fork = block.copy()
+    header = block.assemble().header
     for raw in raws[15:]:
         fork.append(raw)
-    assert block.seal().header == header
+    assert block.assemble().header == header
     straight = chain.open()
     for raw in raws:
         straight.append(raw)
-    assert fork.seal().header == straight.seal().header
+    assert fork.assemble().header == straight.assemble().header
     assert fork.new_account_balances() == straight.new_account_balances()
     for raw in raws[15:]:
         block.append(raw)
-    assert block.seal().header == straight.seal().header
+    assert block.assemble().header == straight.assemble().header
 
 
 def test_new_account_balances_cover_every_change(chain: Any, wallets: list[bytes]) -> None:
@@ -222,7 +222,7 @@ def test_new_account_balances_cover_every_change(chain: Any, wallets: list[bytes
     for raw in mixed_transactions(chain, wallets, 40, 13):
         block.append(raw)
     balances = block.new_account_balances()
-    state = block.seal().state
+    state = block.assemble().state
     assert all(state.balance(address) == balance for address, balance in balances.items())
     addresses = [*wallets, RECIPIENT, L1_FEE_VAULT]
     assert {each for each in addresses if state.account(each) != chain.state.account(each)} <= set(balances)
@@ -230,7 +230,7 @@ def test_new_account_balances_cover_every_change(chain: Any, wallets: list[bytes
 
 def test_a_failed_append_changes_nothing(chain: Any) -> None:
     block = chain.open()
-    header = block.seal().header
+    header = block.assemble().header
     bad = [
         chain.send(1, RECIPIENT, nonce=1),
         chain.send(1, RECIPIENT, nonce=0, gas_limit=20_999),
@@ -240,10 +240,10 @@ def test_a_failed_append_changes_nothing(chain: Any) -> None:
     for raw in bad:
         with pytest.raises(InvalidTransaction):
             block.append(raw)
-        assert block.seal().header == header
+        assert block.assemble().header == header
         assert block.transaction_count == 1
     block.append(decode_transaction(chain.send(1, RECIPIENT, nonce=0)))
-    execute_block(chain.spec, chain.head, chain.state, block.seal().block)
+    execute_block(chain.spec, chain.head, chain.state, block.assemble().block)
 
 
 def test_consecutive_blocks_import(chain: Any, wallets: list[bytes]) -> None:
@@ -252,7 +252,7 @@ def test_consecutive_blocks_import(chain: Any, wallets: list[bytes]) -> None:
         block = chain.open()
         for raw in mixed_transactions(chain, wallets, 20, 20 + seed):
             block.append(raw)
-        sealed = block.seal()
+        sealed = block.assemble()
         importer, _ = execute_block(chain.spec, chain.head, importer, sealed.block)
         assert importer.root == sealed.state.root
         chain.advance(sealed)
@@ -264,18 +264,18 @@ def test_deadline_aborts_transaction_and_leaves_block_unchanged(chain: Any) -> N
 
     ticks = iter(range(10**9))
     block = chain.open()
-    header = block.seal().header
+    header = block.assemble().header
     endless = chain.send(1, None, data=assemble("x: @x jump"), gas_limit=30_000_000)
     with pytest.raises(OutOfTime):
         block.append(endless, deadline=50.0, clock=lambda: float(next(ticks)))
-    assert block.seal().header == header
+    assert block.assemble().header == header
     assert block.append(endless).status == 0
 
 
 @pytest.mark.parametrize(("bits", "fits"), [(100, True), (400_000, False)])
 def test_long_precompile_does_not_start_without_enough_time(chain: Any, bits: int, fits: bool) -> None:
     block = chain.open()
-    before = block.seal().header
+    before = block.assemble().header
     size = bits // 8 + 1
     data = b"".join(number.to_bytes(32, "big") for number in (32, size, 32)) + b"\xff" * (64 + size)
     raw = chain.send(1, bytes(19) + b"\x05", data=data, gas_limit=16_000_000)  # MODEXP
@@ -284,4 +284,4 @@ def test_long_precompile_does_not_start_without_enough_time(chain: Any, bits: in
         return
     with pytest.raises(OutOfTime, match="long precompile"):
         block.append(raw, deadline=0.1, clock=lambda: 0.0)
-    assert block.seal().header == before
+    assert block.assemble().header == before

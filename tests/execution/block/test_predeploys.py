@@ -29,7 +29,7 @@ def test_l1_block_getters_return_deposited_attributes(new_chain: Any, jovian_tim
     chain = new_chain(jovian_time=jovian_time)
     chain.l1 = {"operator_fee_scalar": 0xA1A2A3A4, "operator_fee_constant": 0xB1B2B3B4B5B6B7B8, "sequence_number": 5}
     chain.l1["da_footprint_gas_scalar"] = 0xC1C2
-    state = chain.open().seal().state
+    state = chain.open().assemble().state
     expected = {
         "number()": 7,
         "timestamp()": chain.head.timestamp,
@@ -65,10 +65,10 @@ def test_gas_paying_token_is_ether(chain: Any) -> None:
 def test_withdrawn_ether_can_be_burnt(chain: Any) -> None:
     block = chain.open()
     assert block.append(chain.send(1, MESSAGE_PASSER, value=5, gas_limit=120_000)).status == 1
-    assert block.seal().state.balance(MESSAGE_PASSER) == 5
+    assert block.assemble().state.balance(MESSAGE_PASSER) == 5
     (log,) = block.append(chain.send(1, MESSAGE_PASSER, data=selector("burn()"), gas_limit=120_000)).logs
     assert log.topics == (keccak256(b"WithdrawerBalanceBurnt(uint256)"), word(5))
-    state = block.seal().state
+    state = block.assemble().state
     assert state.balance(MESSAGE_PASSER) == 0
     created = keccak256(rlp([MESSAGE_PASSER, b"\1"]))[12:]
     assert state.balance(created) == 0, "the ether is destroyed"
@@ -100,7 +100,7 @@ def test_a_withdrawal_is_recorded_and_the_header_commits_to_it(chain: Any, walle
         gas_limit=200_000,
     )
     block = chain.open()
-    empty = block.seal().header.withdrawals_root
+    empty = block.assemble().header.withdrawals_root
     receipt = block.append(raw)
     assert receipt.status == 1
     padded = data + bytes(-len(data) % 32)
@@ -110,7 +110,7 @@ def test_a_withdrawal_is_recorded_and_the_header_commits_to_it(chain: Any, walle
     (log,) = receipt.logs
     assert log.topics == (MESSAGE_PASSED_TOPIC, word(nonce), word(wallets[1]), word(target))
     assert log.data == word(10**15) + word(200_000) + word(0x80) + hashed + word(len(data)) + padded
-    sealed = block.seal()
+    sealed = block.assemble()
     assert sealed.state.storage(MESSAGE_PASSER, int.from_bytes(keccak256(hashed + word(0)), "big")) == 1
     assert sealed.state.storage(MESSAGE_PASSER, 1) == 1
     assert sealed.header.withdrawals_root == sealed.state.storage_root(MESSAGE_PASSER) != empty

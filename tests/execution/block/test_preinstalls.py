@@ -134,7 +134,7 @@ def test_deployment_proxy_deploys_at_create2_address(chain: Any) -> None:
     assert call_contract(chain, DEPLOYMENT_PROXY, salt + init).output == created_address
     raw = chain.send(1, DEPLOYMENT_PROXY, data=salt + init, gas_limit=200_000)
     assert block.append(raw).status == 1
-    assert block.seal().state.code(created_address) == b"\x5f\xfd"
+    assert block.assemble().state.code(created_address) == b"\x5f\xfd"
 
 
 def test_create2_deployer(chain: Any) -> None:
@@ -153,7 +153,7 @@ def test_create2_deployer(chain: Any) -> None:
     assert call_contract(chain, CREATE2_DEPLOYER, deploy).revert_data == revert_data_for("Create2: Failed on deploy")
     assert block.append(chain.send(1, CREATE2_DEPLOYER, value=5, gas_limit=100_000)).status == 1
     assert block.append(chain.send(1, CREATE2_DEPLOYER, data=deploy, gas_limit=200_000)).status == 1
-    state = block.seal().state
+    state = block.assemble().state
     assert (state.code(created_address), state.balance(created_address), state.storage(created_address, 0)) == (
         b"\x5f\xfd",
         5,

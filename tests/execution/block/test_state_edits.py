@@ -49,7 +49,7 @@ def test_an_edit_changes_only_the_named_fields(chain: Chain) -> None:
         deposit(nonce=3, balance=word(WORD_MAX), code=b"\x01", slots={word(1): word(7), word(2): word(8)}),
         deposit(code=b"\x02", slots={word(2): word(0)}),
     )
-    state = block.seal().state
+    state = block.assemble().state
     assert (state.nonce(ACCOUNT), state.balance(ACCOUNT), state.code(ACCOUNT)) == (3, WORD_MAX, b"\x02")
     assert (state.storage(ACCOUNT, 1), state.storage(ACCOUNT, 2)) == (7, 0)
     assert block.new_account_balances()[ACCOUNT] == WORD_MAX
@@ -57,35 +57,35 @@ def test_an_edit_changes_only_the_named_fields(chain: Chain) -> None:
 
 def test_a_repeated_deposit_has_no_effect(chain: Chain) -> None:
     addition = deposit(added_balance=word(5))
-    chain.advance(edited(chain, addition).seal())
-    assert edited(chain, addition).seal().state.balance(ACCOUNT) == 5
+    chain.advance(edited(chain, addition).assemble())
+    assert edited(chain, addition).assemble().state.balance(ACCOUNT) == 5
 
 
 def test_other_chains_execute_an_edit_as_an_ordinary_deposit() -> None:
-    state = edited(Chain.new(), deposit(balance=word(5))).seal().state
+    state = edited(Chain.new(), deposit(balance=word(5))).assemble().state
     assert (state.balance(ACCOUNT), state.nonce(EDITOR_ADDRESS)) == (0, 1)
 
 
 def test_malformed_and_forbidden_edits_leave_the_block_valid(chain: Chain) -> None:
     block = edited(chain, deposit(nonce=2))
-    root = block.seal().state.root
+    root = block.assemble().state.root
     for forbidden in (deposit(nonce=1), deposit(BASE_TIME_PREDEPLOY, code=b""), deposit(FORK_ADDRESS, nonce=1)):
         assert block.append(forbidden).status == 0
-    assert block.seal().state.root == root
+    assert block.assemble().state.root == root
     for malformed in (deposit(balance=b"\x01" * 33), deposit(nonce=2**64 - 1), deposit(b"short")):
         assert block.append(malformed).gas_used > 0
-    assert block.seal().state.account(ACCOUNT) == Account(2, 0, NO_CODE, None)
+    assert block.assemble().state.account(ACCOUNT) == Account(2, 0, NO_CODE, None)
 
 
 def test_an_empty_account_keeps_its_storage_only_once_the_chain_has_an_edit(chain: Chain) -> None:
     block = edited(chain, deposit(slots={word(1): word(7)}))
     block.append(chain.send(0, ACCOUNT))
-    assert block.seal().state.storage(ACCOUNT, 1) == 7
+    assert block.assemble().state.storage(ACCOUNT, 1) == 7
     ordinary = Chain.new({ACCOUNT: Account(0, 0, NO_CODE, write_slots(None, {"a" * 64: 7}))})
     block = ordinary.open()
     block.append(ordinary.send(0, EDITOR_ADDRESS, value=1))
     block.append(ordinary.send(0, ACCOUNT))
-    assert block.seal().state.account(ACCOUNT) is None
+    assert block.assemble().state.account(ACCOUNT) is None
 
 
 PAYMENTS = {
@@ -105,7 +105,7 @@ def test_a_payment_to_a_full_account_fails_or_wraps_in_both_engines(chain: Chain
         block = edited(chain, *edits)
         block.state.force_interpreter = is_interpreted
         assert block.append(raw).status == (payment != "direct")
-        sealed.append(block.seal())
+        sealed.append(block.assemble())
     assert sealed[0].receipts == sealed[1].receipts
     assert sealed[0].state.root == sealed[1].state.root
     assert {each.state.balance(ACCOUNT) for each in sealed} == {8 if "selfdestruct" in payment else WORD_MAX}
@@ -115,7 +115,7 @@ def test_full_accounts_can_pay_and_receive_fees(chain: Chain) -> None:
     sender = TEST_ACCOUNTS[0].address
     block = edited(chain, *(deposit(each, balance=word(WORD_MAX)) for each in (sender, SEQUENCER_FEE_VAULT)))
     assert block.append(chain.send(0, sender, value=10**20)).status == 1
-    after = block.seal().state
+    after = block.assemble().state
     assert chain.state.apply_diff(after.diff(chain.state)).root == after.root
 
 
@@ -123,6 +123,6 @@ def test_ether_sent_to_the_fork_address_does_not_make_a_chain_a_fork() -> None:
     chain = Chain.new()
     block = chain.open()
     block.append(chain.send(0, FORK_ADDRESS, value=1))
-    after = block.seal().state
+    after = block.assemble().state
     for state in (after, chain.state.apply_diff(after.diff(chain.state)), WorldState(after.node).detect_fork()):
         assert state.balance(ACCOUNT) == 0  # a fork would raise StateNotFetched

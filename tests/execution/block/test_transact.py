@@ -18,10 +18,10 @@ RECIPIENT = b"\x77" * 20
 
 
 def rejection_message(block: Any, raw: bytes) -> str:
-    header = block.seal().header
+    header = block.assemble().header
     with pytest.raises(InvalidTransaction) as caught:
         block.append(raw)
-    assert block.seal().header == header
+    assert block.assemble().header == header
     return str(caught.value)
 
 
@@ -112,7 +112,7 @@ def test_rejects_high_s_signature(chain: Any) -> None:
 def test_zero_value_transfer_creates_no_account(chain: Any) -> None:
     block = chain.open()
     block.append(chain.send(1, RECIPIENT, value=0))
-    assert block.seal().state.account(RECIPIENT) is None
+    assert block.assemble().state.account(RECIPIENT) is None
 
 
 # Creation
@@ -141,7 +141,7 @@ def test_selfdestruct_in_the_creating_transaction_removes_the_account(chain: Any
     block = chain.open()
     data = assemble(f"5 push0 sstore 0x{RECIPIENT.hex()} selfdestruct")
     receipt = block.append(chain.send(1, None, data=data, value=9, gas_limit=200_000))
-    state = block.seal().state
+    state = block.assemble().state
     assert receipt.status == 1
     assert state.account(receipt.contract_address) is None
     assert state.balance(RECIPIENT) == 9
@@ -177,7 +177,7 @@ def test_a_delegated_account_runs_the_code(new_chain: Any, wallets: list[bytes])
     block = chain.open()
     good = sign_authorization(TEST_ACCOUNTS[2].private_key, chain.spec.chain_id, RECIPIENT, 0)
     assert block.append(set_code_transaction(chain, [good], to=wallets[2])).status == 1
-    state = block.seal().state
+    state = block.assemble().state
     assert state.code(wallets[2]) == b"\xef\x01\x00" + RECIPIENT
     assert state.nonce(wallets[2]) == 1
     assert state.storage(wallets[2], 0) == 1
@@ -185,7 +185,7 @@ def test_a_delegated_account_runs_the_code(new_chain: Any, wallets: list[bytes])
     block.append(chain.send(2, RECIPIENT, nonce=1))
     clear = sign_authorization(TEST_ACCOUNTS[2].private_key, 0, bytes(20), 2)
     block.append(set_code_transaction(chain, [clear]))
-    assert block.seal().state.code(wallets[2]) == b""
+    assert block.assemble().state.code(wallets[2]) == b""
 
 
 def test_bad_authorizations_are_skipped(chain: Any, wallets: list[bytes]) -> None:

@@ -31,7 +31,7 @@ class WethClient:
         return self.block.append(raw)
 
     def read(self, signature: str, *values: Any) -> bytes:
-        state = self.block.seal().state
+        state = self.block.assemble().state
         return call(self.chain.spec, self.chain.head, state, to=WETH, data=call_data(signature, *values)).output
 
     def balances(self, *accounts: bytes) -> list[int]:
@@ -61,10 +61,10 @@ def test_deposit_transfer_and_withdraw(chain: Any, wallets: list[bytes]) -> None
     assert token.balances(alice, bob) == [60, 40]
     assert token.send(1, "transfer(address,uint256)", bob, 61).status == 0
     assert token.send(1, "transfer(address,uint256)", alice, 60).status == 1
-    before = token.block.seal().state.balance(WETH)
+    before = token.block.assemble().state.balance(WETH)
     (log,) = token.send(2, "withdraw(uint256)", 15).logs
     assert (log.topics, log.data) == ((_word(WITHDRAWAL_TOPIC), bob.rjust(32, b"\0")), encode(["uint256"], [15]))
-    assert before - token.block.seal().state.balance(WETH) == 15
+    assert before - token.block.assemble().state.balance(WETH) == 15
     assert token.send(2, "withdraw(uint256)", 26).status == 0
     assert token.send(2, "transfer(address,uint256)", alice, 0, value=1).status == 0, "transfer is not payable"
     assert token.balances(alice, bob) == [60, 25]
@@ -96,7 +96,7 @@ def test_storage_layout_matches_solidity(chain: Any, wallets: list[bytes]) -> No
     bob = wallets[2]
     token.send(1, "deposit()", value=9)
     token.send(1, "approve(address,uint256)", bob, 4)
-    state = token.block.seal().state
+    state = token.block.assemble().state
     slot = keccak256(encode(["address", "uint256"], [alice, 0]))
     assert state.storage(WETH, int.from_bytes(slot, "big")) == 9
     slot = keccak256(encode(["address", "bytes32"], [bob, keccak256(encode(["address", "uint256"], [alice, 1]))]))

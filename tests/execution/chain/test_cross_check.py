@@ -24,7 +24,7 @@ def counter_block(chain: Any) -> ChainBlock:
     contract = working.append(chain.send(1, None, data=deploy, gas_limit=200_000)).contract_address
     for _ in range(2):
         assert working.append(chain.send(1, contract, gas_limit=100_000)).status == 1
-    sealed = working.seal()
+    sealed = working.assemble()
     return ChainBlock(sealed.header, tuple(map(decode_transaction, sealed.transactions)), sealed.receipts, sealed.state)
 
 

@@ -61,28 +61,28 @@ def test_shared_result_skips_sender_recovery_and_long_runs(block_factory, stream
     assert len(ran) <= 1, "only the short deposit of index 0 is executed"
     actual, expected = (each.followed_block(stream[0].payload_id) for each in (executor, reference))
     for index in range(3):
-        assert actual.sealed(index).receipts == expected.sealed(index).receipts
-        assert actual.sealed(index).state.root == expected.sealed(index).state.root
+        assert actual.assembled(index).receipts == expected.assembled(index).receipts
+        assert actual.assembled(index).state.root == expected.assembled(index).state.root
     monkeypatch.undo()
     # Later transactions build on the same state, also from an earlier index.
     for index in (1, 2):
-        continued = [each.followed_block(stream[0].payload_id).fork_open_block(index) for each in (executor, reference)]
+        continued = [each.followed_block(stream[0].payload_id).copy_open_block(index) for each in (executor, reference)]
         for working in continued:
             working.append(block_factory.transfer(2, 0))
-        assert continued[0].seal().header.hash == continued[1].seal().header.hash
+        assert continued[0].assemble().header.hash == continued[1].assemble().header.hash
 
 
 def test_shared_run_can_be_rolled_back(block_factory, stream, partial_results):
     executor, _ = follow_with_partial_results(block_factory, stream[:1], partial_results[:1])
-    working = executor.followed_block(stream[0].payload_id).fork_open_block()
-    before = working.seal().header.hash
+    working = executor.followed_block(stream[0].payload_id).copy_open_block()
+    before = working.assemble().header.hash
     mark = working.checkpoint()
     raws = stream[1].diff.transactions
     working.append(raws[0])
     working.append(raws[1], precomputed=partial_results[1].runs[1])
-    assert working.seal().header.hash == stream[1].diff.block_hash
+    assert working.assemble().header.hash == stream[1].diff.block_hash
     working.rollback(mark)
-    assert working.seal().header.hash == before
+    assert working.assemble().header.hash == before
 
 
 @pytest.mark.parametrize("corruption", ["another sender", "another run", "a run cut short"])
@@ -156,7 +156,7 @@ def follow_with_full_results(forge, stream, full_results, materialize_at=()):
         result = run_to_completion(executor.apply_steps(flashblock, committed=True, shared_result=each))
         assert (result.status, result.block_hash, result.error) == ("VALID", flashblock.diff.block_hash, None)
         if flashblock.index in materialize_at:
-            assert executor.followed_block(flashblock.payload_id).sealed().header.hash == flashblock.diff.block_hash
+            assert executor.followed_block(flashblock.payload_id).assembled().header.hash == flashblock.diff.block_hash
     return executor, bad_results
 
 
@@ -170,7 +170,7 @@ def test_outcome_is_not_stacked_on_a_flashblock_that_only_this_client_has(block_
     for flashblock, each in zip(stream, full_results, strict=True):
         run_to_completion(builder.apply_steps(flashblock, committed=True, shared_result=each))
     expected = tuple(raw for flashblock in stream for raw in flashblock.diff.transactions)
-    assert builder.followed_block(stream[0].payload_id).sealed().transactions == expected
+    assert builder.followed_block(stream[0].payload_id).assembled().transactions == expected
 
 
 @pytest.mark.parametrize("ask_at", [(), (0,), (1,), (0, 1, 2)])
@@ -183,16 +183,16 @@ def test_shared_outcome_skips_execution_and_allows_building_on(
         executor, bad_results = follow_with_full_results(block_factory, stream, full_results, ask_at)
         actual, expected = (each.followed_block(stream[0].payload_id) for each in (executor, validator))
         for index in (2, 0, 1):
-            assert actual.sealed(index) == msgspec.structs.replace(
-                expected.sealed(index), state=actual.sealed(index).state
+            assert actual.assembled(index) == msgspec.structs.replace(
+                expected.assembled(index), state=actual.assembled(index).state
             )
-            assert actual.sealed(index).state.root == expected.sealed(index).state.root
+            assert actual.assembled(index).state.root == expected.assembled(index).state.root
     assert bad_results == []
     for index in range(3):
-        continued = [each.fork_open_block(index) for each in (actual, expected)]
+        continued = [each.copy_open_block(index) for each in (actual, expected)]
         for working in continued:
             working.append(block_factory.transfer(2, 0))
-        assert continued[0].seal().header.hash == continued[1].seal().header.hash
+        assert continued[0].assemble().header.hash == continued[1].assemble().header.hash
         assert continued[0].new_account_balances() == continued[1].new_account_balances()
         assert (continued[0].da_size, continued[0].gas_used) == (continued[1].da_size, continued[1].gas_used)
 
@@ -219,7 +219,7 @@ def test_wrong_outcome_triggers_full_reexecution(block_factory, stream, validato
     assert len(bad_results) == 1 and "state diff leads to" in bad_results[0]
     assert (
         executor.chain.block_in_memory(stream[-1].diff.block_hash).receipts
-        == validator.followed_block(stream[0].payload_id).sealed().receipts
+        == validator.followed_block(stream[0].payload_id).assembled().receipts
     )
 
 
@@ -241,7 +241,7 @@ def test_import_of_partly_followed_block_executes_only_the_rest(
     )
     if not uses_shared_results:
         assert [executor.apply(each).status for each in stream[:2]] == ["VALID"] * 2
-    block = validator.followed_block(stream[0].payload_id).sealed().block
+    block = validator.followed_block(stream[0].payload_id).assembled().block
     known = executor.decoded_prefix(block)
     assert [tx.raw for tx in known] == list(block.transactions[:-2]) and not any(tx.sender_unknown for tx in known)
     executed = []
@@ -266,6 +266,6 @@ def test_outcome_is_shared_for_empty_flashblock(block_factory, monkeypatch):
         ExecutionResult.from_bytes(validator.full_execution_result(stream[0].payload_id, index).to_bytes())
         for index in range(4)
     ]
-    monkeypatch.setattr(OpenBlock, "seal", None)
+    monkeypatch.setattr(OpenBlock, "assemble", None)
     executor, bad_results = follow_with_full_results(block_factory, stream, full_results)
     assert executor.insert_into_chain(stream[-1].diff.block_hash) and bad_results == []

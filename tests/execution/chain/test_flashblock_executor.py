@@ -42,8 +42,8 @@ def test_valid_stream_is_accepted_and_stored(block_factory: Any) -> None:
     assert followed is not None
     assert (followed.last_index, followed.committed_index, followed.number) == (3, -1, 1)
     assert followed.flashblocks() == stream
-    assert [followed.sealed(k).header.hash for k in range(4)] == [each.diff.block_hash for each in stream]
-    assert followed.sealed().header.gas_used == stream[-1].diff.gas_used
+    assert [followed.assembled(k).header.hash for k in range(4)] == [each.diff.block_hash for each in stream]
+    assert followed.assembled().header.gas_used == stream[-1].diff.gas_used
     assert len(followed.transactions()) == 4 and len(followed.transactions(0)) == 1
 
 
@@ -107,8 +107,8 @@ def test_empty_flashblock_is_validated_without_sealing_again(block_factory: Any,
     assert result.status == "INVALID" and result.error is not None and text in result.error
     assert [executor.apply(each).status for each in stream[2:]] == ["VALID", "VALID"]
     followed = executor.followed_block(stream[0].payload_id)
-    assert followed is not None and followed.sealed(2) is followed.sealed(1)
-    assert len(followed.fork_open_block(2).transactions) == 3
+    assert followed is not None and followed.assembled(2) is followed.assembled(1)
+    assert len(followed.copy_open_block(2).transactions) == 3
 
 
 @pytest.mark.parametrize(
@@ -202,11 +202,11 @@ def test_forked_open_block_continues_after_the_last_flashblock(block_factory: An
     executor = follower_with(block_factory, stream[:2])
     followed = executor.followed_block(stream[0].payload_id)
     assert followed is not None
-    working = followed.fork_open_block()
+    working = followed.copy_open_block()
     working.append(block_factory.transfer(0, 1))
-    assert working.seal().header.hash == stream[3].diff.block_hash
-    assert followed.fork_open_block().transaction_count == 3, "the followed block itself has not moved"
-    assert followed.fork_open_block(0).transaction_count == 1
+    assert working.assemble().header.hash == stream[3].diff.block_hash
+    assert followed.copy_open_block().transaction_count == 3, "the followed block itself has not moved"
+    assert followed.copy_open_block(0).transaction_count == 1
 
 
 @pytest.mark.parametrize("with_working", [True, False])
@@ -218,11 +218,11 @@ def test_adopts_own_flashblocks_without_reexecution(block_factory: Any, with_wor
     for flashblock in stream:
         for raw in flashblock.diff.transactions:
             working.append(raw)
-        sealed = working.seal()
-        executor.adopt(flashblock.payload_id, flashblock, sealed, working.fork() if with_working else None)
+        sealed = working.assemble()
+        executor.adopt(flashblock.payload_id, flashblock, sealed, working.copy() if with_working else None)
     followed = executor.followed_block(stream[0].payload_id)
     assert followed is not None and followed.last_index == 3
-    assert followed.fork_open_block().seal().header.hash == stream[3].diff.block_hash
+    assert followed.copy_open_block().assemble().header.hash == stream[3].diff.block_hash
     assert executor.apply(stream[2], committed=True).status == "DUPLICATE"
     with pytest.raises(ValueError, match="does not continue"):
         executor.adopt(stream[0].payload_id, stream[2], sealed)
@@ -285,7 +285,7 @@ def test_next_block_can_start_before_its_parent_is_imported(block_factory: Any) 
     executor = follower_with(block_factory, stream)
     followed = executor.followed_block(stream[0].payload_id)
     assert followed is not None
-    tip = followed.sealed()
+    tip = followed.assembled()
     next_flashblocks = block_factory.flashblocks(tip.header, tip.state, [[block_factory.transfer(0, 2)]])
     assert [executor.apply(each).status for each in next_flashblocks] == ["VALID", "VALID"]
     second = block_from(block_factory, next_flashblocks)

@@ -62,13 +62,13 @@ def test_followed_block_is_always_a_valid_prefix_and_keeps_committed_flashblocks
             continue
         for index, step in enumerate(followed.steps):
             assert step.flashblock.index == index
-            assert step.sealed.header.hash == step.flashblock.diff.block_hash
-            assert step.sealed.state.root == step.flashblock.diff.state_root
+            assert step.assembled.header.hash == step.flashblock.diff.block_hash
+            assert step.assembled.state.root == step.flashblock.diff.state_root
         kept = followed.flashblocks()[:committed]
         assert kept == committed_stream[: len(kept)] and len(kept) == committed
         assert followed.committed_index == committed - 1
         total = sum(len(each.diff.transactions) for each in followed.flashblocks())
-        assert followed.fork_open_block().transaction_count == total
+        assert followed.copy_open_block().transaction_count == total
 
 
 def snapshot(executor: FlashblockExecutor, payload_id: bytes) -> list[bytes]:

@@ -57,4 +57,4 @@ def test_long_calldata_matches_stock_py_evm(new_chain: Any, size: int) -> None:
         assert receipt.status == 1
         assert receipt.consensus_rlp() == stock.append(raw).encode()
     assert len(receipt.logs) == 4  # the static call may not log, and the innermost call reverts
-    assert ours.seal().header == stock.seal()
+    assert ours.assemble().header == stock.seal()

@@ -38,5 +38,5 @@ def test_failing_calls_create_no_reference_cycles(new_chain: Any) -> None:
         block.append(chain.send(1, CALLER, gas_limit=300_000))
         with pytest.raises(InvalidTransaction):
             block.append(chain.send(1, CALLER, nonce=99, gas_limit=300_000))
-        block.seal()
+        block.assemble()
     assert gc.collect() < 100  # allow for the exceptions that pytest.raises holds

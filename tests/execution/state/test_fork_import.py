@@ -92,7 +92,7 @@ def test_recorded_blocks_give_same_results_with_lazy_import(block_vectors: list[
         reference = start(live)
         for raw in fixture.attributes.transactions:
             reference.append(raw)
-        assert reference.seal().header.hash == fixture.expected_hash
+        assert reference.assemble().header.hash == fixture.expected_hash
         parts = execute_with_lazy_import(live, start, fixture.attributes.transactions)
         matching = [
             receipt for receipt in parts.receipts if receipt.tx_hash in {each.tx_hash for each in reference.receipts}
@@ -126,7 +126,7 @@ def test_lazy_import_handles_history_delegations_and_cleared_slots(new_chain: An
     )
     hashes = {}
     for _ in range(4):
-        chain.advance(chain.open().seal())
+        chain.advance(chain.open().assemble())
         hashes[chain.head.number] = chain.head.hash
     calls = [chain.send(0, to, gas_limit=300_000) for to in (CONTRACT, HOLDER, delegated)]
     attributes = chain.attributes()
@@ -189,7 +189,7 @@ def test_forked_block_replays_from_witness(new_chain: Any):
     for block in blocks:
         for raw in built.transactions:
             block.append(raw)
-    assert blocks[0].seal().header == blocks[1].seal().header
+    assert blocks[0].assemble().header == blocks[1].assemble().header
 
 
 def test_diff_preserves_zeroed_slots_and_removed_accounts():

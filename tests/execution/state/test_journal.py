@@ -114,7 +114,7 @@ class JournalMachine(RuleBasedStateMachine):
         self.next_transaction()
         assert isinstance(self.journal, BlockState)
         original = self.journal
-        self.journal = original.fork()
+        self.journal = original.copy()
         original.delta_balance(b"\x09" * 20, 1)  # must not affect the fork
         self.marks.clear()
         self.journal.begin_transaction(frozenset())

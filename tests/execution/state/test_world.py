@@ -22,7 +22,7 @@ def next_state(chain: Any, seed: int) -> WorldState:
     data = assemble(f"{seed} sload pop {seed + 1} {seed} sstore 0x60006000 push0 mstore 4 28 return")
     block.append(chain.send(1, None, data=data, gas_limit=300_000))
     block.append(chain.send(2, bytes([seed + 1]) * 20, value=seed + 1))
-    sealed = block.seal()
+    sealed = block.assemble()
     chain.advance(sealed)
     state: WorldState = sealed.state
     return state

@@ -1,4 +1,4 @@
-"""The rpc-node's follower of stream and chain: the I/O layer around `flashblocks.rpc_node.pending`.
+"""The rpc-node's driver of stream and chain: the I/O layer around `flashblocks.rpc_node.pending`.
 
 Every input goes to the state machine immediately: frames from `ProxyStreams`, heads and blocks from `ClientSync`, and
 ticks. Its actions go into one queue, which one task executes in order: `LocalChain` executes flashblocks and moves the
@@ -24,7 +24,7 @@ from flashblocks.actors.links.jsonrpc.nonce_queries import DevChainPosition
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.client_sync import ClientHeads, ClientSync
 from flashblocks.actors.rpc_node.local_chain import LocalChain
-from flashblocks.actors.rpc_node.metrics import FollowerMetrics
+from flashblocks.actors.rpc_node.metrics import DriverMetrics
 from flashblocks.actors.rpc_node.proxy_streams import ProxyStreams
 from flashblocks.actors.rpc_node.publisher import UpdatePublisher
 from flashblocks.execution.chain.block import ChainBlock
@@ -82,7 +82,7 @@ class _Jump(msgspec.Struct, frozen=True):
 _QueueEntry = actions.Action | _SetHead | _Jump | _CompleteRewind | _Barrier
 
 
-class PreconfFollower:
+class PendingDriver:
     """Maintains the rpc-node's chain and pending block by driving the `PendingStateMachine`.
 
     Attributes:
@@ -148,7 +148,7 @@ class PreconfFollower:
         self._queued_rewind_epoch = None if local.lineage is None else self.rewind_epoch
         self._gap_opened = asyncio.Event()
         self._confirmation_due = asyncio.Event()
-        self.metrics = FollowerMetrics(
+        self.metrics = DriverMetrics(
             registry,
             snapshot=lambda: self._publisher.snapshot,
             stream_age_s=self.stream_age_s,
@@ -164,7 +164,7 @@ class PreconfFollower:
         await self._streams.start()
 
     async def run(self) -> None:
-        """Run the follower's tasks until cancelled. An exception is a bug."""
+        """Run the driver's tasks until cancelled. An exception is a bug."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._action_loop())
             tasks.create_task(self._tick_loop())
