@@ -38,8 +38,11 @@ def measure(command: Path, loops: int, seconds: float) -> str:
         cluster.load(TPS, SETTLE_S)
         first_epoch, first_block = cluster.position()
         with busy_loops(loops):
-            report = cluster.load(TPS, seconds)
-            last_epoch, last_block = cluster.position()
+            try:
+                report = cluster.load(TPS, seconds)
+                last_epoch, last_block = cluster.position()
+            except SystemExit as failure:  # a starved cluster may not respond at all
+                return str(failure).strip()
     return (
         f"{last_epoch - first_epoch} leader changes, {last_block - first_block} blocks, "
         f"{report['sealed']} of {report['due']} transactions sealed, {report['broken']} preconfirmations broken"

@@ -169,7 +169,7 @@ def _run(command: str, arguments: list[str]) -> int:
 
 
 def _version() -> int:
-    from flashblocks.tracing.upstream_metrics import package_version
+    from flashblocks._version import package_version
 
     print(package_version())
     return 0

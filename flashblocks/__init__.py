@@ -1,1 +1,1 @@
-"""Core logic of the chain and the sequencers, free of sockets, clocks and Ray."""
+"""Flashblocks with high availability. docs/design/architecture.md lists the parts, and an order to read them in."""

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import flashblocks
-from flashblocks.tracing.upstream_metrics import DISTRIBUTION
+from flashblocks._version import DISTRIBUTION
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
 from tests.archives import unpack
 

@@ -8,13 +8,11 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Iterable
-from functools import cache
-from importlib.metadata import PackageNotFoundError, version
 
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
-DISTRIBUTION = "flashblocks-ha"  # the name in pyproject.toml
+from flashblocks._version import package_version
 
 SAMPLES_KEPT_MAX = 1024
 QUANTILES = (0.0, 0.5, 0.9, 0.95, 0.99, 0.999, 1.0)
@@ -93,15 +91,6 @@ class UpstreamMetrics(Collector):
                 metric.add_sample(f"{full}_sum", dict(labels), total)
                 metric.add_sample(f"{full}_count", dict(labels), number)
             yield metric
-
-
-@cache
-def package_version() -> str:
-    """Return the installed package version, or "unknown" in a checkout that is not installed."""
-    try:
-        return version(DISTRIBUTION)
-    except PackageNotFoundError:
-        return "unknown"
 
 
 def version_info(prefix: str = "") -> UpstreamMetrics:

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.tracing.upstream_metrics import package_version
+from flashblocks._version import package_version
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
 
 

@@ -8,11 +8,12 @@ from prometheus_client import CollectorRegistry, Gauge, Histogram
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
+from flashblocks._version import package_version
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.conductor.health import Health
 from flashblocks.raft.node import RaftNode
-from flashblocks.tracing.upstream_metrics import UpstreamMetrics, package_version
+from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 
 PREFIX = "op_conductor_"
 LOOP_BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)

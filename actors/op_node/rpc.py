@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Any
 
+from flashblocks._version import package_version
 from flashblocks.actors.component.log_levels import parse_log_level
 from flashblocks.actors.component.switches import CONDUCTOR_USER_AGENT, SwitchNotSaved, SwitchStore
 from flashblocks.actors.links.jsonrpc.caller import CALLER
@@ -23,7 +24,6 @@ from flashblocks.op_node.l1 import L1Block
 from flashblocks.op_node.payload_queue import QUEUE_PAYLOADS_MAX
 from flashblocks.op_node.references import block_ref_from_json, block_ref_from_payload
 from flashblocks.tracing.logs import set_level
-from flashblocks.tracing.upstream_metrics import package_version
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError

@@ -12,6 +12,7 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+from packaging.version import Version
 
 from flashblocks.cli.main import COMMANDS, main
 from tests.docs.generate_reference import STANDALONE_PARSERS, generate
@@ -113,7 +114,9 @@ def test_command_reference_has_usage_lines_defaults_and_required_options() -> No
 def test_changelog_starts_with_the_policy_and_dates_every_release() -> None:
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     policy, *releases = re.findall(r"^## (?!Unreleased$)(.*)$", (ROOT / "CHANGELOG.md").read_text(), re.M)
-    assert (policy, releases[0].split()[0]) == ("Compatibility", version)
+    newest = Version(releases[0].split()[0])
+    assert policy == "Compatibility"
+    assert newest < Version(version) if Version(version).is_devrelease else newest == Version(version)
     assert all(re.fullmatch(r"[\d.]+ \(\d{4}-\d\d-\d\d\)", each) for each in releases), releases
 
 

@@ -12,8 +12,8 @@ from importlib.metadata import version
 
 import pytest
 
+from flashblocks._version import DISTRIBUTION
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.tracing.upstream_metrics import DISTRIBUTION
 from flashblocks.wire.protocol import PROTOCOL
 from tests.docs.pages import ROOT
 from tests.docs.terminal import Terminal

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from flashblocks._version import package_version
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.rpc.call_executor import CallExecutor
 from flashblocks.actors.execution.rpc.calls import RpcCalls
@@ -28,7 +29,6 @@ from flashblocks.execution.primitives.transaction import Transaction, decode_tra
 from flashblocks.execution.rpc import txpool
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.execution.rpc.serialization import block_json, raw_block
-from flashblocks.tracing.upstream_metrics import package_version
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 

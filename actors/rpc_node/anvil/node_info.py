@@ -5,13 +5,13 @@ from __future__ import annotations
 from secrets import randbits
 from typing import Any
 
+from flashblocks._version import package_version
 from flashblocks.actors.execution.rpc.reads import RpcReads
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.fork.endpoints import display_names
 from flashblocks.actors.fork.reader import ForkFile
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.rpc_node.evm_snapshots import EvmSnapshots
-from flashblocks.tracing.upstream_metrics import package_version
 from flashblocks.wire.hexadecimal import data, quantity
 
 
