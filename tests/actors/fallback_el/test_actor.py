@@ -106,7 +106,7 @@ async def test_fallback_flashblocks_are_traced_like_builder_flashblocks(tmp_path
     assert context is not None and context.transactions == (tx_hash,)
     spans = read_files(tmp_path / "data")
     own = {span.name: span for span in spans if span.trace_id == f"{transaction_root(tx_hash).trace_id:032x}"}
-    assert own.keys() == {names.POOL, names.INCLUDE}
+    assert own.keys() == {"on sequencer-0", names.POOL, names.INCLUDE}
     assert own[names.INCLUDE].service == "fallback-el"
     assert own[names.INCLUDE].links == ((f"{context.build.trace_id:032x}", f"{context.build.span_id:016x}"),)
     builds = [span for span in spans if span.stage == names.BUILD]

@@ -49,13 +49,16 @@ def test_the_steps_of_a_block_are_in_its_trace(tmp_path: Path) -> None:
     assert trace.on_step_started(QueryOpenBlockAction(1)) is None
     headers = trace.on_step_started(SealBlockAction(1, PAYLOAD, 4))
     assert headers is not None
-    assert parse_traceparent(headers["traceparent"]) == root
+    parents = [parse_traceparent(headers["traceparent"])]
     trace.on_step_finished(SealBlockAction(1, PAYLOAD, 4), 0.3)
-    for step in (CommitPayloadAction(1, ENVELOPE), InsertPayloadAction(1, ENVELOPE)):
-        assert trace.on_step_started(step) == headers
-    trace.on_step_finished(CommitPayloadAction(1, ENVELOPE), 0.2, "prefix mismatch")
-    trace.on_step_finished(InsertPayloadAction(1, ENVELOPE), 0.1)
+    for step, *result in (
+        (CommitPayloadAction(1, ENVELOPE), 0.2, "prefix mismatch"),
+        (InsertPayloadAction(1, ENVELOPE), 0.1),
+    ):
+        parents.append(parse_traceparent(trace.on_step_started(step)["traceparent"]))
+        trace.on_step_finished(step, *result)
     spans = recorded_spans(trace, tmp_path)
+    assert parents == [root._replace(span_id=int(span.span_id, 16)) for span in spans], "each step is its calls' parent"
     assert [span.stage for span in spans] == [names.GET_PAYLOAD, names.COMMIT_PAYLOAD, names.IMPORT]
     assert {(span.trace_id, span.parent_id) for span in spans} == {(f"{root.trace_id:032x}", f"{root.span_id:016x}")}
     assert [span.error for span in spans] == [None, "prefix mismatch", None]
