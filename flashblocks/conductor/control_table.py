@@ -223,6 +223,11 @@ class ControlState:
         self._in_progress = PlannedOperation(operation, successor.node if transfers and successor is not None else None)
         return self._in_progress
 
+    def has_ready_successor(self, now: float, ranked: list[Successor]) -> bool:
+        """Return whether this group is behind, and the table would transfer leadership to one that is ready."""
+        successor = self._choose_successor(now, ranked) if self.health.readiness is Readiness.BEHIND else None
+        return successor is not None and successor.readiness is Readiness.READY
+
     def on_operation_finished(self, now: float, ok: bool, jitter: float = 1.0, *, timed_out: bool = False) -> None:
         """Finish the operation in progress. After a failure, the table is consulted again after a backoff.
 

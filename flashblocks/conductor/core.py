@@ -506,7 +506,11 @@ class ConductorCore:
         if self.op_node_up:
             self._sync.advance()
         may_transfer = self._has_certain_fault or self._patience.is_exhausted(self.context.now)
-        self._operations.run_control_table(may_begin=not self.override.holds_control_loop, may_transfer=may_transfer)
+        self._operations.run_control_table(
+            op_node_resetting=self._op_node_resetting,
+            may_begin=not self.override.holds_control_loop,
+            may_transfer=may_transfer,
+        )
 
     @property
     def _has_certain_fault(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from enum import Enum, auto
 from typing import Final
 
@@ -48,22 +49,26 @@ class OperationRunner:
         self._start_slot: RequestSlot[actions.StartSequencerAction] = RequestSlot(context)
         self._stop_slot: RequestSlot[actions.StopSequencerAction] = RequestSlot(context)
 
-    def run_control_table(self, *, may_begin: bool, may_transfer: bool) -> None:
+    def run_control_table(self, *, may_begin: bool, may_transfer: bool, op_node_resetting: bool) -> None:
         """Start the operations that the control table prescribes, until one has to wait or none is needed."""
         control = self._control
         context = self._context
         awaits_sync = self._start_phase in (StartPhase.AWAITING_PUSH, StartPhase.AWAITING_SYNC)
         if awaits_sync and control.health.unhealthy_reason is UnhealthyReason.CONNECTION_DOWN:
             self._finish(False)  # a push to a hung op-node takes ten seconds to time out
+        elif awaits_sync and op_node_resetting and control.has_ready_successor(context.now, self._current_successors()):
+            self._finish(False)  # a reset takes seconds
         while not control.is_steady and control.in_progress is None and may_begin:
-            can_transfer = may_transfer and control.leader and not context.raft_status.overridden
-            ranked = _ranked_successors(context) if can_transfer else []
-            current = [each for each in ranked if not context.peers.is_outdated(each.node)]
-            planned = control.next_operation(context.now, current)
+            planned = control.next_operation(context.now, self._current_successors() if may_transfer else [])
             if planned is None:
                 return
             self._begin(planned)
             self.advance_transfers()
+
+    def _current_successors(self) -> list[Successor]:
+        context = self._context
+        ranked = _ranked_successors(context) if self._control.leader and not context.raft_status.overridden else []
+        return [each for each in ranked if not context.peers.is_outdated(each.node)]
 
     def check_invariants(self) -> None:
         """Assert that a start is in progress exactly when the control loop expects one."""
@@ -228,4 +233,7 @@ def is_stopped(error: str | None) -> bool:
 
 
 def _ranked_successors(context: StepContext) -> list[Successor]:
-    return context.peers.ranked_successors(context.now, context.raft_status.voters)
+    state = context.raft_status.replicated_state
+    is_at_rewind = bool(state.rewinds) and state.rewinds[-1].number == state.head_number
+    discarded_above = state.head_number if is_at_rewind else math.inf
+    return context.peers.ranked_successors(context.now, context.raft_status.voters, discarded_above)

@@ -55,20 +55,27 @@ def format_fork_schedule(rollup: Mapping[str, Any]) -> str:
     return ", ".join(f"{fork} {time}" for fork, time in sorted(times.items()) if time is not None and fork != "block")
 
 
-def rank_successors(now: float, voters: Iterable[Voter], reports: Iterable[PeerReport]) -> list[Successor]:
-    """Rank the connected voters, best first. A voter without a recent report is UNKNOWN, a paused one UNABLE."""
+def rank_successors(
+    now: float, voters: Iterable[Voter], reports: Iterable[PeerReport], discarded_above: float = math.inf
+) -> list[Successor]:
+    """Rank the connected voters, best first. A voter without a recent report is UNKNOWN, a paused one UNABLE.
+
+    One whose head is above `discarded_above` has yet to follow a rewind, which may take a reset, so it is BEHIND.
+    """
     by_node = {report.node: report for report in reports if now - report.received_at <= REPORT_AGE_S_MAX}
-    ranked = [_to_successor(voter, by_node.get(voter.node)) for voter in voters if voter.connected]
+    ranked = [_to_successor(voter, by_node.get(voter.node), discarded_above) for voter in voters if voter.connected]
     return sorted(ranked, key=lambda one: (-one.readiness.value, -one.head_number, one.lag_entries, one.node))
 
 
-def _to_successor(voter: Voter, report: PeerReport | None) -> Successor:
+def _to_successor(voter: Voter, report: PeerReport | None, discarded_above: float) -> Successor:
     lag = 0 if voter.lag_entries is None else voter.lag_entries
     if report is None:
         return Successor(voter.node, Readiness.UNKNOWN, -1, lag)
     readiness = Readiness.UNABLE if report.paused else report.readiness
     if readiness is Readiness.UNKNOWN:  # its op-node has no head yet, so it is known that the group cannot build
         readiness = Readiness.BEHIND
+    if report.head_number > discarded_above and readiness is not Readiness.UNABLE:
+        return Successor(voter.node, Readiness.BEHIND, -1, lag)
     return Successor(voter.node, readiness, report.head_number, lag)
 
 
@@ -130,9 +137,9 @@ class PeerReports:
         """Return whether what is known of a peer predates this leadership, and so the fault that may have caused it."""
         return self._queried_at.get(node, math.inf) < self._elected_at
 
-    def ranked_successors(self, now: float, voters: Iterable[Voter]) -> list[Successor]:
+    def ranked_successors(self, now: float, voters: Iterable[Voter], discarded_above: float) -> list[Successor]:
         """Return all other connected voters, best successor first."""
-        return rank_successors(now, voters, self._reports.values())
+        return rank_successors(now, voters, self._reports.values(), discarded_above)
 
 
 class SuccessorSelector:

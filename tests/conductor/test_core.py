@@ -409,6 +409,24 @@ def test_syncs_lagging_op_node_before_starting_sequencer() -> None:
     assert harness.core.control.active
 
 
+@pytest.mark.parametrize("peer", [Readiness.READY, Readiness.BEHIND])
+def test_start_waits_for_a_reset_only_if_no_other_group_is_ready(peer) -> None:
+    harness = CoreHarness(blocks=20)
+    harness.elect()
+    harness.commit_claim()
+    harness.dispatch(StartSequencerResultEvent(harness.last_action(StartSequencerAction), f"{STALE_HEAD_ERRORS[0]}: …"))
+    harness.dispatch(PeerReportEvent(OTHER, harness.report(peer)))
+    first = harness.chain.state_machine.state.sealed_blocks[0]
+    harness.report_op_node_status(harness.core.poller.op_node_query.request, (1, first.block_hash))
+    seen = set()
+    for _ in range(8):
+        harness.now += 0.2
+        seen |= set(map(type, harness.dispatch(RollupBoostHealthEvent(200)) + harness.dispatch(TickEvent())))
+        if (request := harness.core.poller.op_node_query.request) is not None:
+            seen |= set(map(type, harness.dispatch(OpNodeStatusEvent(request, None, resetting=True))))
+    assert (TransferLeadershipAction in seen) == (peer is Readiness.READY)
+
+
 def test_pushes_single_flashblock_blocks_while_claim_is_pending() -> None:
     harness = CoreHarness()
     op_node_head = harness.chain.state_machine.head

@@ -19,6 +19,13 @@ def voter(node: str, connected: bool = True, lag: int | None = 0) -> Voter:
     return Voter(node=node, connected=connected, lag_entries=lag)
 
 
+def test_peer_that_has_not_followed_a_rewind_is_no_better_than_one_that_is_behind() -> None:
+    reports = [report("a", Readiness.READY, head=17), report("b", Readiness.BEHIND, head=11)]
+    ranked = rank_successors(0.0, [voter("a"), voter("b")], reports, discarded_above=11)
+    assert [(each.node, each.readiness) for each in ranked] == [("b", Readiness.BEHIND), ("a", Readiness.BEHIND)]
+    assert SuccessorSelector().choose(0.0, Readiness.BEHIND, ranked) is None
+
+
 def test_ranks_by_readiness_then_head_then_lag() -> None:
     voters = [voter(name) for name in "abcd"] + [voter("e", lag=3), voter("f", lag=1)]
     reports = [
