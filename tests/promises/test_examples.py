@@ -17,7 +17,7 @@ PAGES = {
         *(f"docs/{name}.md" for name in ("developers", "drills", "many-hosts", "operators", "own-binaries")),
         *(f"docs/{name}.md" for name in ("ray", "simulation", "tracing")),
     ],
-    "0.3.0": ["README.md", "docs/how-to/read-traces.md"],
+    "0.3.0": ["README.md", "docs/how-to/read-traces.md", "docs/tutorials/chaos-test.md"],
     "0.3.0+8f4c52ad": ["README.md", "docs/how-to/read-traces.md", "docs/tutorials/chaos-test.md"],
 }
 """The pages that are run. `tests/docs` runs the others, for as long as today's manual has the same examples."""

@@ -130,6 +130,7 @@ async def _nothing(wallets):
 def drop_while_the_ingress_is_away(leave, come_back):
     scenario = Scenario(rewindable=True)
     scenario.until(lambda: scenario.clock.now > 2 and any(each.included_in is None for each in scenario.outbox.table))
+    scenario.slots[CLIENTS].component.sending = False  # a new transaction could take a dropped one's nonce first
     scenario.wait(0.01)
     queued = {data(each.transaction.hash) for each in scenario.outbox.table}
     scenario.act(leave, INGRESS)
