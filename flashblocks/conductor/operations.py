@@ -54,10 +54,11 @@ class OperationRunner:
         control = self._control
         context = self._context
         awaits_sync = self._start_phase in (StartPhase.AWAITING_PUSH, StartPhase.AWAITING_SYNC)
+        is_slow = op_node_resetting or self._sync.phase is SyncPhase.REWINDING  # either can take many seconds
         if awaits_sync and control.health.unhealthy_reason is UnhealthyReason.CONNECTION_DOWN:
             self._finish(False)  # a push to a hung op-node takes ten seconds to time out
-        elif awaits_sync and op_node_resetting and control.has_ready_successor(context.now, self._current_successors()):
-            self._finish(False)  # a reset takes seconds
+        elif awaits_sync and is_slow and control.has_ready_successor(context.now, self._current_successors()):
+            self._finish(False)
         while not control.is_steady and control.in_progress is None and may_begin:
             planned = control.next_operation(context.now, self._current_successors() if may_transfer else [])
             if planned is None:

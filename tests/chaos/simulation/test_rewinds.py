@@ -466,3 +466,16 @@ def test_override_leads_alone_again_if_the_quorum_is_lost_while_it_rejoins():
     scenario.until(lambda: selector.standalone is None)
     assert selector.replicated_state.is_canonical(*head)
     assert scenario.finish() == set()
+
+
+def test_leader_whose_client_is_slow_to_rewind_hands_over_to_a_group_that_is_ready():
+    scenario = Scenario(upstream=UpstreamPrograms(client="op-reth", reset_s=1.0), upstream_boosts=("subblocks",))
+    scenario.until(lambda: scenario.clock.now > 8 and scenario.state.head_number >= 4)
+    leader = scenario.leader
+    scenario.act("pause", f"{leader}/fallback-el")
+    scenario.rewind(1)
+    scenario.wait(1.4)
+    scenario.act("wake", f"{leader}/fallback-el")
+    scenario.wait(6)
+    assert scenario.state.head_number > 1
+    assert scenario.finish() == set()
