@@ -210,6 +210,15 @@ def test_restarts_ray_while_its_log_cannot_be_written(tmp_path: Path, monkeypatc
     assert ray.process.wait(WAIT_S_MAX) == 0
 
 
+@pytest.fixture(autouse=True)
+def restored_signal_handlers():
+    """The watchdog resets them, and a later test's Ctrl-C would then end the process."""
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
+    yield
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
+
+
 def test_waits_for_space_to_store_its_options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(ray_watchdog, "main", lambda _: 0)
