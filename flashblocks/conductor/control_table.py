@@ -152,6 +152,10 @@ class ControlState:
         self.leader = leading
         self.claimed = False
         self._started_at = None
+        self.forget_failures()
+
+    def forget_failures(self) -> None:
+        """Let the next operation begin at once, and count its failures from zero."""
         self._start_failures = self._failures = 0
         self._not_before = float("-inf")
 

@@ -308,6 +308,7 @@ class ConductorCore:
         if isinstance(change, commands.ChainRewound):
             self._sync.on_chain_rewound()
             self._reorgs.on_chain_rewound(change)
+            self.control.forget_failures()  # the discarded head may have caused them
             self.control.on_rewound(now)
         if isinstance(change, commands.EpochClaimed | commands.ChainRewound):
             self._on_epoch_claimed(change, now)

@@ -65,6 +65,7 @@ from flashblocks.replicated_state.commands import (
     EpochClaimed,
     Rejected,
     RejectionReason,
+    Rewind,
     UnknownOutcome,
 )
 from flashblocks.replicated_state.standalone import StandaloneChain
@@ -425,6 +426,21 @@ def test_start_waits_for_a_reset_only_if_no_other_group_is_ready(peer) -> None:
         if (request := harness.core.poller.op_node_query.request) is not None:
             seen |= set(map(type, harness.dispatch(OpNodeStatusEvent(request, None, resetting=True))))
     assert (TransferLeadershipAction in seen) == (peer is Readiness.READY)
+
+
+def test_starts_that_failed_on_a_discarded_head_cause_no_transfer() -> None:
+    harness = CoreHarness(blocks=3)
+    harness.elect()
+    harness.commit_claim()
+    harness.dispatch(StartSequencerResultEvent(harness.last_action(StartSequencerAction), "invalid block"))
+    harness.dispatch(PeerReportEvent(OTHER, harness.report(Readiness.READY)))
+    state = harness.chain.state_machine.state
+    _, (rewound,) = harness.chain.state_machine.apply(Rewind(state.epoch + 1, NODE, 2, state.hash_at(2), "a test"))
+    harness.dispatch(StateChangedEvent(rewound, False))
+    harness.dispatch(StartSequencerResultEvent(harness.last_action(StartSequencerAction), "not ready"))
+    harness.now += 0.11
+    harness.dispatch(TickEvent())
+    assert StartSequencerAction in harness.action_types() and TransferLeadershipAction not in harness.action_types()
 
 
 def test_pushes_single_flashblock_blocks_while_claim_is_pending() -> None:
