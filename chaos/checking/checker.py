@@ -152,7 +152,7 @@ def check(history: Iterable[HistoryEvent], *, needs_transactions: bool = True) -
         evidence.record(event)
     # Without a recorded end, the run ends with the last block that was read.
     tally = total(outcomes, max(chain, default=-1) if evidence.last_block is None else evidence.last_block)
-    positions = {(event.number, event.index) for event in seen}
+    positions = {(rewind, event.number, event.index) for rewind, branch in branches.items() for event in branch}
     transactions = {transaction for event in seen for transaction in event.transactions}
     counts = len(positions), len(chain), len(transactions)
     doubts = evidence.doubts(tally, needs_transactions=needs_transactions)
