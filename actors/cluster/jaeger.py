@@ -24,7 +24,7 @@ OTLP_PORT = 4318
 PORT_STEP = 1000  # no component's port ends in the same three digits
 PORT_TRIES_MAX = 16  # further ports would be in Linux's ephemeral range
 # Jaeger's process stays under 500 MB: its code takes about 80 MB, and the rest is Go's heap.
-STORE_BYTES = 250 * 2**20
+STORE_BYTES = 220 * 2**20
 TRANSACTION_SPANS = 12
 SPAN_BYTES = 1500  # estimated from the Go types of a span with seven attributes and a link
 HEAP_TARGET_MIB = 330  # Go would otherwise let the heap grow to twice the stored traces
