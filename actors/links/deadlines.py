@@ -3,7 +3,7 @@
 `asyncio.timeout` would create one timer per future.
 
 If that timer runs late twice in a row, the process is starved of CPU, and so are its peers on the same host. The
-deadlines are then extended, because a call that is given up and repeated would only add to their work.
+deadlines are then extended, because a call that times out and is retried would only add to their work.
 """
 
 from __future__ import annotations

@@ -131,8 +131,7 @@ class EngineProxy:
         self._pending_payloads: dict[int, asyncio.Future[_Payload]] = {}
         self._forwards: dict[int, ForwardForkchoiceAction] = {}
         self._client_payloads: dict[int, dict[PayloadSource, Any]] = {}
-        self._versions: dict[int, int] = {}
-        self._callers: dict[int, Caller] = {}
+        self._requests: dict[int, tuple[int, Caller]] = {}  # token → (getPayload's version, its caller)
         self._updates: dict[bytes, tuple[list[Any], str]] = {}  # payload id → (parameters, traceparent)
         self._applied = asyncio.Event()
         self.payload_version = 4  # version of op-node's latest getPayload, since op-node knows the fork schedule
@@ -345,7 +344,7 @@ class EngineProxy:
         token = next(self._tokens)
         future: asyncio.Future[_Payload] = asyncio.get_running_loop().create_future()
         self._pending_payloads[token] = future
-        self._versions[token], self._callers[token] = version, CALLER.get()
+        self._requests[token] = version, CALLER.get()
         self.payload_version = version
         try:
             self._dispatch(GetPayloadEvent(token, client_id))
@@ -355,8 +354,7 @@ class EngineProxy:
             raise RpcError(NO_RESPONSE_ERROR_CODE, "getPayload timed out waiting for the execution clients") from None
         finally:
             self._pending_payloads.pop(token, None)
-            self._versions.pop(token, None)
-            self._callers.pop(token, None)
+            self._requests.pop(token, None)
             self._client_payloads.pop(token, None)
         context = "l2" if payload.source is PayloadSource.L2 else "builder"
         self._metrics.count("rpc_blocks_created", source=context)
@@ -374,10 +372,8 @@ class EngineProxy:
         return payload
 
     async def _fetch_client_payloads(self, action: FetchClientPayloadsAction) -> None:
-        CALLER.set(
-            self._callers.get(action.token, CALLER.get())
-        )  # another event than the call may have begun this task
-        version = self._versions.get(action.token, 4)
+        version, caller = self._requests.get(action.token, (4, CALLER.get()))
+        CALLER.set(caller)  # this task may have been started by a later event, outside the call's context
         method = f"engine_getPayloadV{version}"
         payloads: dict[PayloadSource, Any] = {}
         self._client_payloads[action.token] = payloads
