@@ -9,6 +9,7 @@ from packaging.version import Version
 from flashblocks._version import with_commit
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(shutil.which("git") is None, reason="needs git")
 def test_two_commits_have_different_development_versions_and_a_release_has_none(tmp_path):
     def commit():

@@ -63,6 +63,7 @@ def functions(path: Path) -> dict[str, str]:
     }
 
 
+@pytest.mark.extended
 def test_preparations_are_those_of_the_release(tmp_path: Path) -> None:
     path = "tests/docs/test_examples.py"
     released = functions(check_out_release("0.3.0", tmp_path, path) / path)
