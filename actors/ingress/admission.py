@@ -30,6 +30,7 @@ from flashblocks.ingress.validation import AccountState, BlockParameters
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.transaction_spans import CALLER_RECORDS_ROOT, SendTrace
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
+from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE
 
 FIRST_RESPONSE_S_MAX = 2.0
 BYTES_PER_RATE_TOKEN = 4_096  # a transaction costs one extra rate-limit token per this many bytes
@@ -133,13 +134,24 @@ class AdmissionController:
     def resolve(self, tx_hash: bytes, rejection: Rejection | None) -> None:
         """Reply to the transaction's sender, if it is still waiting: the pools responded or the deadline passed."""
         request = self._awaiting_pool.pop(tx_hash, None)
-        if request is not None:
-            self._trace.on_responded(tx_hash, time.time())
+        if request is None:
+            return
+        self._trace.on_responded(tx_hash, time.time())
+        if rejection is not None and rejection.is_nonce_used and self._chain.rewind_epoch:
+            self._tasks.spawn(self._verify_nonce_and_reply(request, rejection), "verify nonce")
+        else:
             self._record_and_reply(request, rejection)
 
     def overdue_hashes(self, now: float) -> list[bytes]:
         """Return the transactions whose reply deadline has passed."""
         return [tx_hash for tx_hash, request in self._awaiting_pool.items() if request.deadline <= now]
+
+    async def _verify_nonce_and_reply(self, request: _Request, rejection: Rejection) -> None:
+        """Pass on "nonce too low" only if the committed chain agrees: every pool may be on a discarded block."""
+        account = await self._chain.fetch_account(request.transaction.sender)
+        if account is None or account.nonce <= request.transaction.nonce:
+            rejection = Rejection(LIMIT_EXCEEDED, EARLIER_ERA_MESSAGE, "busy")
+        self._record_and_reply(request, rejection)
 
     async def _fetch_state_and_validate(self, request: _Request) -> None:
         try:

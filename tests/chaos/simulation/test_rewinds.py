@@ -5,6 +5,7 @@ import contextlib
 
 import pytest
 
+from flashblocks.actors.ingress.admission import AdmissionController
 from flashblocks.actors.ingress.chain_tracker import ChainTracker
 from flashblocks.actors.ingress.sealed_journal import SealedJournal
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
@@ -245,6 +246,30 @@ def test_no_nonce_is_refused_or_skipped_because_of_a_client_that_has_yet_to_rewi
 def test_catches_an_ingress_that_reads_accounts_by_height(monkeypatch):
     monkeypatch.setattr(ChainTracker, "_committed_block", lambda tracker: (None, "latest"))
     assert FREE_NONCE_REFUSED in send_while_most_clients_lag()
+
+
+def send_while_every_client_lags():
+    scenario = Scenario(rewindable=True)
+    target = scenario.until_sealed(10)
+    groups = scenario.cluster.groups
+    scenario.act("pause", *(f"{group}/rollup-boost" for group in groups))
+    scenario.rewind(target)
+    scenario.restart(*(f"{group}/{name}" for group in groups for name in ("builder", "fallback-el")))
+    scenario.wait(2.0)
+    assert all(scenario.head_of(f"{group}/builder").number > target for group in groups)
+    return scenario.finish()
+
+
+def test_no_nonce_is_refused_because_every_client_has_restarted_on_a_discarded_block():
+    assert send_while_every_client_lags() == set()
+
+
+def test_catches_an_ingress_that_passes_on_what_the_pools_say_about_a_nonce(monkeypatch):
+    async def reply(admission, request, rejection):
+        admission._record_and_reply(request, rejection)
+
+    monkeypatch.setattr(AdmissionController, "_verify_nonce_and_reply", reply)
+    assert FREE_NONCE_REFUSED in send_while_every_client_lags()
 
 
 def test_builder_that_restarts_on_a_discarded_block_is_not_asked_for_the_next_nonce():
