@@ -78,7 +78,7 @@ class Cluster:
 
 async def measure(deployment: Deployment, kills: int) -> dict[str, float]:
     """Kill the leader's conductor repeatedly under load, and return the figures."""
-    arrivals: list[float] = []
+    arrivals: list[tuple[float, tuple[int, int]]] = []
     silences_ms: list[int] = []
     reports = []
     steps_ms: dict[str, list[float]] = defaultdict(list)
@@ -89,7 +89,7 @@ async def measure(deployment: Deployment, kills: int) -> dict[str, float]:
         async for message in stream_messages(target.streams):
             if isinstance(message, FlashblockFrame) and message.key > newest:
                 newest = message.key
-                arrivals.append(time.monotonic())
+                arrivals.append((time.monotonic(), newest))
 
     cluster = Cluster(deployment)
     await asyncio.sleep(ROUND_TRIPS_SETTLE_S)
@@ -101,13 +101,15 @@ async def measure(deployment: Deployment, kills: int) -> dict[str, float]:
         del arrivals[:-1]
         await asyncio.to_thread(deployment.host_of(group).run, "kill", "-KILL", str(pid))
         await asyncio.sleep(WATCHED_S)
-        silences_ms.append(round(1000 * max(b - a for a, b in itertools.pairwise([*arrivals, time.monotonic()]))))
+        pairs = itertools.pairwise([*arrivals, (time.monotonic(), (0, 0))])
+        silence_s, (number, index) = max((later - earlier, key) for (earlier, key), (later, _) in pairs)
+        silences_ms.append(round(1000 * silence_s))
         successor = await cluster.wait_for_leader()
         reports.append(await sending)
         steps = (successor["last_failover"] or {}).get("steps_ms", {})
         for step, took_ms in steps.items():
             steps_ms[step].append(took_ms)
-        print(f"  {group} → {successor['name']}: {silences_ms[-1]} ms {steps}", file=sys.stderr)
+        print(f"  {group} → {successor['name']}: {silences_ms[-1]} ms after {number}.{index} {steps}", file=sys.stderr)
     watching.cancel()
     await cluster.close()
     return {

@@ -254,6 +254,11 @@ class RaftNode:
         """Whether this node considers itself leader. Two nodes may do so briefly; only a claimed epoch is proof."""
         return self._running and self._consensus is not None and self._consensus.role() == syncobj.LEADER
 
+    @property
+    def had_applied_log(self) -> bool:
+        """Whether this node had applied every entry of its log when it was last elected."""
+        return self._consensus is not None and self._consensus.had_applied_log
+
     def leader(self) -> str | None:
         """Return the name of the leader as known to this node, or None."""
         return self._consensus.elections.leader_name() if self._running and self._consensus is not None else None

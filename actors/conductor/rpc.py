@@ -233,7 +233,7 @@ class ConductorRpc:
         If no block is open, return the era (rewind count) and the parent of the next one, or null before the first
         rewind.
         """
-        if self._control.core.epoch is None:
+        if self._control.core.router.proposal_epoch is None:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
         state = self._state_selector.replicated_state
         block = state.open_block

@@ -61,6 +61,7 @@ class StateSelector:
             is_raft_leader=is_raft_leader,
             epoch_min=self._epoch_min(),
             voters=self._voters() if is_raft_leader else (),
+            had_applied_log=raft.had_applied_log,
             disk_slow=raft.disk_slow,
             stall_s=raft.stall_s,
             starved_alone=raft.is_starved_alone,

@@ -62,7 +62,7 @@ class ControlFlags(msgspec.Struct, frozen=True, kw_only=True):
     active: bool
     unhealthy_reason: UnhealthyReason = UnhealthyReason.NONE
     claimed: bool = True
-    """Whether this leader's epoch claim is committed."""
+    """Whether this leader's epoch claim is committed, or in flight with proposals pipelined behind it."""
     recovering: bool = False
     """Whether the sequencer started on a stalled chain less than RECOVERY_WAIT_S_MAX or RESET_WAIT_S_MAX ago."""
     start_failed: bool = False
@@ -168,7 +168,7 @@ class ControlState:
         self._claims_without_commit = {}
 
     def on_claimed(self) -> None:
-        """Record that this node's claim is committed, so its proposals are accepted from now on."""
+        """Record that this node's proposals follow its claim in the log from now on."""
         self.claimed = True
         self._not_before = float("-inf")
 

@@ -288,7 +288,9 @@ class ConductorCore:
         if event.request.frame is not None:
             self.router.on_proposal_result(event)
             return False
-        self._epoch_claimer.on_result(event.request, event.outcome)
+        if self._epoch_claimer.on_result(event.request, event.outcome):
+            self.router.set_pipelined_epoch(None)
+            self.control.claimed = self.control.claimed and self.epoch is not None
         return self._on_adoption_event(event)
 
     def _on_adoption_event(self, event: AdoptionEvent) -> bool:
@@ -497,8 +499,9 @@ class ConductorCore:
 
     def _run_control_loop(self) -> None:
         control = self.control
-        if self._epoch_claimer.needed:
-            self._epoch_claimer.advance()
+        if self._epoch_claimer.needed and (epoch := self._epoch_claimer.advance()) and self._may_build_before_claim:
+            self.router.set_pipelined_epoch(epoch)
+            control.on_claimed()
         self.poller.poll_op_node(
             control.health, control.operation_count, is_up=self.op_node_up, is_follower=self._is_idle_follower
         )
@@ -512,6 +515,13 @@ class ConductorCore:
             may_begin=not self.override.holds_control_loop,
             may_transfer=may_transfer,
         )
+
+    @property
+    def _may_build_before_claim(self) -> bool:
+        """Whether the sequencer can simply continue. Adopting blocks, and finishing one for upstream, need an epoch."""
+        head = self.op_node_head
+        is_committed = head is not None and self.context.raft_status.replicated_state.is_canonical(*head)
+        return is_committed and not self.router.is_replaying and not isinstance(self.sealer.strategy, UpstreamStrategy)
 
     @property
     def _has_certain_fault(self) -> bool:

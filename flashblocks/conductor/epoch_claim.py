@@ -1,4 +1,8 @@
-"""Claim the next leader epoch after an election, retrying until it is committed or leadership is lost."""
+"""Claim the next leader epoch after an election, retrying until it is committed or leadership is lost.
+
+A leader that already has the latest state builds while its first claim is in flight, which saves a round trip. These
+pipelined proposals follow the claim in the log, so the state machine rejects them unless it has accepted the claim.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +24,8 @@ STANDALONE_TRANSFER_S_MAX: Final = 0.5
 class EpochClaimer:
     """Claim a leader epoch, with one request in flight at a time. Each leadership change resets it."""
 
+    _is_first = False
+
     def __init__(self, context: StepContext) -> None:
         self._context = context
         self.needed = False
@@ -30,35 +36,42 @@ class EpochClaimer:
 
     def on_leadership(self, leading: bool) -> None:
         """Reset after this node gained or lost Raft leadership."""
-        self.needed = leading
+        self.needed = self._is_first = leading
         self._leader_since = self._context.now
         self._not_before = float("-inf")
         self._slot.abandon()
 
-    def on_result(self, request: ProposeAction | TransferLeadershipAction, outcome: ProposalOutcome | None) -> None:
-        """Handle the result of a claim, or of a leadership transfer to a standalone peer."""
+    def on_result(self, request: ProposeAction | TransferLeadershipAction, outcome: ProposalOutcome | None) -> bool:
+        """Handle the result of a claim, or of a transfer to a standalone peer, and return whether it was awaited."""
         if not self._slot.complete(request):
-            return  # the request belongs to an earlier leadership
+            return False  # the request belongs to an earlier leadership
+        self._is_first = False
         # A duplicate is a claim that this node made before a restart; this process never saw that epoch start.
         self.needed = not isinstance(outcome, Accepted) or outcome.duplicate
         stale = isinstance(outcome, Rejected) and outcome.reason is RejectionReason.STALE_EPOCH
         if self.needed and not stale and not isinstance(outcome, Accepted):
             # Other rejections (during a transfer, for example) return immediately, so delay to avoid a busy loop.
             self._not_before = self._context.now + CLAIM_RETRY_S
+        return True
 
-    def advance(self) -> None:
-        """Propose the claim unless a request is in flight or the retry delay has not passed."""
+    def advance(self) -> int | None:
+        """Propose the claim unless a request is in flight or the retry delay has not passed.
+
+        Returns:
+            The epoch of the claim, if one was proposed now and other proposals may be pipelined behind it.
+        """
         context = self._context
         raft_status = self._context.raft_status
         if self._slot.in_flight or not raft_status.is_raft_leader:
-            return
+            return None
         if context.now < self._not_before:
             context.schedule_tick(self._not_before)
-            return
+            return None
         if not raft_status.standalone and self._defer_to_standalone_peer():
-            return
+            return None
         claim = Claim(raft_status.epoch_min, context.node)
         self._slot.send(ProposeAction(claim, CLAIM_S_MAX))
+        return claim.epoch if self._is_first and raft_status.had_applied_log and not raft_status.standalone else None
 
     def _defer_to_standalone_peer(self) -> bool:
         """Return whether the claim must wait because a peer is, or may be, standalone.

@@ -29,6 +29,8 @@ class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The lowest leader epoch above all epochs in which this node has published."""
     voters: tuple[Voter, ...] = ()
     """All other members; may be empty on a follower."""
+    had_applied_log: bool = False
+    """Whether this leader had applied its whole log when elected, so that only its own proposals change the state."""
     disk_slow: bool = False
     """Whether this node's disk is slow enough to delay every flashblock."""
     stall_s: float = 0.0

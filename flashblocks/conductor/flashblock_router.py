@@ -56,11 +56,30 @@ APPEND_S_MAX: Final = 2.0
 class FlashblockRouter:
     """Propose or reject submitted flashblocks, publish committed ones, and keep rollup-boost informed."""
 
+    _pipelined_epoch: int | None = None
+
     def __init__(self, context: StepContext) -> None:
         self.publisher = Publisher(context.node)
         self._context = context
         self._replaying = True
         self._recent_commits = RecentCommits()
+
+    @property
+    def proposal_epoch(self) -> int | None:
+        """The epoch in which this node proposes blocks: its own, or that of its claim in flight. Otherwise None."""
+        return self._pipelined_epoch if self.publisher.epoch is None else self.publisher.epoch
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether rollup-boost gets the replicated state only with the next live change."""
+        return self._replaying
+
+    def set_pipelined_epoch(self, epoch: int | None) -> None:
+        """Accept submissions behind the claim of this epoch or, with None, stop doing so."""
+        before = self.proposal_epoch
+        self._pipelined_epoch = epoch
+        if self.proposal_epoch != before:
+            self.send_leadership()
 
     def on_state_change(self, change: StateChange, replayed: bool) -> None:
         """Publish a state change if this node leads, and forward it to rollup-boost."""
@@ -106,11 +125,14 @@ class FlashblockRouter:
                         frame, republished=True, known_duplicate=not self._recent_commits.may_be_unpublished(frame)
                     )
                 )
-        self.send_leadership()
+        pipelined, self._pipelined_epoch = self._pipelined_epoch, None
+        if pipelined is None or pipelined != self.publisher.epoch:  # rollup-boost would repeat its submissions
+            self.send_leadership()
 
     def on_leadership_lost(self) -> None:
         """Stop publishing and accepting submissions immediately."""
         self.publisher.on_leadership_lost()
+        self._pipelined_epoch = None
         self.send_leadership()
 
     def on_submitted(self, frame: FlashblockFrame, finalized_number: int, *, rewinding: bool) -> None:
@@ -120,7 +142,7 @@ class FlashblockRouter:
             finalized_number: The finalized block number to record if the flashblock also seals its block.
             rewinding: Whether the op-node has yet to follow a rewind, so that the flashblock is of the old chain.
         """
-        epoch = self.publisher.epoch
+        epoch = self.proposal_epoch
         if epoch is None:
             self._reject(frame, "not_leader")
         elif rewinding:
@@ -168,8 +190,8 @@ class FlashblockRouter:
             self._send_to_rollup_boost(CommittedFrame(frame))
 
     def send_leadership(self) -> None:
-        """Send rollup-boost the current epoch and whether this node publishes in it."""
-        epoch = self.publisher.epoch
+        """Send rollup-boost the current epoch and whether this node accepts submissions in it."""
+        epoch = self.proposal_epoch
         known = self._context.raft_status.replicated_state.epoch if epoch is None else epoch
         self._send_to_rollup_boost(LeadershipFrame(known, epoch is not None))
 

@@ -145,7 +145,7 @@ class Sealer:
     @property
     def epoch(self) -> int | None:
         """The leader epoch in which the local group's blocks may be committed, or None."""
-        return None if self._sync.rewind_pending else self._router.publisher.epoch
+        return None if self._sync.rewind_pending else self._router.proposal_epoch
 
     @property
     def must_finish_open_block(self) -> bool:

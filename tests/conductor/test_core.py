@@ -83,6 +83,7 @@ class CoreHarness:
         self.now = 100.0
         self.elected = False
         self.disk_slow = False
+        self.had_applied_log = False
         self.chain.add_blocks(blocks)
         self.actions: list[Action] = []
         self.fork_schedule = ""
@@ -109,6 +110,7 @@ class CoreHarness:
             is_raft_leader=self.elected,
             epoch_min=state.epoch + 1,
             voters=voters,
+            had_applied_log=self.had_applied_log,
             disk_slow=self.disk_slow,
         )
 
@@ -174,6 +176,64 @@ def test_new_leader_claims_republishes_and_starts_without_timers() -> None:
     assert all(one.known_duplicate for one in published), "none of them was committed recently"
     assert SendToRollupBoostAction(LeadershipFrame(4, True)) in harness.actions
     assert harness.last_action(StartSequencerAction).block_hash == harness.chain.state_machine.head[1]
+
+
+def elect_with_applied_log(harness: CoreHarness) -> tuple[ProposeAction, FlashblockSubmittedEvent]:
+    """Return the claim, and the submission of a flashblock."""
+    harness.dispatch(StateChangedEvent(EpochClaimed(3, OTHER), False))
+    harness.chain.add_flashblocks(1)
+    harness.had_applied_log = True
+    harness.elect()
+    frame = open_block_frames(harness.chain.state_machine.state)[0]
+    return harness.last_action(ProposeAction), FlashblockSubmittedEvent(frame)
+
+
+def test_leader_with_the_latest_state_builds_behind_its_claim_and_publishes_only_after_it() -> None:
+    harness = CoreHarness()
+    claim, submission = elect_with_applied_log(harness)
+    assert StartSequencerAction in harness.action_types() and PublishAction not in harness.action_types()
+    assert SendToRollupBoostAction(LeadershipFrame(4, True)) in harness.actions
+    (append,) = harness.dispatch(submission)
+    assert (append.command.epoch, harness.core.epoch) == (4, None)
+    assert harness.chain.state_machine.apply(append.command)[0].reason is RejectionReason.UNCLAIMED_EPOCH
+    harness.actions = [claim]
+    harness.commit_claim()
+    assert PublishAction in harness.action_types()
+    assert SendToRollupBoostAction not in harness.action_types(), "rollup-boost would repeat its submissions"
+    assert harness.dispatch(ProposalResultEvent(claim, Accepted())) == []
+    assert harness.core.control.claimed and harness.core.router.proposal_epoch == 4
+
+
+@pytest.mark.parametrize("end", ["rejected", "unknown", "deposed", "other claim"])
+def test_pipelining_ends_with_a_claim_that_does_not_succeed(end: str) -> None:
+    harness = CoreHarness()
+    claim, submission = elect_with_applied_log(harness)
+    harness.elected = end != "deposed"
+    events = {
+        "rejected": ProposalResultEvent(claim, Rejected(RejectionReason.STALE_EPOCH)),
+        "unknown": ProposalResultEvent(claim, UnknownOutcome("timeout")),
+        "deposed": LeadershipChangedEvent(False),
+        "other claim": StateChangedEvent(EpochClaimed(4, OTHER), False),
+    }
+    assert SendToRollupBoostAction(LeadershipFrame(3, False)) in harness.dispatch(events[end])
+    harness.now += CLAIM_RETRY_S
+    harness.dispatch(TickEvent())
+    (rejection,) = harness.dispatch(submission)
+    assert rejection.frame.reason == "not_leader"
+
+
+@pytest.mark.parametrize("obstacle", ["unapplied entries", "replay", "op-node ahead", "upstream's rollup-boost"])
+def test_leader_waits_for_its_claim_unless_the_sequencer_can_simply_continue(obstacle: str) -> None:
+    harness = CoreHarness()
+    harness.dispatch(StateChangedEvent(EpochClaimed(3, OTHER), obstacle == "replay"))
+    harness.had_applied_log = obstacle != "unapplied entries"
+    if obstacle == "op-node ahead":
+        harness.core.op_node_head = (2, bytes(32))
+    elif obstacle == "upstream's rollup-boost":
+        harness.dispatch(RollupBoostConnectionEvent(True, is_upstream=True))
+    harness.elect()
+    assert harness.last_action(ProposeAction).command == Claim(4, NODE)
+    assert StartSequencerAction not in harness.action_types() and harness.core.router.proposal_epoch is None
 
 
 def test_claim_is_retried_immediately_if_stale_and_after_delay_otherwise() -> None:

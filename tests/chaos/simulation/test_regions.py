@@ -1,4 +1,4 @@
-"""Between regions, a failover takes one pre-vote, one vote and two commits, without any setting."""
+"""Between regions, a failover takes one pre-vote, one vote and at most two commits, without any setting."""
 
 import itertools
 from contextlib import closing
@@ -49,6 +49,20 @@ def test_killed_leader_costs_one_election_of_two_round_trips(seed, regions):
         assert [raft.term for raft in survivors if raft.is_leader] == [term + 1]
         cluster.clock.run(killed_at + 1.5)
         assert longest_silence_s(cluster, killed_at) < 0.6
+
+
+def test_first_flashblock_is_committed_in_the_same_round_trip_as_the_claim():
+    with start((0, 0, 1, 1, 2), 80) as cluster:
+        (leader,) = sequencers(cluster)
+        raft = conductor_of(cluster, leader).raft
+        before = raft.replicated_state
+        while (state := raft.replicated_state) is before or not state.open_block or state.open_block.last_index != 2:
+            cluster.clock.run(cluster.clock.now + 0.002)
+        cluster.clock.run(cluster.clock.now + 0.02)  # the followers will learn of that commit
+        killed_at = cluster.clock.now
+        cluster.network.slots[f"{leader}/conductor"].kill()
+        cluster.clock.run(killed_at + 1.5)
+        assert longest_silence_s(cluster, killed_at) < 4.5 * 0.08
 
 
 @pytest.mark.parametrize("round_trip_ms", [80, 280])
