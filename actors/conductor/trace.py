@@ -62,7 +62,6 @@ class ConductorTrace:
         self.monotonic = monotonic
         self._raft = raft
         self._node = node
-        self._streamed_epoch = 0  # of the newest flashblock
         self._clock_samples_s = {name: deque[float](maxlen=CLOCK_SAMPLES) for name in CLOCK_ERRORS_MS}
         self._proposed_at: dict[tuple[int, int], float] = {}
 
@@ -76,15 +75,13 @@ class ConductorTrace:
             context = parse_frame_context(change.traceparent)
             if context is not None:
                 self.blocks.on_builder_sampling(change.number, context.build.sampled)
-            self._streamed_epoch = change.epoch
             self._sample_clocks()
             self._on_committed(change, change.index)
         elif isinstance(change, commands.BlockSealed):
             block = self._raft.replicated_state.sealed_block(change.number)
             payload_id = None if block is None else block.payload_id
             self.blocks.on_sealed(change.number, change.node, payload_id, change.block_hash, change.epoch, now)
-            # Subscribers do not see the seal of a streamed block, so their gap begins at its last flashblock.
-            if change.fallback or change.epoch != self._streamed_epoch:
+            if change.fallback:  # subscribers do not see the seal of a streamed block, so it does not end their gap
                 self._on_committed(change, 0)
         elif isinstance(change, commands.EpochClaimed | commands.ChainRewound) and change.node == self._node:
             self.failover.on_local_claim(change.epoch, self.monotonic())

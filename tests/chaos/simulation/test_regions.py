@@ -51,18 +51,31 @@ def test_killed_leader_costs_one_election_of_two_round_trips(seed, regions):
         assert longest_silence_s(cluster, killed_at) < 0.6
 
 
+def kill_after_flashblock(cluster, index):
+    """Kill the leader just after it has committed that index. Return the block's number and the silence."""
+    (leader,) = sequencers(cluster)
+    raft = conductor_of(cluster, leader).raft
+    for wanted in (index - 1, index):
+        while (block := raft.replicated_state.open_block) is None or block.last_index != wanted:
+            cluster.clock.run(cluster.clock.now + 0.002)
+    cluster.clock.run(cluster.clock.now + 0.01)
+    killed_at = cluster.clock.now
+    cluster.network.slots[f"{leader}/conductor"].kill()
+    cluster.clock.run(killed_at + 1.5)
+    return block.number, longest_silence_s(cluster, killed_at)
+
+
 def test_first_flashblock_is_committed_in_the_same_round_trip_as_the_claim():
     with start((0, 0, 1, 1, 2), 80) as cluster:
+        assert kill_after_flashblock(cluster, 2)[1] < 4.5 * 0.08
+
+
+def test_trace_of_a_failover_at_the_end_of_a_block_lasts_until_the_next_blocks_flashblock():
+    with start((1, 2, 3, 4, 5), 80) as cluster:
+        number, _ = kill_after_flashblock(cluster, 10)
         (leader,) = sequencers(cluster)
-        raft = conductor_of(cluster, leader).raft
-        before = raft.replicated_state
-        while (state := raft.replicated_state) is before or not state.open_block or state.open_block.last_index != 2:
-            cluster.clock.run(cluster.clock.now + 0.002)
-        cluster.clock.run(cluster.clock.now + 0.02)  # the followers will learn of that commit
-        killed_at = cluster.clock.now
-        cluster.network.slots[f"{leader}/conductor"].kill()
-        cluster.clock.run(killed_at + 1.5)
-        assert longest_silence_s(cluster, killed_at) < 4.5 * 0.08
+        failover = conductor_of(cluster, leader).status()["last_failover"]
+        assert (failover["block"], failover["index"]) == (number + 1, 0)
 
 
 @pytest.mark.parametrize("round_trip_ms", [80, 280])
