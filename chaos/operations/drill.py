@@ -16,6 +16,7 @@ import msgspec
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.checking.evidence import INCONCLUSIVE, PASS, Verdict, verdict_of
+from flashblocks.chaos.checking.preconfirmations import format_outcomes
 from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions, LoadTarget
 from flashblocks.chaos.drills.commands import PROGRAM
 from flashblocks.chaos.drills.definition import DrillEntry
@@ -156,9 +157,8 @@ def format_operations_result(result: OperationsResult) -> str:
     """Format the verdict, and for a failure the commands that reproduce it."""
     counts = ", ".join(f"{sum(step.result is each for step in result.steps)} {each}" for each in Result)
     lines = [f"{result.verdict.upper()}: seed {result.seed}, {result.chain} chain; steps: {counts}"]
-    outcomes = f"{result.honoured} honoured, {result.broken} broken, {result.unchecked} unchecked"
     lines += [
-        f"{result.preconfirmations} preconfirmations: {outcomes}",
+        format_outcomes(result.preconfirmations, result.honoured, result.broken, result.unchecked),
         *(f"  not checked: {text}" for text in result.doubts),
     ]
     if result.violations:
