@@ -7,6 +7,7 @@ import urllib.request
 import pytest
 
 from flashblocks.actors.cluster.run_directory import run_root
+from flashblocks.actors.rpc_node.sender import SYNC_TIMED_OUT
 from flashblocks.chaos.api import connect
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -48,11 +49,15 @@ def send_batch(chain, transactions):
 
 
 def test_call_of_a_batch_does_not_wait_for_the_receipt_of_the_one_before(chain):
-    """One after another, forty calls need forty flashblocks, which are at least four blocks."""
+    """Without a quorum, each call times out. One after another, only five would start within the batch's 30 s."""
     key = TEST_ACCOUNTS[0].private_key
     responses = send_batch(chain, [sign(chain, key, nonce) for nonce in range(40)])
     assert [each.get("error") or each["result"]["status"] for each in responses] == ["0x1"] * 40
-    assert len({each["result"]["blockNumber"] for each in responses}) < 4
+    first, second = chain.followers()
+    with chain.hang(first, "conductor"), chain.hang(second, "conductor"):
+        responses = send_batch(chain, [sign(chain, key, nonce) for nonce in range(40, 80)])
+    assert [each["error"]["code"] for each in responses] == [SYNC_TIMED_OUT] * 40
+    chain.wait_until_healthy()
 
 
 def test_call_of_a_batch_may_spend_what_an_earlier_one_pays(chain):
