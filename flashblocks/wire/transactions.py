@@ -1,8 +1,11 @@
 """Messages of the persistent link on which our components forward transactions, in MessagePack batches.
 
 The sender numbers its transactions. The receiver responds to each number once, in any order and in batches of any size.
-A claimed sender address saves the receiver the signature recovery; the receiver decides from the peer's credentials
-whether to trust it.
+
+The hints `sender`, `is_executable` and `is_accepted` count only on a connection that presented the Engine API's JWT.
+They save the receiver the signature recovery, the fetch of a new sender's account, and its limits. The fallback EL
+still recovers each sender, and a pool still checks nonce and balance. `client_address`, which the rate limits use,
+counts only from a trusted address.
 """
 
 from collections.abc import Sequence
@@ -45,7 +48,7 @@ class ForwardResult(msgspec.Struct, frozen=True, array_like=True):
 
     A result with the number NOTIFICATION_NUMBER is unsolicited. With CODE_ACTIVE_BUILDER it announces that the receiver
     builds the next block. With any other code it reports that the receiver dropped the previously accepted transaction
-    `hash`.
+    `hash`; such reports are replayed to later connections.
     """
 
     number: int

@@ -3,6 +3,7 @@
 import argparse
 import importlib
 import re
+from collections import Counter
 
 import msgspec
 
@@ -27,6 +28,8 @@ SERVER_LIMITS_POINTER = "It also has the [server limits](#server-limits)."
 SERVER_LIMITS_INTRODUCTION = """\
 A component's own table lists one of these only if its default differs. [Limits](limits.md#resources) says what happens
 when one is exceeded."""
+SHARED_FROM = 3
+"""In how many tables a row must be the same to move to a shared table."""
 
 
 def create_parser(command, *arguments):
@@ -63,12 +66,35 @@ def usage(name, actions):
 
 
 def table(actions):
+    """Return a table as a list of (option, row) pairs, which `render` turns into text."""
     formatter = HelpFormatter("flashblocks")
     rows = []
     for action in actions:
         meaning = formatter._expand_help(action) + (" (required)" if action.option_strings and action.required else "")
-        rows.append(f"| {cell(f'`{syntax(action)}`')} | {cell(meaning)} |")
-    return ["\n".join(["| Argument | Meaning |", "|---|---|", *rows])] if rows else []
+        rows.append((syntax(action).split()[0], f"| {cell(f'`{syntax(action)}`')} | {cell(meaning)} |"))
+    return rows
+
+
+def with_shared_table(parts, title):
+    """Move the rows that many tables repeat to a last section, and name them where they were."""
+    counts = Counter(row for part in parts if isinstance(part, list) for row in part)
+    shared = {}
+    for (option, row), count in counts.most_common():
+        if count >= SHARED_FROM:
+            shared.setdefault(option, row)
+    link = f"[{title}](#{title.lower().replace(' ', '-')})"
+    for part in parts:
+        moved = [each for each in part if each in shared.items()] if isinstance(part, list) else []
+        yield [each for each in part if each not in moved] if moved else part
+        if moved:
+            yield f"{link}: {', '.join(f'`{option}`' for option, _ in moved)}."
+    yield from (f"## {title}", list(shared.items()))
+
+
+def render(part):
+    if isinstance(part, str):
+        return part
+    return "\n".join(["| Argument | Meaning |", "|---|---|", *(row for _, row in part)])
 
 
 def command_sections(name, summary, parser):
@@ -77,7 +103,7 @@ def command_sections(name, summary, parser):
     yield f"{cell(summary[0].upper() + summary[1:])}."
     actions = [each for each in documented(parser) if each not in groups]
     yield usage(f"{name} SUBCOMMAND …" if groups else name, actions)
-    yield from table(actions)
+    yield table(actions)
     for group in groups:
         for each in group._choices_actions:
             yield from command_sections(f"{name} {each.dest}", each.help, group.choices[each.dest])
@@ -97,18 +123,22 @@ def settings_sections():
             yield SERVER_LIMITS_POINTER
             own = defaults(settings)
             limits |= {name: actions.pop(name) for name, value in defaults(ServerLimits).items() if own[name] == value}
-        yield from table(actions.values())
-    yield from ("## Server limits", SERVER_LIMITS_INTRODUCTION, *table(limits.values()))
+        yield table(actions.values())
+    yield from ("## Server limits", SERVER_LIMITS_INTRODUCTION, table(limits.values()))
 
 
 def generate():
     """Return the text of each generated page, by path."""
-    commands = ["# Commands", NOTICE, COMMANDS_INTRODUCTION]
-    for name, (_, summary) in COMMANDS.items():
-        commands += command_sections(name, summary, create_parser(name))
-    settings = ["# Component settings", NOTICE, SETTINGS_INTRODUCTION, *settings_sections()]
-    pages = {"commands.md": commands, "settings.md": settings}
-    return {ROOT / "docs" / "reference" / name: "\n\n".join(parts) + "\n" for name, parts in pages.items()}
+    sections = {name: list(command_sections(name, text, create_parser(name))) for name, (_, text) in COMMANDS.items()}
+    drills = with_shared_table(sections.pop("drill"), "Drill options")
+    others = with_shared_table([part for parts in sections.values() for part in parts], "Shared options")
+    components = with_shared_table(list(settings_sections()), "Shared settings")
+    pages = {
+        "commands.md": ["# Commands", NOTICE, COMMANDS_INTRODUCTION, *others, *drills],
+        "settings.md": ["# Component settings", NOTICE, SETTINGS_INTRODUCTION, *components],
+    }
+    directory = ROOT / "docs" / "reference"
+    return {directory / name: "\n\n".join(map(render, filter(None, parts))) + "\n" for name, parts in pages.items()}
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ import pytest
 from packaging.version import Version
 
 from flashblocks.cli.main import COMMANDS, main
-from tests.docs.generate_reference import STANDALONE_PARSERS, generate
+from tests.docs.generate_reference import STANDALONE_PARSERS, generate, with_shared_table
 from tests.docs.pages import MANUAL, ROOT, code_blocks, prose
 from tests.docs.test_examples import PROGRAM_FILES
 
@@ -105,10 +105,21 @@ def test_generated_pages_are_up_to_date() -> None:
 
 def test_command_reference_has_usage_lines_defaults_and_required_options() -> None:
     page = (ROOT / "docs" / "reference" / "commands.md").read_text()
-    assert page.count("\nUsage: `flashblocks ") == page.count("\n## ")
+    assert page.count("\nUsage: `flashblocks ") == page.count("\n## flashblocks ")
     assert "Usage: `flashblocks restore BACKUP --data-dir DIR [OPTIONS]`" in page
     assert re.search(r"`--stream WSS` .*\(required\)", page)
     assert re.search(r"`--flashblock-time MS` .*\(default: 200\)", page)
+
+
+def test_shared_rows_appear_once_and_another_meaning_of_the_option_stays() -> None:
+    name, json, other_json = ("--name", "| name |"), ("--json", "| json |"), ("--json", "| other |")
+    parts = [[name, json], [name, json], [json], "## d", [name, other_json]]
+    assert list(filter(None, with_shared_table(parts, "Shared"))) == [
+        *["[Shared](#shared): `--name`, `--json`."] * 2,
+        "[Shared](#shared): `--json`.",
+        *("## d", [other_json], "[Shared](#shared): `--name`."),
+        *("## Shared", [name, json]),
+    ]
 
 
 def test_changelog_starts_with_the_policy_and_dates_every_release() -> None:
