@@ -52,27 +52,35 @@ def test_killed_leader_costs_one_election_of_two_round_trips(seed, regions):
 
 
 def kill_after_flashblock(cluster, index):
-    """Kill the leader just after it has committed that index. Return the block's number and the silence."""
+    """Kill the leader just after it has committed that index, but no seal. Return the block's number."""
     (leader,) = sequencers(cluster)
     raft = conductor_of(cluster, leader).raft
     for wanted in (index - 1, index):
         while (block := raft.replicated_state.open_block) is None or block.last_index != wanted:
             cluster.clock.run(cluster.clock.now + 0.002)
+        cluster.network.slots[f"{leader}/op-node"].pause()
     cluster.clock.run(cluster.clock.now + 0.01)
-    killed_at = cluster.clock.now
     cluster.network.slots[f"{leader}/conductor"].kill()
-    cluster.clock.run(killed_at + 1.5)
-    return block.number, longest_silence_s(cluster, killed_at)
+    return block.number
 
 
 def test_first_flashblock_is_committed_in_the_same_round_trip_as_the_claim():
     with start((0, 0, 1, 1, 2), 80) as cluster:
-        assert kill_after_flashblock(cluster, 2)[1] < 4.5 * 0.08
+        kill_after_flashblock(cluster, 2)
+        killed_at = cluster.clock.now
+        cluster.clock.run(killed_at + 1.5)
+        assert longest_silence_s(cluster, killed_at) < 4.5 * 0.08
 
 
-def test_trace_of_a_failover_at_the_end_of_a_block_lasts_until_the_next_blocks_flashblock():
+def test_trace_of_a_failover_that_begins_with_a_seal_lasts_until_the_next_blocks_flashblock():
     with start((1, 2, 3, 4, 5), 80) as cluster:
-        number, _ = kill_after_flashblock(cluster, 10)
+        number = kill_after_flashblock(cluster, 10)
+        builders = [cluster.network.slots[f"{group}/builder"] for group in cluster.groups]
+        for step in ("pause", "wake"):  # a prompt builder would add a flashblock before the seal
+            with cluster.clock.as_running_loop():
+                for builder in builders:
+                    getattr(builder, step)()
+            cluster.clock.run(cluster.clock.now + 0.4)
         (leader,) = sequencers(cluster)
         failover = conductor_of(cluster, leader).status()["last_failover"]
         assert (failover["block"], failover["index"]) == (number + 1, 0)
