@@ -1,7 +1,7 @@
 """The file that says which rewinds an rpc-node's stored chain reflects.
 
 It may lag behind the chain: a rewind that is applied twice only costs the import of the later blocks. It must never be
-ahead, so the chain is synced first.
+ahead, so the chain is synced first, and the file counts only while the block log is at least as long as it was then.
 """
 
 from __future__ import annotations
@@ -18,6 +18,10 @@ from flashblocks.wire.lineage import Lineage
 LINEAGE_FILE = "lineage.json"
 
 
+class _Content(Lineage, frozen=True):
+    log_end: int = 0
+
+
 class LineageFile:
     """Reads and writes the file. `stored` is its content, or None if it is missing or damaged."""
 
@@ -27,7 +31,11 @@ class LineageFile:
         self._log = log
         self.stored: Lineage | None = None
         try:
-            self.stored = msgspec.json.decode(self._path.read_bytes(), type=Lineage)
+            content = msgspec.json.decode(self._path.read_bytes(), type=_Content)
+            self.stored = Lineage(content.rewind_epoch, content.era, content.rewinds)
+            if store.end < content.log_end:  # damage may have brought discarded blocks back
+                self.stored = Lineage()
+                self.write(self.stored)  # before the log grows again
         except FileNotFoundError:
             pass
         except (OSError, ValueError) as error:
@@ -40,8 +48,9 @@ class LineageFile:
     def write(self, lineage: Lineage) -> None:
         """Record that the chain reflects the rewinds of `lineage`. A failure is logged."""
         try:
+            content = _Content(lineage.rewind_epoch, lineage.era, lineage.rewinds, log_end=self._store.end)
             self._store.sync()
-            write_file(self._path, msgspec.json.encode(msgspec.structs.replace(lineage, head=None)))
+            write_file(self._path, msgspec.json.encode(content))
             self.stored = lineage
         except (OSError, StoreError) as error:
             self._log.warning("failed to record the applied rewinds", path=str(self._path), error=str(error))

@@ -110,3 +110,21 @@ async def test_restart_applies_a_rewind_that_happened_while_the_node_was_down(
     async with following_rpc_node(sequencer, **settings) as node:
         await wait_for_next_block(node, sequencer)
         await wait_for_head(node, head)
+
+
+@pytest.mark.extended
+async def test_restart_applies_a_rewind_again_that_the_block_log_has_lost(
+    sequencer: RewindingSequencer, tmp_path: Path
+) -> None:
+    settings = {"data_dir": str(tmp_path / "rpc")}
+    log = tmp_path / "rpc" / "chain" / "blocks-00000000.log"
+    async with following_rpc_node(sequencer, **settings) as node:
+        target = await sequencer.build(1)
+        await wait_for_head(node, await sequencer.build(2))
+    before = log.read_bytes()
+    async with following_rpc_node(sequencer, **settings) as node:
+        sequencer.rewind_to(target)
+        await until(lambda: node.driver.rewind_epoch == sequencer.epoch, "the node has applied the rewind")
+    log.write_bytes(before)
+    async with following_rpc_node(sequencer, **settings) as node:
+        await until(lambda: node.driver.chain.head.hash == target.header.hash, "the node is at the target")
