@@ -106,7 +106,8 @@ class StandaloneStateMachine:
             return Accepted(duplicate=True), ()
         command = msgspec.structs.replace(command, epoch=self.epoch, node=self.node)
         if isinstance(command, Rewind):  # proposed by a quorum's leader; found at the end of this node's log
-            self.base_number = min(self.base_number, command.number)
+            if command.number <= self.base_number:
+                self.base_number, self._first_block = command.number, None
             return self._state_machine.apply_rewind(command)
         outcome = self._state_machine.apply(command)
         if self._first_block is None and self.state.head_number > self.base_number:

@@ -146,6 +146,15 @@ def test_rewind_in_the_log_lowers_the_base() -> None:
     assert standalone.chain.is_consistent_with(BlockSealed(2, "a", 1, hash_of("fallback 1"), True))
 
 
+def test_first_block_is_forgotten_only_if_a_rewind_in_the_log_discards_it() -> None:
+    discarding = [append(), sealing(), Rewind(2, "a", 0, GENESIS, "test"), fallback(epoch=2)]
+    chain = StandaloneStateMachine(machine_with().state, discarding, "b").chain
+    assert chain.sealed_block(1).block_hash == hash_of("fallback 1")
+    keeping = [fallback(), Rewind(2, "a", 1, hash_of("fallback 1"), "test")]
+    chain = StandaloneStateMachine(machine_with().state, keeping, "b").chain
+    assert (chain.base_number, chain.first_block.block_hash) == (0, hash_of("fallback 1"))
+
+
 def test_each_sealed_block_is_found_by_its_number_and_the_first_outlasts_a_reset() -> None:
     log = [fallback(), fallback(2, parent=hash_of("fallback 1"))]
     standalone = StandaloneStateMachine(machine_with().state, log, "b")
