@@ -68,11 +68,15 @@ class LineageTracker:
         self._restart_detector = RestartDetector(HEAD_SILENCE_S)
         self._head_at: float | None = None
         self._client_heads: dict[str, int] = {}  # since `_head_at`
+        self._highest_discarded = 0
 
     def on_rewind(self, now: float, rewind: RewindFrame) -> bool:
         """Record a rewind, and return whether the component's data is known to predate it."""
         head = self.lineage.head
-        return self._advance(now, rewind) and self.is_dated and (head is None or head.epoch < rewind.epoch)
+        is_missed = self._advance(now, rewind) and (head is None or head.epoch < rewind.epoch)
+        if is_missed and head is not None:  # the block after it may have been sealed without an announcement
+            self._highest_discarded = max(self._highest_discarded, head.number + 1)
+        return is_missed and self.is_dated
 
     def on_head(self, now: float, head: SealedFrame) -> bool:
         """Record a committed head, and return whether it is new."""
@@ -94,13 +98,13 @@ class LineageTracker:
     def trusts_client(self, now: float, client: str, number: int) -> bool:
         """Record the height of a client's head, and return whether to follow that head although it was not announced.
 
-        After a rewind, a client serves the discarded blocks until it has followed, which can take minutes. So it is
-        trusted only while the stream is silent and its chain grows, which a discarded one does not.
+        After a rewind, a client serves the discarded blocks until it has followed, which can take minutes. It may even
+        import more of them. So it is trusted only while the stream is silent and its chain grows beyond those.
         """
         if not self.lineage.rewind_epoch:
             return True
         if self._head_at is None:
             self._head_at = now
-        has_grown = number > self._client_heads.get(client, number)
+        has_grown = number > max(self._client_heads.get(client, number), self._highest_discarded)
         self._client_heads[client] = number
         return has_grown and now - self._head_at > HEAD_SILENCE_S

@@ -44,3 +44,11 @@ def test_eras_are_ordered_across_their_wrap():
         earlier = [era_for_rewind_count(each) for each in range(max(0, count - 15), count)]
         assert all(is_earlier_era(each, era) and not is_earlier_era(era, each) for each in earlier)
         assert not is_earlier_era(era, era) and not is_earlier_era(-1, era) and not is_earlier_era(era, -1)
+
+
+def test_client_that_still_imports_discarded_blocks_is_not_trusted() -> None:
+    tracker = LineageTracker(Lineage())
+    tracker.on_head(0.0, SealedFrame(13, bytes(32), 2))
+    tracker.on_rewind(0.0, RewindFrame(3, 8, bytes(32), 1, "a test"))
+    trusted = [number for number in (11, 12, 13, 14, 15) if tracker.trusts_client(HEAD_SILENCE_S + 1, "a", number)]
+    assert trusted == [15]
