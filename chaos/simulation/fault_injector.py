@@ -374,8 +374,11 @@ def _try_seal_poison(conductor: Conductor) -> bool:
 
 
 def _try_rewind_poison(conductor: Conductor) -> bool:
-    """Rewind the invalid block if it is the head. Return True once a leader has a different head."""
+    """Rewind the invalid block if it is the head. Return True once a leader has another head, and no proposal left."""
     if conductor.raft.replicated_state.head_hash == POISON_BLOCK_HASH:
         asyncio.get_running_loop().create_task(_rewind_head(conductor))
         return False
-    return conductor.control.core.epoch is not None
+    if conductor.control.core.epoch is None:
+        return False
+    status = conductor.raft.status()
+    return not status["proposals_outstanding"] and status.get("last_applied") == status.get("last_index")

@@ -395,6 +395,19 @@ def test_leadership_goes_round_once_at_most_while_an_invalid_block_halts_the_cha
     assert scenario.finish() == set()
 
 
+def test_operator_rewinds_an_invalid_block_whose_commit_outlasts_the_fault():
+    scenario = Scenario(single_flashblock_from=0, regions=(1, 2, 3), round_trip_ms=80)
+    scenario.until(lambda: scenario.clock.now > 4)
+    number = scenario.state.head_number
+    scenario.until(lambda: scenario.state.head_number > number)
+    with scenario.clock.as_running_loop():
+        undo = scenario.cluster.injector._seal_invalid_block(None, scenario.leader)
+    scenario.wait(0.005)
+    undo()
+    scenario.until(lambda: scenario.state.head_hash == POISON_BLOCK_HASH)
+    assert scenario.finish() == set()
+
+
 def test_leadership_does_not_go_round_twice_when_every_builder_dies():
     scenario = Scenario(FaultPlan(3.0, faults.NO_BUILDERS, LEADER, "", 2.0, 0.0), groups=5)
     assert scenario.finish() == set() and scenario.run.leaders <= 3
