@@ -146,6 +146,8 @@ class PendingDriver:
         self._foreign = ExternalStreamDecoder()
         self._queue = asyncio.Queue[_QueueEntry]()
         self._queued_rewind_epoch = None if local.lineage is None else self.rewind_epoch
+        self._head_verified = asyncio.Event()
+        self._head_verified.set()
         self._gap_opened = asyncio.Event()
         self._confirmation_due = asyncio.Event()
         self.metrics = DriverMetrics(
@@ -212,8 +214,13 @@ class PendingDriver:
 
     @property
     def is_rewinding(self) -> bool:
-        """Whether a rewind has been received, and the chain and the pending block have yet to follow it."""
-        return self._queued_rewind_epoch not in (None, self.rewind_epoch)
+        """Whether a rewind has been received, and the chain and the pending block may have yet to follow it."""
+        return self.machine.may_be_discarded or self._queued_rewind_epoch not in (None, self.rewind_epoch)
+
+    async def wait_until_rewound(self) -> None:
+        """Wait until the chain reflects the rewinds that have been received."""
+        await self._head_verified.wait()
+        await self.wait_until_published()
 
     def forwarded_era(self) -> int:
         """Return the era with which a transaction is forwarded now. Only a development chain's rewinds drop any."""
@@ -359,6 +366,10 @@ class PendingDriver:
             self._gap_opened.set()
         for action in decided:
             self._queue.put_nowait(action)
+        if self.machine.may_be_discarded:
+            self._head_verified.clear()
+            return
+        self._head_verified.set()
         lineage = self.machine.lineage
         if self.machine.is_dated and lineage.rewind_epoch != self._queued_rewind_epoch:
             self._queued_rewind_epoch = lineage.rewind_epoch

@@ -182,6 +182,8 @@ class PendingStateMachine:
         self._polled_at = float("-inf")
         self._disputes: dict[tuple[int, bytes], set[str]] = {}
         self._tracker = LineageTracker(stored_lineage)
+        self.may_be_discarded = False
+        """Whether the head was stored without its rewinds, and is not yet known to be an ancestor of the stream's."""
 
     # Inputs
 
@@ -500,8 +502,10 @@ class PendingStateMachine:
         was_dated = self._tracker.is_dated
         self._tracker.on_head(now, head)
         rewinds = self.lineage.rewinds
+        self.may_be_discarded &= head.block_hash != self.head.hash
         if was_dated or not rewinds or head.epoch < rewinds[-1].epoch:
             return []
+        self.may_be_discarded = rewinds[0].number < self.head.number < head.number
         is_missed = head.number == rewinds[-1].number or self._local_hash(head.number) not in (None, head.block_hash)
         return self._apply(rewinds[-1]) if is_missed else []
 
@@ -576,6 +580,7 @@ class PendingStateMachine:
 
     def _set_head(self, block: BlockRef) -> None:
         self.head = block
+        self.may_be_discarded = False
         self._canonical[block.number] = block.hash
         oldest = block.number - REMEMBERED_BLOCKS * self._blocks_per_two_seconds
         for number in [n for n in self._canonical if n > block.number or n <= oldest]:

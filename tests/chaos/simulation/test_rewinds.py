@@ -9,6 +9,8 @@ from flashblocks.actors.ingress.admission import AdmissionController
 from flashblocks.actors.ingress.chain_tracker import ChainTracker
 from flashblocks.actors.ingress.sealed_journal import SealedJournal
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.rpc_node.client_sync import ClientSync
+from flashblocks.actors.rpc_node.lineage_file import LINEAGE_FILE
 from flashblocks.chaos.checking.checker import DISCARDED_BLOCK
 from flashblocks.chaos.history import FlashblockSeen, ObservedBlock, PendingRead
 from flashblocks.chaos.simulation import schedule as faults
@@ -315,6 +317,25 @@ def test_restarted_rpc_node_stays_at_the_target_until_the_chain_grows(is_down_du
 def test_catches_an_rpc_node_that_keeps_its_discarded_blocks(monkeypatch):
     monkeypatch.setattr(PendingStateMachine, "_apply", lambda machine, rewind: [])
     assert DISCARDED_BLOCK in restart_an_rpc_node_while_the_clients_lag(True)[1]
+
+
+def test_rpc_node_that_has_lost_its_lineage_file_and_missed_a_rewind_holds_its_responses():
+    scenario = Scenario()
+    target = scenario.until_sealed(10)
+    scenario.act("kill", "rpc-0")
+    (scenario.slots["rpc-0"].disk.path / LINEAGE_FILE).write_bytes(bytes(40))
+    scenario.rewind(target)
+    scenario.wait(4.0)
+    sync = ClientSync._backfill
+
+    async def slow_backfill(clients, request):
+        await asyncio.sleep(1.0)
+        await sync(clients, request)
+
+    scenario.clock.overrides.append((ClientSync, "_backfill", slow_backfill))
+    scenario.act("start", "rpc-0")
+    scenario.wait(3.0)
+    assert scenario.finish() == set()
 
 
 def test_rpc_node_that_is_slow_to_rewind_holds_its_responses():
