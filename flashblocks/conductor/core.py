@@ -76,6 +76,8 @@ class ConductorCore:
     """The number and hash of the newest block that upstream's op-node has derived from L1."""
     builder_state = events.BuilderState.UNKNOWN
     _rollup_boost_lost_client = False
+    _engine_head_number: int | None = None
+    """The height of the execution client's head, while upstream's rollup-boost reports 503."""
 
     def __init__(
         self,
@@ -312,6 +314,9 @@ class ConductorCore:
             self._reorgs.on_chain_rewound(change)
             self.control.forget_failures()  # the discarded head may have caused them
             self.control.on_rewound(now)
+            engine_head = self._engine_head_number
+            if self._rollup_boost_up and engine_head is not None and engine_head >= change.number:
+                self.health.on_rollup_boost_health(now, ROLLUP_BOOST_HEALTHY)  # it lacked only discarded blocks
         if isinstance(change, commands.EpochClaimed | commands.ChainRewound):
             self._on_epoch_claimed(change, now)
         elif isinstance(change, commands.FlashblockAppended | commands.BlockSealed):
@@ -446,6 +451,7 @@ class ConductorCore:
         self.poller.on_rollup_boost_health(event.request)
         self._excuse_partial_health(if_true=self._sync.phase is SyncPhase.REWINDING)
         status = self.sealer.strategy.interpret_health(event, partial(self.health.is_recent, now))
+        self._engine_head_number = event.engine_head_number
         if event.request is None:
             self._rollup_boost_lost_client = event.lost_client
         if event.no_flashblocks:

@@ -287,6 +287,20 @@ def test_503_counts_unless_upstreams_client_has_the_committed_head(is_upstream):
     assert harness.health_after(503, engine_head_number=1) == (200 if is_upstream else 503)
 
 
+@pytest.mark.parametrize(("engine_head", "status"), [(0, 503), (1, 200), (2, 200)])
+def test_503_ends_with_a_rewind_that_discards_the_blocks_which_the_client_lacked(engine_head, status):
+    harness = Harness(is_upstream=True, leads=False)
+    machine = harness.chain.state_machine
+    target = machine.head
+    harness.chain.add_blocks(2)
+    harness.dispatch(TickEvent())
+    harness.now += 10
+    assert harness.health_after(503, engine_head_number=engine_head) == 503
+    _, (change,) = machine.apply(Rewind(machine.state.epoch + 1, "sequencer-1", *target, "a test"))
+    harness.dispatch(StateChangedEvent(change, False))
+    assert harness.core.health.rollup_boost_status == status
+
+
 def test_upstream_flashblock_that_cannot_be_decoded_ends_the_stream_of_its_block():
     harness = Harness(is_upstream=True)
     harness.commit_stream(1)
