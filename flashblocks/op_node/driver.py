@@ -157,7 +157,14 @@ class SequencerDriver:
 
     def next_step(self, now: float) -> actions.SequencerStep | None:
         """Return the step that is due at `now` and mark it as in flight, or return None."""
-        if not self.active or self._step_in_flight or now < self._due or self.head is None:
+        if not self.active or self._step_in_flight or self.head is None:
+            return None
+        wait_s_max = self._config.block_interval_ms(self.head) / 1000 + TEMPORARY_ERROR_S
+        if self.clock.skips_slots and self._due - now > wait_s_max:  # the wall clock was set back
+            self._due = now
+            if self._phase is Phase.SEAL:
+                self._restart(now)
+        if now < self._due:
             return None
         step = self._create_step(now, self.head)
         self._step_in_flight = step is not None
@@ -188,7 +195,7 @@ class SequencerDriver:
         if resumed is None and 0 < self.max_safe_lag <= head.number - self.safe_number:
             self._due = now + step_s
             return None
-        if resumed is None and now < self.clock.first_block_at:
+        if resumed is None and now < self.clock.first_block_at <= now + TEMPORARY_ERROR_S:  # or the clock was set back
             self._due = self.clock.first_block_at
             return None
         slot = self._next_slot(now, head)

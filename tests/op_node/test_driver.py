@@ -474,3 +474,15 @@ def test_chain_with_old_genesis_starts_at_start_time_with_active_forks() -> None
     assert (build.head, build.attributes.timestamp) == (GENESIS, today + 2)
     assert build.attributes.no_tx_pool, "the first block after the fork time activates Jovian"
     assert not config.activates_fork(today + 2, today + 4)
+
+
+def test_development_chain_resumes_its_open_block_after_the_wall_clock_was_set_back() -> None:
+    driver = started_driver()
+    driver.clock = DevClock(CONFIG)
+    build = advance_to_build(driver, NOW)
+    driver.on_build_started(NOW, build.job, bytes(8))
+    assert driver.next_step(NOW) is None
+    now = NOW - 3600
+    resumed = advance_to_build(driver, now, ResumePoint(1, bytes(8), GENESIS.hash, build.attributes, 0))
+    driver.on_build_started(now, resumed.job, bytes(8))
+    assert resumed.attributes.timestamp == build.attributes.timestamp and driver.wake_at <= now + 2

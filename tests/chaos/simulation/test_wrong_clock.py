@@ -1,10 +1,12 @@
 """One group's wrong clock costs at most its leadership, however long it stays wrong."""
 
+import asyncio
 from contextlib import closing
 
 import pytest
 
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
+from flashblocks.chaos.simulation.wallets import Wallets
 from flashblocks.conductor.health import UnhealthyReason
 
 SHAPE = ClusterShape(3, 1, 250, -70, 1.0, 0)
@@ -69,3 +71,20 @@ def test_chain_follows_when_all_clocks_are_set_ahead(cluster):
     cluster.clock.run(cluster.clock.now + 4.0)
     head = conductor_of(cluster, cluster.groups[0]).raft.replicated_state.head_number
     assert head == pytest.approx(cluster.clock.now + 12, abs=1.1)
+
+
+@pytest.mark.parametrize("single_flashblock_from", [NEVER_S, 0])
+def test_development_chain_continues_when_all_clocks_are_set_back(single_flashblock_from):
+    options = SimulationOptions(
+        shape=SHAPE, schedule=(), fork_s=10**6, single_flashblock_from=single_flashblock_from, rewindable=True
+    )
+    with closing(SimulatedCluster(1, options)) as cluster:
+        cluster.clock.overrides.append((Wallets, "_revert_to_snapshots", lambda wallets: asyncio.sleep(0)))
+        cluster.clock.run(2.3)
+        (leader,) = sequencers(cluster)
+        raft = conductor_of(cluster, leader).raft
+        before = raft.replicated_state.head_number
+        for skew in cluster.skews.values():
+            skew[0] -= 300
+        cluster.clock.run(cluster.clock.now + 4.0)
+        assert raft.replicated_state.head_number >= before + 3
