@@ -35,6 +35,8 @@ START_FAILURES_MAX: Final = 2
 """Failed starts after which leadership is transferred to an equal or better voter. One timeout is enough."""
 TRANSFER_COOLDOWN_S: Final = 5.0
 """Minimum time between transfers by a leader that can still build blocks. Other leaders transfer immediately."""
+HAND_BACK_S_MIN: Final = 1.0
+"""How long after its claim such a leader avoids its predecessor, which may not yet report why it has handed over."""
 TRANSFER_RETRY_S: Final = 0.25
 RETRY_S_FIRST: Final = 0.05
 RETRY_S_MAX: Final = 2.0
@@ -123,6 +125,7 @@ class ControlState:
     recovery_wait_s = RECOVERY_WAIT_S_MAX
     _first_start_failed_at = float("-inf")
     _claims_without_commit: Mapping[str, float] = {}  # the time of each other node's last
+    _last_other_claim = ("", float("-inf"))
 
     def __init__(self, paused: bool = False) -> None:
         self.leader = False
@@ -162,6 +165,7 @@ class ControlState:
     def on_other_claim(self, now: float, node: str) -> None:
         """Record that another node has claimed an epoch."""
         self._claims_without_commit = {**self._claims_without_commit, node: now}
+        self._last_other_claim = node, now
 
     def on_commit(self) -> None:
         """Record that the current leader has committed something."""
@@ -302,6 +306,9 @@ class ControlState:
         unable = own.value <= Readiness.BEHIND.value
         if not unable and now - self._transferred_at < TRANSFER_COOLDOWN_S:
             return None
+        predecessor, claimed_at = self._last_other_claim
+        if not unable and now - claimed_at < HAND_BACK_S_MIN:
+            ranked = [each for each in ranked if each.node != predecessor]
         if self._start_failures >= START_FAILURES_MAX:  # a peer that has just failed too still reports itself ready
             failed = {node for node, at in self._claims_without_commit.items() if now - at < TRANSFER_COOLDOWN_S}
             ranked = [each for each in ranked if each.node not in failed]

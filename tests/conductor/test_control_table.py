@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from flashblocks.conductor.control_table import (
+    HAND_BACK_S_MIN,
     RECOVERY_WAIT_S_MAX,
     RETRY_S_FIRST,
     RETRY_S_MAX,
@@ -242,6 +243,16 @@ def test_cooldown_prevents_leadership_flapping_on_stale_reports() -> None:
     assert control.next_operation(TRANSFER_COOLDOWN_S + 0.1, [READY]) == PlannedOperation(
         Operation.STOP_AND_TRANSFER, "b"
     )
+
+
+def test_leader_that_can_build_does_not_hand_back_to_a_predecessor_that_has_just_claimed() -> None:
+    able, unable = leader(UnhealthyReason.ROLLUP_BOOST_PARTIAL), leader(UnhealthyReason.CONNECTION_DOWN)
+    for control in (able, unable):
+        control.on_other_claim(0.0, "b")
+        control.on_commit()
+    hand_back = PlannedOperation(Operation.STOP_AND_TRANSFER, "b")
+    assert (able.next_operation(0.1, [READY]), unable.next_operation(0.1, [READY])) == (None, hand_back)
+    assert able.next_operation(HAND_BACK_S_MIN, [READY]) == hand_back
 
 
 def test_failed_transfer_target_is_skipped_during_cooldown() -> None:
