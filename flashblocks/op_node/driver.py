@@ -34,6 +34,8 @@ TEMPORARY_ERROR_S: Final = 1.0
 We back off to it gradually, since a failover cannot spare a second.
 """
 RETRY_DELAYS_S: Final = (0.05, 0.1, 0.25, 0.5, TEMPORARY_ERROR_S)
+CLOCK_SET_BACK_S_MIN: Final = TEMPORARY_ERROR_S
+"""A step that is due this much later than the schedule allows shows that the wall clock was set back."""
 UNKNOWN_COMMIT_RETRY_S: Final = 0.1
 PREFIX_MISMATCH: Final = "prefix mismatch"
 PREFIX_RESEALS_MAX: Final = 5
@@ -159,8 +161,8 @@ class SequencerDriver:
         """Return the step that is due at `now` and mark it as in flight, or return None."""
         if not self.active or self._step_in_flight or self.head is None:
             return None
-        wait_s_max = self._config.block_interval_ms(self.head) / 1000 + TEMPORARY_ERROR_S
-        if self.clock.skips_slots and self._due - now > wait_s_max:  # the wall clock was set back
+        wait_s_max = self._config.block_interval_ms(self.head) / 1000 + CLOCK_SET_BACK_S_MIN
+        if self.clock.skips_slots and self._due - now > wait_s_max:
             self._due = now
             if self._phase is Phase.SEAL:
                 self._restart(now)
@@ -195,7 +197,7 @@ class SequencerDriver:
         if resumed is None and 0 < self.max_safe_lag <= head.number - self.safe_number:
             self._due = now + step_s
             return None
-        if resumed is None and now < self.clock.first_block_at <= now + TEMPORARY_ERROR_S:  # or the clock was set back
+        if resumed is None and now < self.clock.first_block_at <= now + CLOCK_SET_BACK_S_MIN:
             self._due = self.clock.first_block_at
             return None
         slot = self._next_slot(now, head)
