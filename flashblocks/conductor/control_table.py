@@ -176,6 +176,10 @@ class ControlState:
         self.claimed = True
         self._not_before = float("-inf")
 
+    def on_claim_failed(self) -> None:
+        """Record that this node's claim did not take effect, so its proposals no longer follow one."""
+        self.claimed = False
+
     def on_rewound(self, now: float) -> None:
         """Restart the recovery period after a rewind, because the head is old until new blocks are built."""
         if self.active:

@@ -292,7 +292,8 @@ class ConductorCore:
             return False
         if self._epoch_claimer.on_result(event.request, event.outcome):
             self.router.set_pipelined_epoch(None)
-            self.control.claimed = self.control.claimed and self.epoch is not None
+            if self.epoch is None:
+                self.control.on_claim_failed()
         return self._on_adoption_event(event)
 
     def _on_adoption_event(self, event: AdoptionEvent) -> bool:
