@@ -193,7 +193,8 @@ async def test_damaged_follower_is_skipped(stores, tmp_path: Path):
         file.seek(700)
         file.write(b"damage")
     assert (await back_up(cluster, tmp_path / "backup"))["source"] == "sequencer-0/fallback-el"
-    assert "corrupt record" in cluster.lines[2]
+    steps = [line for line in cluster.lines if not line.endswith(" %")]  # work of over two seconds adds percentages
+    assert steps[2].startswith("the copy from sequencer-1/fallback-el failed") and "corrupt record" in steps[2]
     os.truncate(cluster.models[0].directory / "blocks-00000000.log", 700)
     with pytest.raises(ClusterError, match="the copy from sequencer-0/fallback-el failed"):
         await back_up(cluster, tmp_path / "second")
