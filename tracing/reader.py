@@ -210,7 +210,8 @@ def select_trace(spans: Iterable[Span], trace_id: str) -> list[Span]:
     own = {(span.span_id, span.instance): span for span in spans if span.trace_id == trace_id}
     known = {span_id for span_id, _ in own}
     children: dict[str, list[Span]] = {}
-    for span in sorted(own.values(), key=lambda span: (span.start, -span.end)):
+    # A step that took no time precedes the one that starts with it.
+    for span in sorted(own.values(), key=lambda span: (span.start, span.end > span.start, -span.end)):
         children.setdefault(span.parent_id if span.parent_id in known else "", []).append(span)
     tops = sorted(children.pop("", []), key=lambda span: span.parent_id != "")
     return [each for top in tops for each in _walk_subtree(top, children)]

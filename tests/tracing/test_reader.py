@@ -5,6 +5,7 @@ from flashblocks.tracing.reader import (
     Span,
     orphan_spans,
     phase_durations,
+    select_trace,
     spans_from_jaeger,
     summarize_stages,
     uncovered_s,
@@ -31,6 +32,12 @@ def test_stage_summaries_and_uncovered_time():
     ]
     assert uncovered_s(spans) == 6.0
     assert [each.name for each in orphan_spans([*spans, span("c", 1, 2, "gone")])] == ["c"]
+
+
+def test_step_that_took_no_time_is_listed_before_the_next():
+    steps = [("still leading", 0, 0), ("detect", 0, 2), ("catch-up", 2, 2), ("resume", 2, 2), ("flashblock", 2, 3)]
+    spans = [span("failover", 0, 3, "", "r"), *(span(*step) for step in steps)]
+    assert select_trace(spans, "t") == spans
 
 
 def test_phases_count_overlapping_spans_once():
