@@ -168,6 +168,7 @@ class UpstreamStrategy:
             self._verdict_query.send(QueryRollupBoostAction())  # 200 means that getPayload had the builder's block
         elif not is_streamed and not has_only_deposits(transactions):
             self._partial_excused_until = float("-inf")
+            context.emit(QueryRollupBoostAction())  # until the next poll, the stream would stay silent
         elif not has_only_deposits(streamed) and context.now - (self._fallback_preferred_at or 0.0) > DISTRUST_S:
             self._fallback_preferred_at = None
 

@@ -91,6 +91,21 @@ async def test_builder_that_dies_late_in_a_block_costs_no_block_time(stack):
     await stack.assert_nothing_lost()
 
 
+@on_stacks(DOUBLES, client="op-geth", conductor={"builder_url": None, "healthcheck_interval_s": 1.5})
+async def test_builder_that_dies_after_its_last_flashblock_is_replaced_within_a_block_without_its_url(stack):
+    leader = await stack.start_conductors()
+    await stack.wait_for_open_block(leader)
+
+    async def has_last_flashblock():
+        return (await stack.status(leader))["index"] == 9
+
+    await stack.until(has_last_flashblock, "the last flashblock is committed")
+    await stack.kill(f"{leader}/builder")
+    await asyncio.sleep(BLOCK_TIME_S + 0.4)
+    assert await stack.leader() != leader
+    await stack.assert_nothing_lost()
+
+
 @pytest.mark.parametrize("cause", ["transfer", "kill"])
 @on_stacks(**OURS)
 async def test_builder_takes_over_inside_a_block_behind_our_rollup_boost(stack, cause):
