@@ -52,6 +52,8 @@ async def stop_the_chain(stack, *, is_op_conductor=False):
     for group in stack.groups:
         await stack.kill(f"{group}/conductor")
         shutil.rmtree(stack.directory / group / "conductor")
+    if not is_op_conductor:
+        await asyncio.sleep(BLOCK_TIME_S)  # op-conductor would publish the rest of the builder's stream
     return head
 
 
