@@ -30,18 +30,24 @@ STARVED_FOR_S: Final = 3.0
 
 
 class RoundTrips:
-    """The recent round trips to each peer. Runs on the Raft thread."""
+    """The recent round trips to each peer. Runs on the Raft thread.
+
+    Attributes:
+        shortest_s: The round trip to each peer that has responded. Any thread may look one up.
+    """
 
     def __init__(self) -> None:
+        self.shortest_s: dict[str, float] = {}
         self._samples: dict[str, deque[float]] = {}
 
     def record(self, member: str, round_trip_s: float) -> None:
         """Record the duration of one exchange."""
         self._samples.setdefault(member, deque(maxlen=ROUND_TRIP_SAMPLES)).append(round_trip_s)
+        self.shortest_s[member] = min(self._samples[member])
 
     def longest_ms(self, members: Collection[str]) -> int:
         """Return the round trip to the most distant of these members, or 0 if none has responded yet."""
-        return int(1000 * max((min(self._samples[name]) for name in members if name in self._samples), default=0))
+        return int(1000 * max((self.shortest_s.get(name, 0.0) for name in members), default=0))
 
 
 class StallMeter:

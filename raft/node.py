@@ -307,6 +307,10 @@ class RaftNode:
         """Return the largest difference between two voters' wall clocks."""
         return 0.0 if self._consensus is None else self._consensus.clocks.spread_s(self._membership.voters)
 
+    def latency_s(self, member: str) -> float:
+        """Return how long a message from `member` takes to arrive; 0 for this member, and until that is measured."""
+        return 0.0 if self._consensus is None else self._consensus.round_trips.shortest_s.get(member, 0.0) / 2
+
     @property
     def _running(self) -> bool:
         return self._thread is not None and self._fault is None

@@ -98,7 +98,8 @@ class ConductorTrace:
     def _on_committed(self, change: commands.FlashblockAppended | commands.BlockSealed, index: int) -> None:
         # An old leader's entry that its successor commits does not end the gap.
         if change.node in (self._node, self._raft.leader() or change.node):
-            self.failover.on_committed(change.node, change.epoch, change.number, index, self.monotonic())
+            committed_at = self.monotonic() - self._raft.latency_s(change.node)  # a follower learns of it that late
+            self.failover.on_committed(change.node, change.epoch, change.number, index, committed_at)
 
     def on_leadership(self, leading: bool, term: int) -> None:
         """Record that this node gained or lost Raft leadership."""

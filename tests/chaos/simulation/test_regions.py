@@ -96,3 +96,13 @@ def test_members_measure_the_round_trip_and_keep_their_leader(round_trip_ms):
         assert round_trip_ms <= status["round_trip_ms"] <= round_trip_ms + 5
         assert status["election_timeout_ms"] == 300 + 2 * status["round_trip_ms"]
         assert raft.term == term and raft.replicated_state.head_number > sealed
+
+
+def test_trace_of_a_failover_begins_at_the_distant_leaders_last_commit():
+    with start((1, 2, 3, 4, 5), 80) as cluster:
+        kill_after_flashblock(cluster, 2)
+        killed_at = cluster.clock.now
+        cluster.clock.run(killed_at + 1.5)
+        (leader,) = sequencers(cluster)
+        took_s = conductor_of(cluster, leader).status()["last_failover"]["took_ms"] / 1000
+        assert took_s == pytest.approx(longest_silence_s(cluster, killed_at), abs=0.01)
