@@ -103,8 +103,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     builder_url: Annotated[
         str,
         Meta(
-            description="URL of the engine port of this group's op-rbuilder, to notice its death at once and to send "
-            "it the blocks that it has missed; not needed with the built-in builder"
+            description="URL of the engine port of this group's builder, to notice its death at once and to send "
+            "it the blocks that it has missed; not needed if it and rollup-boost are both built in"
         ),
     ] = ""
     jwt_secret_path: Annotated[
