@@ -65,6 +65,7 @@ def preconfirm_through_a_failover() -> None:
 
 def main() -> None:
     """Run the steps, and exit with 1 if one fails."""
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # after `.ci/run &`, the cluster would ignore Ctrl-C
     with subprocess.Popen(["make", "up"], process_group=0) as up:
         try:
             wait_for("the cluster", lambda: ENDPOINTS.exists() or up.poll() is not None, INSTALL_S_MAX)
