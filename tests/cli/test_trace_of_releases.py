@@ -14,6 +14,8 @@ from tests.archives import unpack
 STORED = Path(__file__).parents[1] / "promises" / "stored"
 WITHOUT_TRACES = {"backup-77b6e22.tar.xz", "data-7b23bf9.tar.xz", "data-format4-200ms.tar.xz"}
 WITHOUT_TRANSACTIONS = {"data-ac7aa04.tar.xz"}
+LAST_FAILOVERS = {"data-a4c9666.tar.xz": "e8ed124b8510b6c83dae38b86ac502b6"}
+"""The trace ids of the clusters whose leader was killed."""
 
 
 @pytest.mark.extended
@@ -39,7 +41,11 @@ def test_transactions_blocks_and_failovers_are_found(
         assert (trace["trace_id"], trace["name"]) == (root.trace_id, root.name)
         assert len(trace["spans"]) > 1
 
-    # The stored clusters had one group. Their only failover trace is of the start, which `last-failover` skips.
+    if archive in LAST_FAILOVERS:
+        assert read_trace(tmp_path, "last-failover")["trace_id"] == LAST_FAILOVERS[archive]
+        return
+
+    # The other clusters had one group. Their only failover trace is of the start, which `last-failover` skips.
     assert read_trace(tmp_path, "last-failover") is None
     for path in tmp_path.glob(TRACE_FILES):
         path.write_bytes(path.read_bytes().replace(b'{"stringValue":"start"}', b'{"stringValue":"lost"}'))
