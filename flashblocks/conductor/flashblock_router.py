@@ -49,6 +49,7 @@ from flashblocks.wire.frames import (
     SealedFrame,
     merge_rewind,
 )
+from flashblocks.wire.payload_id import is_earlier_era, payload_era
 
 APPEND_S_MAX: Final = 2.0
 
@@ -145,11 +146,22 @@ class FlashblockRouter:
         epoch = self.proposal_epoch
         if epoch is None:
             self._reject(frame, "not_leader")
-        elif rewinding:
+        elif rewinding or self._predates_rewind(frame, epoch):
             self._reject(frame, "rewinding")
         else:
             command = append_command(epoch, self._context.node, frame, finalized_number)
             self._context.emit(ProposeAction(command, APPEND_S_MAX, frame))
+
+    def _predates_rewind(self, frame: FlashblockFrame, epoch: int) -> bool:
+        """Return whether a flashblock was built on the target of the rewind that began `epoch`, but before it.
+
+        The state machine rejects late flashblocks on any other parent, but does not check the era.
+        """
+        return any(
+            (each.epoch, each.block_hash) == (epoch, frame.parent_hash)
+            and is_earlier_era(payload_era(frame.payload_id), each.era)
+            for each in self._context.raft_status.replicated_state.rewinds[-1:]
+        )
 
     def on_proposal_result(self, event: ProposalResultEvent) -> None:
         """Report a submission's outcome to rollup-boost.

@@ -1,6 +1,7 @@
 """Tests of rewinds in the core: subscribers are notified, and the op-node rewinds before submissions resume."""
 
 import pytest
+from msgspec.structs import replace
 
 from flashblocks.conductor.actions import (
     AnnounceRewindAction,
@@ -26,6 +27,7 @@ from flashblocks.conductor.op_node_sync import SELF_INSERT_GRACE_S
 from flashblocks.conductor.publishing import open_block_frames
 from flashblocks.replicated_state.commands import Accepted, BlockSealed, ChainRewound, Rewind
 from flashblocks.wire.frames import CommittedFrame, LeadershipFrame, RejectedFrame, RewindFrame, SealedFrame
+from flashblocks.wire.payload_id import with_payload_era
 from tests.conductor.chain_builder import NODE
 from tests.conductor.test_core import CoreHarness
 
@@ -119,6 +121,22 @@ def test_sequencer_drops_its_block_when_only_open_block_is_rewound() -> None:
     target = rewind(harness, 0)
     harness.report_op_node_status(harness.last_action(QueryOpNodeAction), target, active=True)
     assert harness.last_action(RewindOpNodeAction) == RewindOpNodeAction(*target)
+
+
+def test_late_flashblock_of_the_rewound_open_block_is_rejected() -> None:
+    harness = CoreHarness(blocks=2)
+    harness.chain.add_flashblocks(1)
+    late = open_block_frames(harness.chain.state_machine.state)[0]
+    harness.become_leader()
+    target = rewind(harness, 0)
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), target, active=True)
+    harness.dispatch(RewindOpNodeResultEvent(harness.last_action(RewindOpNodeAction), ok=True))
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), target, active=True)
+    assert harness.dispatch(FlashblockSubmittedEvent(late)) == [
+        SendToRollupBoostAction(RejectedFrame(3, 0, late.payload_id, "rewinding"))
+    ]
+    harness.dispatch(FlashblockSubmittedEvent(replace(late, payload_id=with_payload_era(late.payload_id, 1))))
+    assert ProposeAction in harness.action_types()
 
 
 def test_leader_that_rewinds_sends_subscribers_nothing_that_they_have() -> None:
