@@ -27,7 +27,7 @@ from flashblocks.wire.dialects import has_hashes
 from flashblocks.wire.flashblock import Flashblock, encode_body
 from flashblocks.wire.frames import FlashblockFrame, RewindFrame, build_frame
 from flashblocks.wire.lineage import Lineage
-from flashblocks.wire.payload_id import payload_era
+from flashblocks.wire.payload_id import is_earlier_era, payload_era
 
 EARLY_FRAMES_MAX = 1024
 
@@ -129,7 +129,7 @@ class RollupBoostCore:
             case events.FlashblockRejectedEvent():
                 self._on_rejected(event)
             case events.BlockSealedEvent() if not self._lineage.predates_rewind(event.epoch or self.epoch):
-                self._on_sealed(event.number)
+                self._end_blocks_through(event.number)
             case events.RewindEvent():
                 self._on_rewind(event)
             case events.LeadershipEvent():
@@ -219,7 +219,8 @@ class RollupBoostCore:
         context = self.context
         context.count("messages_processed")
         context.builder_last_seen_s = context.now
-        block = self.blocks.find(frame.payload_id)
+        # The id of a superseded build is an alias of the committed block, but its flashblocks are not that block's.
+        block = self.blocks.get(frame.payload_id) or self.blocks.find(frame.payload_id)
         if block is None:
             self._on_unknown_payload(frame, flashblock)
             return
@@ -272,17 +273,20 @@ class RollupBoostCore:
         block = blocks.find(frame.payload_id)
         if block is None:
             block = blocks.open(frame.payload_id, frame.parent_hash, self.mode, context.now)
-        for other in blocks.unsettled():
-            if other is not block and other.number is not None and other.number <= frame.number:
-                other.done = True
+        if block.done and not block.committed_count and not block.rewound:
+            # op-node began another build during this commit, but no other block can be sealed on that parent now.
+            block.done = False
+            block.builder_reconnected = True
+        self._end_blocks_through(frame.number, but=block)
         if not block.commit(frame, context.now):
             context.count("committed_flashblock_gap", "", f"block {frame.number} index {frame.index}")
             return
-        blocks.supersede_current(block)
+        current = blocks.current_block
+        if current is not None and not self._is_after_unreported_rewind(current):
+            blocks.supersede_current(block)
         block.submissions_paused = False
         if block.attributes is not None:
             block.decode()  # getPayload may be called for it here; a plain follower need not decode
-        current = blocks.current_block
         if not block.done and (current is None or current.done):
             # After a restart mid-block there was no local forkchoice update, so the commit identifies the open block.
             blocks.current_id = block.payload_id
@@ -300,10 +304,18 @@ class RollupBoostCore:
             block.submissions_paused = True
             block.reset_submissions()
 
-    def _on_sealed(self, number: int) -> None:
+    def _end_blocks_through(self, number: int, but: BlockState | None = None) -> None:
         for block in self.blocks.unsettled():
-            if block.number is not None and block.number <= number:
+            is_passed = block is not but and block.number is not None and block.number <= number
+            if is_passed and not self._is_after_unreported_rewind(block):
                 block.done = True
+
+    def _is_after_unreported_rewind(self, block: BlockState) -> bool:
+        """Return whether op-node has started this block after a rewind that the conductor has yet to report.
+
+        The two use different connections, so the conductor's last commits on the old chain can arrive after that start.
+        """
+        return not block.committed_count and is_earlier_era(self._lineage.era, payload_era(block.payload_id))
 
     def _on_rewind(self, event: events.RewindEvent) -> None:
         """Stop submitting and executing blocks of earlier eras, and allow publishing from the rewound height again."""

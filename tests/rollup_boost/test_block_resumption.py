@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from flashblocks.rollup_boost.actions import ForwardForkchoiceAction, ReturnEnvelopeAction
+from flashblocks.rollup_boost.actions import ForwardForkchoiceAction, ResumeBuilderAction, ReturnEnvelopeAction
 from flashblocks.rollup_boost.events import (
     BlockSealedEvent,
     ConductorDisconnectedEvent,
@@ -17,7 +17,7 @@ from flashblocks.rollup_boost.events import (
     RewindEvent,
 )
 from flashblocks.wire.payload_id import payload_id
-from tests.rollup_boost.core_harness import EL, CoreHarness, of_type
+from tests.rollup_boost.core_harness import EL, CoreHarness, counted_reasons, of_type
 
 NEWER_L1 = {"prev_randao": b"\x77" * 32}
 CLIENT_PAYLOAD_ID = b"\x03" * 8
@@ -56,6 +56,18 @@ def test_build_started_before_commit_is_superseded(harness: CoreHarness) -> None
     harness.commit(0)
     (response,) = of_type(harness.dispatch(GetPayloadEvent(9, CLIENT_PAYLOAD_ID)), ReturnEnvelopeAction)
     assert response.envelope == harness.envelope("")
+
+
+def test_build_that_is_committed_while_op_node_replaces_it_is_resumed(harness: CoreHarness) -> None:
+    harness.open_block()
+    harness.receive(0)
+    harness.validate(0)
+    replacement = start_build(harness, **NEWER_L1).payload_id
+    assert of_type(harness.commit(0), ResumeBuilderAction) == [ResumeBuilderAction(harness.samples.payload_id)]
+    assert counted_reasons(harness.receive(0, salt="other", identifier=replacement)) == [("flashblocks_late", "late")]
+    harness.receive_validate_commit(1)
+    (response,) = of_type(harness.dispatch(GetPayloadEvent(9, CLIENT_PAYLOAD_ID)), ReturnEnvelopeAction)
+    assert response.envelope == harness.envelope("", "")
 
 
 def test_derived_attributes_are_not_replaced(harness: CoreHarness) -> None:

@@ -18,6 +18,7 @@ from flashblocks.rollup_boost.events import (
     ConductorDisconnectedEvent,
     Event,
     ExecutionModeSetEvent,
+    FlashblockCommittedEvent,
     FlashblockRejectedEvent,
     ForkchoiceUpdatedEvent,
     LeadershipEvent,
@@ -254,6 +255,21 @@ def test_flashblocks_from_before_a_rewind_are_not_submitted(samples):
     assert not harness.core.block(later).done, "a repeated rewind is ignored"
     harness.open_block(leading=False)
     assert harness.core.blocks.current_id == later, "the current era is added for an op-node that does not send one"
+
+
+@pytest.mark.parametrize("is_sealed", [False, True])
+def test_block_that_starts_before_its_rewind_is_reported_survives_the_last_commits(samples, is_sealed):
+    harness = CoreHarness(samples)
+    harness.open_block()
+    harness.receive(0)
+    harness.validate(0)
+    later = harness.open_block(leading=False, era=1)
+    harness.receive(0, identifier=later)
+    frame = harness.frame(0, epoch=1)
+    harness.dispatch(BlockSealedEvent(frame.number, 1) if is_sealed else FlashblockCommittedEvent(frame))
+    harness.dispatch(RewindEvent(2, frame.number - 1, era=1), LeadershipEvent(2, True))
+    assert [(block.payload_id, block.done) for block in harness.core.blocks.unsettled()] == [(later, False)]
+    assert harness.core.block(later) is harness.core.blocks.current_block
 
 
 def test_commits_count_again_when_a_wiped_log_has_not_reached_the_epoch_of_an_old_rewind(samples):

@@ -70,6 +70,26 @@ def test_revert_with_one_group_waits_for_its_clients(lagging):
     run_on_dev_chain(scenario, groups=1)
 
 
+@pytest.mark.extended
+@pytest.mark.parametrize("receiver", ["conductor", "rollup-boost"])
+def test_stream_goes_on_after_a_revert_that_overtakes_a_flashblock(receiver):
+    async def scenario(chain):
+        await chain.call("evm_mine")
+        snapshot = await chain.call("evm_snapshot")
+        for link in chain.cluster.network.connections:
+            if {link.client.name, link.server.name} == {f"{chain.leader}/conductor", f"{chain.leader}/rollup-boost"}:
+                link._due[link.client.name.endswith(receiver)] = chain.now + LAG_S
+        await chain.call("eth_sendRawTransaction", signed(5, 0))
+        await asyncio.sleep(LAG_S / 3)
+        assert await chain.call("evm_revert", snapshot)
+        await asyncio.sleep(LAG_S)
+        began = chain.now
+        assert len((await chain.block_of(await chain.transfer()))["transactions"]) == 2
+        assert chain.now - began < 0.1
+
+    run_on_dev_chain(scenario, groups=1)
+
+
 @pytest.mark.parametrize("is_reply_late", [False, pytest.param(True, marks=pytest.mark.extended)])
 def test_revert_frees_the_nonces_that_another_rpc_node_has_accepted(is_reply_late):
     async def scenario(chain):
