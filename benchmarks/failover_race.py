@@ -65,8 +65,15 @@ def main() -> None:
         if shutil.which(program) is None:
             print(f"skipped: {program} not found")
             return
+    table = {}
     with private_network():
-        table = {name: asyncio.run(measure(name, programs, options.kills)) for name in OP_CONDUCTOR_FLAGS}
+        for name in OP_CONDUCTOR_FLAGS:
+            try:
+                table[name] = asyncio.run(measure(name, programs, options.kills))
+            except AssertionError as error:
+                if name != "tuned":
+                    raise
+                print(f"tuned: not measured; its timeouts may be too short for this machine: {error}", file=sys.stderr)
     if options.json:
         print(json.dumps(table, indent=2))
         return
