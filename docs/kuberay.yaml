@@ -61,6 +61,7 @@ spec:
               - {name: RAY_worker_niceness, value: "0"}
               - {name: RAY_memory_monitor_refresh_ms, value: "0"}
               - {name: RAY_worker_oom_score_adjustment, value: "0"}
+              - {name: RAY_agent_register_timeout_ms, value: "600000"}
               # Keeps Ray from querying cloud metadata addresses. The path is that of the image in how-to/deploy.md.
               - {name: PYTHONPATH, value: /usr/local/lib/python3.13/site-packages/flashblocks/actors/cluster/ray_site}
               - {name: RAY_DEDUP_LOGS, value: "0"}

@@ -44,6 +44,8 @@ SERVER_ENVIRONMENT = {
     # When other programs fill the machine, Ray would kill every worker, or have the kernel kill them first.
     "RAY_memory_monitor_refresh_ms": "0",
     "RAY_worker_oom_score_adjustment": "0",
+    # The raylet exits if it needs the runtime-environment agent, and that takes longer than this to start.
+    "RAY_agent_register_timeout_ms": "600000",
     "RAY_DEDUP_LOGS": "0",
 }
 
@@ -97,8 +99,6 @@ def local_ray_environment(workers: int, token_path: Path, *, dashboard: bool = F
         # No other node could take over, so a raylet that stalls is never declared dead. Its exit is noticed anyway.
         "RAY_health_check_failure_threshold": str(HEALTH_CHECK_FAILURES_MAX),
         "RAY_gcs_server_port_wait_time_s": "90",  # tolerate a busy machine
-        # The raylet exits if the runtime-environment agent, which starts on demand, takes longer than this.
-        "RAY_agent_register_timeout_ms": "600000",
         # The raylet connects to itself before it listens, then sleeps for 1 s. Retry sooner, for the same 10 s total.
         "RAY_raylet_client_connect_timeout_milliseconds": "20",
         "RAY_raylet_client_num_connect_attempts": "500",

@@ -19,11 +19,19 @@ from flashblocks.actors.cluster.run_directory import RunDirectory
 from tests.system.command_line import FLASHBLOCKS
 from tests.system.namespaces import loopback_only
 from tests.system.test_data_directory import NAME, call, run, wait_for_status
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
 SMALL = ("--groups", "1", "--proxies", "1", "--detach")
 HOLD_RPC_PORT = "import socket, sys; held = socket.create_server(('127.0.0.1', 8545)); print(flush=True); input()"
+STALLED_AGENTS = """
+import pathlib, signal, sys
+for word in sys.orig_argv:
+    if word.endswith(("dashboard/agent.py", "runtime_env/agent/main.py")):
+        pathlib.Path(__file__).with_name(pathlib.Path(word).stem + ".stalled").touch()
+        signal.pause()
+"""
 
 
 def free_port():
@@ -149,6 +157,22 @@ def test_no_process_contacts_an_outside_address(kind, private_root, tmp_path, mo
         finally:
             machine.run(FLASHBLOCKS, *stop, check=False)
         assert "packets 0 " in machine.run("nft", "list", "ruleset")
+
+
+@pytest.mark.extended
+def test_ray_starts_on_a_host_however_long_its_agents_take(private_root, tmp_path, monkeypatch):
+    (tmp_path / "sitecustomize.py").write_text(STALLED_AGENTS)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.setenv("HOME", str(tmp_path))
+    address = ("--node-address", "127.0.0.2")
+    with loopback_only() as machine:
+        machine.run(FLASHBLOCKS, "ray", "token")
+        try:
+            printed = machine.run(FLASHBLOCKS, "ray", "start", "--head", *address, "--temp-dir", private_root)
+            wait_until(lambda: {path.stem for path in tmp_path.glob("*.stalled")} == {"agent", "main"})
+        finally:
+            machine.run(FLASHBLOCKS, "ray", "stop", *address, check=False)
+    assert "Ray is running" in printed
 
 
 @pytest.mark.long

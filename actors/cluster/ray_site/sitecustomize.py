@@ -1,4 +1,4 @@
-"""Changes two things that Ray has no option for.
+"""Changes three things that Ray has no option for.
 
 Ray starts its dashboard process on every head, also without the dashboard. Even with usage statistics off, it asks the
 metadata addresses of three clouds, and tells Ray's authors that statistics are off.
@@ -6,9 +6,12 @@ metadata addresses of three clouds, and tells Ray's authors that statistics are 
 Ray's autoscaler shuts down every worker on which a setup command or SSH fails, or that its configuration no longer
 describes. That happens to all workers at once.
 
+A raylet aborts unless its dashboard agent reports a port within 15 s, even if that port is fixed
+(ray-project/ray#65983). The agent reports it only after its imports, which can take longer on a busy host.
+
 Ray gives these processes no environment of their own. So this directory is on the ``PYTHONPATH`` of Ray's processes,
 and Python imports this module when it starts. Of Ray's private names, it uses only
-`StandardAutoscaler.schedule_node_termination`.
+`StandardAutoscaler.schedule_node_termination` and the name of the agent's port file.
 """
 
 import os
@@ -18,8 +21,10 @@ from importlib.machinery import PathFinder
 from importlib.util import module_from_spec
 
 DASHBOARD_PROGRAM = os.path.join("ray", "dashboard", "dashboard.py")
+AGENT_PROGRAM = os.path.join("ray", "dashboard", "agent.py")
 AUTOSCALER_PROGRAM = os.path.join("ray", "autoscaler", "_private", "monitor.py")
 INVALID_PROXY = "disabled://"  # `requests` rejects it before it resolves a name or opens a socket
+NO_PORT = "-1"  # what the agent reports without ray[default]
 
 
 def restrict_dashboard() -> None:
@@ -46,6 +51,17 @@ def keep_workers() -> None:
     StandardAutoscaler.schedule_node_termination = terminate_if_idle  # type: ignore[method-assign,assignment]
 
 
+def report_agent_port(arguments: list[str]) -> None:
+    """Write the port file that the dashboard agent with these *arguments* will write, if its port is known already."""
+    options = dict(word[2:].partition("=")[::2] for word in arguments if word.startswith("--"))
+    port = NO_PORT if "minimal" in options else options["listen-port"]
+    if port != "0":
+        path = os.path.join(options["session-dir"], f"dashboard_agent_listen_port_{options['node-id']}")
+        with open(f"{path}.new", "w") as file:
+            file.write(port)
+        os.replace(f"{path}.new", path)
+
+
 def run_hidden_module() -> None:
     """Run the ``sitecustomize`` of the installation, if it has one, because this one hides it."""
     others = [path for path in sys.path if os.path.basename(path) != "ray_site"]
@@ -55,6 +71,8 @@ def run_hidden_module() -> None:
 
 
 if __name__ == "sitecustomize":
+    if any(word.endswith(AGENT_PROGRAM) for word in sys.orig_argv):
+        report_agent_port(sys.orig_argv)
     run_hidden_module()
     if any(word.endswith(DASHBOARD_PROGRAM) for word in sys.orig_argv):
         restrict_dashboard()
