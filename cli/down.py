@@ -75,6 +75,8 @@ def _stop(directory: RunDirectory) -> int:
         print_notice(f"flashblocks down: {directory.path} is still in use, or cannot be removed")
         return 1
     print_line(_format_result(directory.name, was_running, existed))
+    if not existed and (hint := describe_missing_ray()):
+        print_line(hint)
     for line in switches:
         print_notice(line)
     return 0

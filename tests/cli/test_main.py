@@ -62,6 +62,15 @@ def test_down_succeeds_without_cluster(capsys: pytest.CaptureFixture[str]) -> No
     assert capsys.readouterr().out == "nothing is running\nother: was not running\n"
 
 
+@pytest.mark.parametrize("words", [[], ["--name", "other"]])
+def test_down_says_that_it_finds_no_cluster_without_ray(words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    files = WatchdogFiles("192.0.2.7")
+    files.create_root()
+    files.log.touch()
+    assert main(["down", *words]) == 0
+    assert "Ray is not running on this host (192.0.2.7)" in capsys.readouterr().out
+
+
 def test_down_suggests_address_option_when_only_ray_is_left(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
