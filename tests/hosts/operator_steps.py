@@ -160,7 +160,8 @@ def roll_out_and_back(deployment: Deployment) -> None:
     for name in deployment.workers:
         if not (directory := deployment.machines[name].file(NEXT_INSTALLATION)).exists():
             create_installation(directory, "99.0.0", VERSION.protocol)
-    for installation, release in ((NEXT_INSTALLATION, "99.0.0"), (VENV, VERSION.release)):
+    installed = VERSION.release.partition("+")[0]  # `ray up` copies no .git, so the hosts do not know the commit
+    for installation, release in ((NEXT_INSTALLATION, "99.0.0"), (VENV, installed)):
         words = ("flashblocks", "rollout", "--json", "--python", f"{installation}/bin/python")
         done = deployment.machines[HEAD].run(*words, timeout_s=ROLLOUT_S_MAX)
         assert json.loads(done.stdout)["version"]["release"] == release
