@@ -92,7 +92,8 @@ class Conductor:
             self.raft, platform.schedule_time, None if settings.rewindable else settings.block_time_s
         )
         restore_epoch = 0 if restore is None else restore.epoch
-        self.state_selector = StateSelector(self.raft, self.clock, self._on_state_change, restore_epoch)
+        genesis = raft_settings.genesis_number, raft_settings.genesis_hash
+        self.state_selector = StateSelector(self.raft, self.clock, self._on_state_change, genesis, restore_epoch)
         registry = CollectorRegistry()
         stages = platform.stages("conductor", settings.name, settings.data_dir, registry)
         self.trace = ConductorTrace(

@@ -40,11 +40,14 @@ class ClockGuard:
         offsets = self._raft.clock_offsets()
         return self._schedule_time() - (0.0 if offsets is None else offsets.schedule)
 
-    def check(self, command: Command) -> Rejected | None:
-        """Return the rejection of a command that begins a block too early, or by a wrong clock."""
+    def check(self, command: Command, *, is_adopted: bool = False) -> Rejected | None:
+        """Return the rejection of a command that begins a block too early, or by a wrong clock.
+
+        An adopted block was built earlier, so only its timestamp counts.
+        """
         if self._block_time_s is None or (timestamp := new_block_timestamp(command)) is None:
             return None
-        if self.is_wrong():
+        if self.is_wrong() and not is_adopted:
             return Rejected(RejectionReason.WRONG_CLOCK, "this host's clock differs from the majority's")
         if (ahead_s := timestamp - self.quorum_time()) > self._block_time_s + EARLY_START_S_MAX:
             detail = f"the block is {ahead_s:.0f} s ahead of the majority's time; check the op-node's clock"

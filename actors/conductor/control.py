@@ -34,6 +34,7 @@ from flashblocks.conductor.core import ConductorCore
 from flashblocks.conductor.health import HealthLimits, UnhealthyReason
 from flashblocks.conductor.health_poller import TICK_DELAY_S
 from flashblocks.conductor.operations import CONTROL_LOOP_TOKEN
+from flashblocks.conductor.outages import OutageDetector
 from flashblocks.conductor.proposals import to_payload
 from flashblocks.conductor.sealing_strategies import UpstreamStrategy
 from flashblocks.raft.leader_loss import Cause, LeaderLoss
@@ -85,6 +86,7 @@ class ControlLoop:
         self._head_arrival = HeadArrival() if settings.rewindable else None
         self.tasks = Tasks()
         self.override_executor = OverrideExecutor(state_selector, self.dispatch, trace, log)
+        self._outages = OutageDetector()
         self._own_blocks = own_blocks
         self._rewind_check = rewind_check
         self._state_selector = state_selector
@@ -152,6 +154,7 @@ class ControlLoop:
 
     def dispatch(self, event: events.Event) -> list[actions.Action]:
         """Pass an event to the core, execute the resulting actions and return them."""
+        self._observe_leader()
         decided = self.core.step(event, self._state_selector.raft_status(), self._now())
         for action in decided:
             self._execute(action)
@@ -289,8 +292,13 @@ class ControlLoop:
 
     # Raft
 
+    def _observe_leader(self) -> None:
+        self._outages.observe(self._now(), has_leader=self._raft.leader() is not None)
+
     def on_raft_change(self, change: StateChange, replayed: bool) -> None:
         """Pass on a change that Raft committed. While this node has standalone blocks, the override decides on it."""
+        if not replayed:
+            self._outages.on_commit(self._now())
         if self._state_selector.standalone is None:
             self._state_selector.notify(change, replayed)
         else:
@@ -312,7 +320,8 @@ class ControlLoop:
     def on_leadership(self, leading: bool, term: int) -> None:
         """Dispatch gaining or losing Raft leadership."""
         self._log.info("leadership", leading=leading, term=term, epoch=self._raft.replicated_state.epoch)
-        self.dispatch(events.LeadershipChangedEvent(leading))
+        self._observe_leader()
+        self.dispatch(events.LeadershipChangedEvent(leading, leading and self._outages.is_recovering))
 
     async def _propose(self, request: actions.ProposeAction) -> None:
         if request.frame is not None:

@@ -45,7 +45,9 @@ class OverrideExecutor:
             try:
                 async with asyncio.timeout(ACTIVATION_WAIT_S_MAX):
                     state, log = await self._raft.state_and_unapplied_commands()
-                self._selector.standalone = StandaloneStateMachine(state, log, self._raft.node_id)
+                self._selector.standalone = StandaloneStateMachine(
+                    state, log, self._raft.node_id, self._selector.genesis
+                )
             except TimeoutError:
                 self._dispatch(events.StandaloneOpenedEvent(request, False, "the Raft log cannot be read; try again"))
                 return
@@ -88,7 +90,7 @@ class OverrideExecutor:
             text = "OVERRIDE ACTIVE: leading without a quorum"
             self._log.error(text, epoch=state.epoch, sealed=state.head_number, open_index=index)
         elif action.transition is OverrideTransition.REJOINED:
-            complete = self._raft.replicated_state.head == state.head
+            complete = self._raft.replicated_state.is_canonical(*state.head)
             self._log.error("OVERRIDE ENDED: a majority is back", epoch=change.epoch, complete=complete)
         else:
             self._log.error(

@@ -68,6 +68,8 @@ class PeerPoller:
         while True:
             elected = self._elected
             report = await self._query(node, client)
+            if report is None and elected.is_set():
+                continue  # the query may have been sent during the outage that the election has ended
             self._dispatch(PeerReportEvent(node, report))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(

@@ -60,7 +60,7 @@ class RewindRpc:
             raise RpcError(SERVER_ERROR, f"{REWIND_REFUSED} {number}: {why}")
 
     def _require_leadership(self) -> None:
-        if self._control.core.epoch is None or self._state_selector.override_active:
+        if not self._control.core.may_rewind:
             raise RpcError(SERVER_ERROR, NOT_LEADER)
 
 

@@ -148,6 +148,8 @@ class ConductorRpc:
 
         A stopped conductor can be resumed only after its process has restarted.
         """
+        if self._control.core.withholds_claim:
+            await self._peers.refresh()  # a standalone peer may have become reachable since the last poll
         active = await self._op_node.active()
         if self._stopped_since_start:
             raise RpcError(SERVER_ERROR, "cannot resume a stopped conductor: restart its process first")

@@ -18,8 +18,16 @@ class StateSelector:
     restored from a backup. Every claimed epoch is higher.
     """
 
-    def __init__(self, raft: RaftNode, clock: ClockGuard, notify: StateChangeCallback, restore_epoch: int = 0) -> None:
+    def __init__(
+        self,
+        raft: RaftNode,
+        clock: ClockGuard,
+        notify: StateChangeCallback,
+        genesis: tuple[int, bytes],
+        restore_epoch: int = 0,
+    ) -> None:
         self.raft = raft
+        self.genesis = genesis
         self._clock = clock
         self.notify = notify
         self._restore_epoch = restore_epoch
@@ -87,7 +95,8 @@ class StateSelector:
         During an override it is applied locally, except claims and rewinds, which need a quorum.
         """
         if self.standalone is None or not self.override_active or isinstance(command, Claim | Rewind):
-            return self._clock.check(command) or await self.raft.propose(command, timeout_s)
+            rejection = self._clock.check(command, is_adopted=self.standalone is not None)
+            return rejection or await self.raft.propose(command, timeout_s)
         result, changes = self.standalone.apply(command)
         for change in changes:
             self.notify(change, False)

@@ -16,17 +16,19 @@ from flashblocks.conductor.events import AdoptBlocksResultEvent, BlockFetchedEve
 from flashblocks.conductor.proposals import (
     COMMIT_S_MAX,
     is_permanent_rejection,
+    seal_by_reference_command,
     seal_command,
     seal_with_payload_command,
 )
 from flashblocks.replicated_state.commands import Accepted, Command
 from flashblocks.replicated_state.standalone import StandaloneChain, append_commands_for, seal_command_for
+from flashblocks.wire.dialects import is_resumable
 from flashblocks.wire.engine import envelope_from_bytes
 
 ADOPTED_WITH_FLASHBLOCKS_MAX: Final = 16
 """How many of the newest standalone blocks are committed flashblock by flashblock, for resuming subscribers.
 
-Older blocks are committed as full payloads, except the first, whose initial flashblocks are already committed.
+Older blocks are committed as full payloads, unless their initial flashblocks are already committed.
 """
 
 AdoptionEvent = BlockFetchedEvent | ProposalResultEvent
@@ -99,14 +101,19 @@ class BlockAdopter:
         """Return the commands that commit the next block, or none if the standalone state does not have it."""
         standalone, number = self._standalone, self._number
         author = self._request.epoch, self._context.node
+        committed = self._context.raft_status.replicated_state
         if standalone is None:
             return []
         if (open_block := standalone.state.open_block) is not None and open_block.number == number:
-            return [*append_commands_for(open_block, *author)]
+            # A rewind has ended every build that began before it, so no sequencer would continue this block.
+            is_rewound = bool(committed.rewinds) and committed.rewinds[-1].epoch > standalone.state.epoch
+            must_seal = is_rewound and is_resumable(open_block.block_hash)
+            seal = [seal_by_reference_command(open_block, *author)] if must_seal else []
+            return [*append_commands_for(open_block, *author), *seal]
         if (block := standalone.sealed_block(number)) is None:
             return []
         is_recent = number > standalone.state.head_number - ADOPTED_WITH_FLASHBLOCKS_MAX
-        if block.fallback or not (is_recent or number == standalone.base_number + 1):
+        if block.fallback or not (is_recent or committed.open_block is not None):
             return [seal_with_payload_command(envelope_of(block), *author)]
         return [*append_commands_for(block, *author), seal_command_for(block, *author)]
 

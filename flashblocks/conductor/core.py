@@ -142,6 +142,16 @@ class ConductorCore:
         return self.router.publisher.epoch
 
     @property
+    def withholds_claim(self) -> bool:
+        """Whether this paused leader has no epoch because a peer that does not respond may be leading alone."""
+        return self._epoch_claimer.is_withheld
+
+    @property
+    def may_rewind(self) -> bool:
+        """Whether this node leads with a quorum. A rewind begins its own epoch, so the claim may be withheld."""
+        return (self.epoch is not None or self.withholds_claim) and not self.context.raft_status.overridden
+
+    @property
     def tick_due_at(self) -> float:
         """When the next `TickEvent` is due. Any step may change this, since most events do a tick's work too."""
         evaluated_at = self._evaluated_at
@@ -211,7 +221,7 @@ class ConductorCore:
             case events.BlockFetchedEvent():
                 return self._on_adoption_event(event)
             case events.QuorumChangedEvent():
-                return not self.override.on_quorum_changed(event)
+                return self._on_quorum_changed(event)
             case events.StandaloneOpenedEvent() | events.StopSequencerResultEvent() if self.override.on_result(event):
                 return False
             case events.CommonAncestorResultEvent():
@@ -224,8 +234,8 @@ class ConductorCore:
             case events.BuilderStateEvent(state):
                 self.builder_state = state
                 self._excuse_partial_health(if_true=state is events.BuilderState.IN_SYNC)
-            case events.LeadershipChangedEvent(leading):
-                self._on_leadership(leading)
+            case events.LeadershipChangedEvent(leading, after_outage):
+                self._on_leadership(leading, after_outage=after_outage)
             case events.OpNodeConnectionEvent(up):
                 self._on_op_node_connection(up, now)
             case events.RollupBoostConnectionEvent():
@@ -267,7 +277,7 @@ class ConductorCore:
             case events.ConductorStoppedEvent():
                 control.stopped = True
             case events.RewindRequestedEvent():
-                self._operator_rewinds.on_requested(event, self.epoch)
+                self._operator_rewinds.on_requested(event, is_allowed=self.may_rewind)
             case events.OverrideRequestedEvent():
                 self.override.on_requested(event)
             case events.OverrideStartedEvent():
@@ -281,6 +291,11 @@ class ConductorCore:
                 self._sync.request_pass()
 
     # Replicated state and leadership
+
+    def _on_quorum_changed(self, event: events.QuorumChangedEvent) -> bool:
+        if isinstance(event.change, commands.ChainRewound):
+            self.router.on_state_change(event.change, replayed=True)  # it is passed on with the next live change
+        return not self.override.on_quorum_changed(event)
 
     def _on_proposal_result(self, event: events.ProposalResultEvent) -> bool:
         if self.sealer.on_proposal_result(event) or self._operator_rewinds.on_proposal_result(event):
@@ -297,9 +312,8 @@ class ConductorCore:
         return self._on_adoption_event(event)
 
     def _on_adoption_event(self, event: AdoptionEvent) -> bool:
-        if self.override.adopter.awaits(event):
-            result = self.override.adopter.on_result(event)
-            return result is None or not self.override.on_adopted(result)
+        if self.override.rejoin.awaits(event):
+            return not self.override.on_rejoin_event(event)
         if self._sync.adopter.awaits(event) and (result := self._sync.adopter.on_result(event)) is not None:
             self._on_op_node_result(result, self.context.now)
         return True
@@ -339,10 +353,10 @@ class ConductorCore:
         if self.context.raft_status.overridden:
             self.router.send_full_state()  # rollup-boost has not seen the uncommitted entries of this node's log
 
-    def _on_leadership(self, leading: bool) -> None:
-        self._epoch_claimer.on_leadership(leading)
+    def _on_leadership(self, leading: bool, *, after_outage: bool) -> None:
+        self._epoch_claimer.on_leadership(leading, after_outage=after_outage)
         if leading:
-            self.context.peers.on_elected(self.context.now)
+            self.context.peers.on_elected(self.context.now, after_outage=after_outage)
         if self.context.raft_status.overridden:
             # The override takes precedence; an epoch is still claimed, so that a quorum commits the standalone blocks.
             return
@@ -506,7 +520,9 @@ class ConductorCore:
 
     def _run_control_loop(self) -> None:
         control = self.control
-        if self._epoch_claimer.needed and (epoch := self._epoch_claimer.advance()) and self._may_build_before_claim:
+        is_paused = (control.paused or control.stopped) and self.epoch is None and not control.active
+        epoch = self._epoch_claimer.advance(is_paused=is_paused) if self._epoch_claimer.needed else None
+        if epoch and self._may_build_before_claim:
             self.router.set_pipelined_epoch(epoch)
             control.on_claimed()
         self.poller.poll_op_node(

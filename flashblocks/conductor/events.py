@@ -100,6 +100,8 @@ class LeadershipChangedEvent(BaseEvent, frozen=True):
     """This node gained or lost Raft leadership."""
 
     leading: bool
+    after_outage: bool = False
+    """Whether it was elected after an outage, so that a peer may be standalone without this node's knowledge."""
 
 
 class ProposalResultEvent(BaseEvent, frozen=True):

@@ -16,10 +16,10 @@ class OperatorRewinds:
         self._context = context
         self._proposals: dict[int, ProposeAction] = {}  # by token
 
-    def on_requested(self, request: RewindRequestedEvent, epoch: int | None) -> None:
-        """Propose the rewind if this node leads with a quorum. `epoch` is its claimed epoch, or None."""
+    def on_requested(self, request: RewindRequestedEvent, *, is_allowed: bool) -> None:
+        """Propose the rewind if this node is allowed to, and refuse it otherwise."""
         context = self._context
-        if epoch is None or context.raft_status.overridden:
+        if not is_allowed:
             context.emit(CompleteOperatorRequestAction(request.token, NOT_LEADER))
             return
         new_epoch = context.raft_status.replicated_state.epoch + 1

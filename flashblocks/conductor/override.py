@@ -5,7 +5,7 @@ by the same rules and published in the last quorum's epoch, continuing the strea
 them. They have no durability guarantee, because only this process has them.
 
 When a quorum returns, its leader transfers leadership to this node before claiming an epoch (`epoch_claim`), and the
-standalone blocks are committed under this node's claim. If another node claims an epoch anyway, the quorum wins.
+standalone blocks are committed under this node's claim (`rejoin`). If another node claims anyway, the quorum wins.
 
     OFF -> STARTING -> ACTIVE                           the operator sets it; back to OFF if there is a quorum
     ACTIVE -> STOPPING -> OFF                           the operator clears it; the standalone blocks are kept
@@ -18,28 +18,25 @@ from __future__ import annotations
 
 from collections import deque
 from enum import Enum, auto
-from typing import Final
+from functools import cached_property
 
 from flashblocks.conductor.actions import (
-    AdoptBlocksAction,
     CompleteOperatorRequestAction,
     OpenStandaloneAction,
     OverrideTransition,
     SelectStateAction,
     StopSequencerAction,
 )
-from flashblocks.conductor.adoption import BlockAdopter
+from flashblocks.conductor.adoption import AdoptionEvent
 from flashblocks.conductor.context import RequestSlot, StepContext
 from flashblocks.conductor.events import (
-    AdoptBlocksResultEvent,
     OverrideRequestedEvent,
     QuorumChangedEvent,
     StandaloneOpenedEvent,
     StopSequencerResultEvent,
 )
+from flashblocks.conductor.rejoin import QuorumRejoin, RejoinResult
 from flashblocks.replicated_state.commands import ChainRewound, EpochClaimed, StateChange
-
-RETRY_S: Final = 0.05
 
 
 class OverrideState(Enum):
@@ -59,14 +56,17 @@ class LeaderOverride:
         self.state = OverrideState.OFF
         self.is_set = False
         """The operator's last setting, until the override ends. With a quorum, it changes only what the RPC reports."""
-        self.adopter = BlockAdopter(context)
         self._context = context
         self._slot: RequestSlot[OpenStandaloneAction | StopSequencerAction] = RequestSlot(context)
         self._requests: deque[OverrideRequestedEvent] = deque()
         self._token: int | None = None  # of the request that is being carried out
         self._claim: EpochClaimed | None = None  # this node's, in which the standalone blocks are to be committed
         self._is_interrupted = False  # whether it was active until that claim
-        self._adopt_at: float | None = None
+
+    @cached_property
+    def rejoin(self) -> QuorumRejoin:
+        """What commits the standalone blocks. It is created on first use, because saved incident files may lack it."""
+        return QuorumRejoin(self._context)
 
     @property
     def holds_control_loop(self) -> bool:
@@ -81,16 +81,13 @@ class LeaderOverride:
 
     def advance(self) -> bool:
         """Take the next step that need not wait, and return whether it has changed the state in effect."""
-        context = self._context
         if self._claim is not None and self.state is OverrideState.ACTIVE:
             self._is_interrupted = True
             self._stop()
         elif self._claim is not None and self.state is OverrideState.OFF:
             self.state = OverrideState.REJOINING
-            self._adopt_at = context.now
-        if self._adopt_at is not None and context.now < self._adopt_at:
-            context.schedule_tick(self._adopt_at)
-        elif self._adopt_at is not None and self._adopt():
+            self.rejoin.start()
+        if self.state is OverrideState.REJOINING and self._on_rejoin_result(self.rejoin.advance()):
             return True
         while self._requests and self.state in (OverrideState.OFF, OverrideState.ACTIVE) and self._claim is None:
             self._begin(self._requests.popleft())
@@ -149,31 +146,22 @@ class LeaderOverride:
         standalone = self._context.raft_status.standalone_chain
         assert standalone is not None
         change = event.change
-        is_own = change.node == self._context.node
-        if is_own and isinstance(change, EpochClaimed):
-            if change.epoch > standalone.state.epoch and not event.replayed:
-                self._claim = change
-            return False
-        if (is_own and self.state is OverrideState.REJOINING) or standalone.is_consistent_with(change):
-            return False
-        return self._end(SelectStateAction(OverrideTransition.OUTVOTED, change, event.replayed))
+        if not self.rejoin.on_committed(change):
+            return self._end(SelectStateAction(OverrideTransition.OUTVOTED, change, event.replayed))
+        is_new_epoch = isinstance(change, EpochClaimed | ChainRewound) and change.epoch > standalone.state.epoch
+        if is_new_epoch and not event.replayed:
+            self._claim = EpochClaimed(change.epoch, change.node)
+        return False
 
-    def _adopt(self) -> bool:
-        standalone = self._context.raft_status.standalone_chain
-        assert standalone is not None and self._claim is not None
-        self._adopt_at = None
-        request = AdoptBlocksAction(self._claim.epoch, *standalone.state.head)
-        result = self.adopter.start(request, standalone)
-        return result is not None and self.on_adopted(result)
+    def on_rejoin_event(self, event: AdoptionEvent) -> bool:
+        """Continue after an event that `rejoin` awaits."""
+        return self._on_rejoin_result(self.rejoin.on_result(event))
 
-    def on_adopted(self, result: AdoptBlocksResultEvent) -> bool:
-        """Lead normally once the standalone blocks are committed or rejected. Otherwise try again, or lead alone."""
-        context = self._context
-        if result.ok or result.permanent:
+    def _on_rejoin_result(self, result: RejoinResult) -> bool:
+        if result is RejoinResult.UNDECIDED:
+            return False
+        if result is RejoinResult.FINISHED:
             return self._end(SelectStateAction(OverrideTransition.REJOINED, self._claim))
-        if context.raft_status.is_raft_leader:
-            self._adopt_at = context.now + RETRY_S
-            return False
         was_active, self._is_interrupted = self._is_interrupted, False
         self.state = OverrideState.OFF
         self._claim = None
@@ -181,10 +169,10 @@ class LeaderOverride:
 
     def _end(self, action: SelectStateAction) -> bool:
         self._slot.abandon()
-        self.adopter.abandon()
+        self.rejoin = QuorumRejoin(self._context)
         self._respond()
         self.state = OverrideState.OFF
         self.is_set = self._is_interrupted = False
-        self._claim = self._adopt_at = None
+        self._claim = None
         self._context.emit(action)
         return True

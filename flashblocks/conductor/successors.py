@@ -86,7 +86,7 @@ class PeerReports:
 
     def __init__(self, nodes: Iterable[str]) -> None:
         self.unqueried = set(nodes)
-        """Peers whose first query has neither succeeded nor failed yet."""
+        """Peers whose first query, since the start or since an outage, has neither succeeded nor failed yet."""
         self._member_count = len(self.unqueried) + 1
         self.standalone_node: str | None = None
         """A peer that has been leading without a quorum under an operator override, or None."""
@@ -102,8 +102,14 @@ class PeerReports:
         """Replace the peers' names, and forget the reports of those that left."""
         self._member_count = len(nodes) + 1
         self.unqueried.intersection_update(nodes)
-        for node in self._reports.keys() - nodes:
+        for node in self._queried_at.keys() - nodes:
             self.on_report(node, None)
+            del self._queried_at[node]
+
+    @property
+    def silent(self) -> set[str]:
+        """The peers that did not respond to their last query, or have yet to respond."""
+        return (self._queried_at.keys() - self._reports.keys()) | self.unqueried
 
     def on_report(self, node: str, report: PeerReport | None, now: float = math.inf) -> bool:
         """Record a peer's report (None if it did not respond), which arrived at `now`.
@@ -129,9 +135,11 @@ class PeerReports:
         """Return whether a majority of all members reports a fork schedule other than this one."""
         return "" not in (fork_schedule, self._majority_fork_schedule) and self._majority_fork_schedule != fork_schedule
 
-    def on_elected(self, now: float) -> None:
+    def on_elected(self, now: float, *, after_outage: bool = False) -> None:
         """Record that this node has become the leader, and so queries all peers again."""
         self._elected_at = now
+        if after_outage:
+            self.unqueried.update(self._queried_at)
 
     def is_outdated(self, node: str) -> bool:
         """Return whether what is known of a peer predates this leadership, and so the fault that may have caused it."""

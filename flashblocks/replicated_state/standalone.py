@@ -21,7 +21,6 @@ from flashblocks.replicated_state.commands import (
     Claim,
     Command,
     EpochClaimed,
-    Rewind,
     Seal,
     SnapshotRestored,
     StateChange,
@@ -39,6 +38,8 @@ class StandaloneChain(msgspec.Struct, frozen=True):
     state: ReplicatedState
     base_number: int
     first_block: SealedBlock | None
+    claimant: str = ""
+    """The node that began the state's epoch according to this node's log. A quorum may not have seen that entry."""
 
     def sealed_block(self, number: int) -> SealedBlock | None:
         """Return a sealed block, or None if it was evicted.
@@ -56,7 +57,7 @@ class StandaloneChain(msgspec.Struct, frozen=True):
         if change.epoch > self.state.epoch:
             return False
         if isinstance(change, EpochClaimed | ChainRewound):
-            return True  # an earlier leader epoch, whose claim was in this node's log
+            return change.epoch < self.state.epoch or change.node == self.claimant
         if change.number <= self.base_number or any(change.epoch < each.epoch for each in self.state.rewinds):
             return True  # a later rewind in this node's log has kept or discarded it
         block = self.sealed_block(change.number)
@@ -75,20 +76,24 @@ class StandaloneStateMachine:
         state: The state that this node knows to be committed.
         log: The commands that follow that state in this node's Raft log.
         node: This node's name.
+        genesis: The number and hash of the block that a rewind may always name.
     """
 
-    def __init__(self, state: ReplicatedState, log: Iterable[Command], node: str) -> None:
-        log = list(log)
-        self.epoch = max([state.epoch, EPOCH_FIRST, *(one.epoch for one in log if isinstance(one, Claim | Rewind))])
+    def __init__(
+        self, state: ReplicatedState, log: Iterable[Command], node: str, genesis: tuple[int, bytes] | None = None
+    ) -> None:
         self.node = node
         self.base_number = state.head_number
         """Number of the newest block known to be sealed by a quorum."""
         self._first_block: SealedBlock | None = None
-        self._state_machine = StateMachine(state.head_number, state.head_hash)
-        owned = msgspec.structs.replace(state, epoch=self.epoch, owner=node)
+        self._state_machine = StateMachine(*(genesis or state.head))
+        self._state_machine.restore(b"".join(snapshot_parts(state)))
+        for command in log:  # unchanged, so that each has the result that it would have with a quorum
+            self._apply(command)
+        self._claimant = self.state.owner
+        self.epoch = max(self.state.epoch, EPOCH_FIRST)
+        owned = msgspec.structs.replace(self.state, epoch=self.epoch, owner=node)
         self._state_machine.restore(b"".join(snapshot_parts(owned)))
-        for command in log:
-            self.apply(command)
 
     @property
     def state(self) -> ReplicatedState:
@@ -98,18 +103,19 @@ class StandaloneStateMachine:
     @property
     def chain(self) -> StandaloneChain:
         """The blocks that a quorum has yet to commit (immutable)."""
-        return StandaloneChain(self.state, self.base_number, self._first_block)
+        return StandaloneChain(self.state, self.base_number, self._first_block, self._claimant)
 
     def apply(self, command: Command) -> ApplyResult:
         """Apply a command under this machine's epoch and node instead of its own. Claims are ignored."""
         if isinstance(command, Claim):
             return Accepted(duplicate=True), ()
-        command = msgspec.structs.replace(command, epoch=self.epoch, node=self.node)
-        if isinstance(command, Rewind):  # proposed by a quorum's leader; found at the end of this node's log
-            if command.number <= self.base_number:
-                self.base_number, self._first_block = command.number, None
-            return self._state_machine.apply_rewind(command)
+        return self._apply(msgspec.structs.replace(command, epoch=self.epoch, node=self.node))
+
+    def _apply(self, command: Command) -> ApplyResult:
         outcome = self._state_machine.apply(command)
+        if self.state.head_number <= self.base_number:  # a rewind may have discarded the first block, or the base
+            self.base_number = self.state.head_number
+            self._first_block = None
         if self._first_block is None and self.state.head_number > self.base_number:
             self._first_block = self.state.sealed_block(self.base_number + 1)
         return outcome

@@ -215,10 +215,9 @@ class StateMachine:
             )
         if command.number < state.finalized_number:
             return _reject(RejectionReason.BELOW_FINAL, f"block {state.finalized_number} is finalized")
-        return self.apply_rewind(command)
+        return self._apply_rewind(command)
 
-    def apply_rewind(self, command: Rewind) -> ApplyResult:
-        """Apply a rewind that has already been validated, by this state machine or by a quorum."""
+    def _apply_rewind(self, command: Rewind) -> ApplyResult:
         state = self._state
         kept = tuple(block for block in state.sealed_blocks if block.number <= command.number)
         rewound_hashes = (*state.rewound_hashes, *(block.block_hash for block in state.sealed_blocks[len(kept) :]))

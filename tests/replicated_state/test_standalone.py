@@ -164,3 +164,23 @@ def test_each_sealed_block_is_found_by_its_number_and_the_first_outlasts_a_reset
         hash_of("fallback 1"),
         None,
     )
+
+
+def test_entries_of_the_log_that_a_quorum_would_reject_have_no_effect() -> None:
+    state = replace(machine_with_open_block().state, finalized_number=1)
+    unknown = Rewind(2, "a", 1, hash_of("another block"), "test")
+    stale = Rewind(1, "c", 1, state.head_hash, "test")
+    below_final = Rewind(2, "a", 0, GENESIS, "test")
+    for command in (unknown, stale, below_final, next_append(2, node="c")):
+        assert StandaloneStateMachine(state, [command], "b").state == replace(state, owner="b")
+
+
+def test_rewind_in_the_log_may_name_a_genesis_that_is_no_longer_retained() -> None:
+    log = [Rewind(1, "a", 0, GENESIS, "test")]
+    assert StandaloneStateMachine(StateMachine(5, hash_of("5")).state, log, "b", (0, GENESIS)).state.head_number == 0
+
+
+def test_another_claim_of_an_uncommitted_epoch_is_inconsistent() -> None:
+    chain = StandaloneStateMachine(machine_with().state, [Claim(2, "a")], "b").chain
+    assert chain.is_consistent_with(EpochClaimed(2, "a"))
+    assert not chain.is_consistent_with(EpochClaimed(2, "c"))

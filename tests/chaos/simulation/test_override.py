@@ -1,0 +1,272 @@
+"""What the runbook "Run without a quorum" promises about the blocks of an override when a quorum returns."""
+
+from itertools import permutations
+
+import pytest
+
+from flashblocks.chaos.history import GapAnnounced, PendingRead
+from flashblocks.conductor.override import OverrideState
+from flashblocks.conductor.rejoin import CONFLICT_REASON, REFUSED_REASON, REFUSED_S_MAX
+from flashblocks.replicated_state.commands import Append, Claim, Rejected, RejectionReason, Rewind
+from flashblocks.wire.hexadecimal import data, quantity
+from tests.chaos.simulation.scenario import Scenario, require
+
+pytestmark = pytest.mark.extended
+
+RULES_OF_REPLACED_BLOCKS = {
+    *("equivocation", "stale epoch", "lost flashblock", "lost transaction", "came later", "reordered"),
+    *("discarded block served", "stale pending"),
+}
+
+
+def state_of(s, group):
+    return s.conductor(group).state_selector.replicated_state
+
+
+def lead_alone(s, group, seconds=2.5):
+    s.call(group, "conductor_overrideLeader", True)
+    s.wait(seconds)
+    require(s.conductor(group).state_selector.override_active, "the override is active")
+    require(state_of(s, group).head != s.conductor(group).raft.replicated_state.head, "it has built a block")
+
+
+def call_all(s, groups, method):
+    for group in groups:
+        s.call(group, method)
+
+
+def cut_all_links(s, paused=()):
+    s.isolate(*s.groups)
+    s.wait(1.0)
+    call_all(s, paused, "conductor_pause")
+
+
+def restore(s, paths):
+    with s.clock.as_running_loop():
+        for path in paths:
+            s.network.restore_path(*path)
+
+
+def propose(s, group, command):
+    with s.clock.as_running_loop():
+        s.operator.start(s.conductor(group).raft.propose(command, 1.0), lambda: None)
+
+
+def await_end(s, group, seconds=6.0):
+    """Wait for the end of the override, and return the head that it had now."""
+    head = state_of(s, group).head
+    assert s.until(lambda: s.conductor(group).state_selector.standalone is None, seconds)
+    return head
+
+
+def assert_chain_continues(s, group, seconds=6.0):
+    number = s.head(group)
+    assert s.until(lambda: s.head(group) > number + 1, seconds)
+
+
+def assert_adopted(s, group, rewinds=(), seconds=6.0):
+    head = await_end(s, group, seconds)
+    assert state_of(s, group).is_canonical(*head)
+    assert [each.reason for each in state_of(s, group).rewinds] == list(rewinds)
+    call_all(s, s.groups, "conductor_resume")
+    assert_chain_continues(s, group, seconds)
+    assert s.finish() == {}
+
+
+@pytest.mark.parametrize(("groups", "seed", "is_paused"), [(3, 0, True), (3, 1, False), (5, 2, False)])
+def test_blocks_survive_the_end_of_a_network_outage(groups, seed, is_paused):
+    with Scenario(groups, seed) as s:
+        leader = s.leader
+        cut_all_links(s, s.followers if is_paused else ())
+        lead_alone(s, leader, 4.0 + 0.3 * seed)
+        s.reconnect()
+        assert_adopted(s, leader)
+
+
+def test_blocks_survive_when_hung_peers_wake():
+    with Scenario() as s:
+        leader, others = s.leader, s.followers
+        s.act("pause", *others)
+        s.wait(1.0)
+        lead_alone(s, leader)
+        s.act("wake", *others)
+        assert_adopted(s, leader)
+
+
+@pytest.mark.parametrize("is_resumed_at_once", [False, True])
+def test_paused_quorum_waits_until_it_reaches_the_standalone_group(is_resumed_at_once):
+    with Scenario() as s:
+        leader, others = s.leader, s.followers
+        cut_all_links(s, others)
+        lead_alone(s, leader)
+        restore(s, [*permutations(others), (leader, others[0]), (others[1], leader)])
+        s.wait(7.0)
+        require(any(s.conductor(group).raft.is_leader for group in others), "the others have a leader")
+        s.reconnect()
+        call_all(s, others if is_resumed_at_once else (), "conductor_resume")
+        assert_adopted(s, leader)
+
+
+@pytest.mark.parametrize("is_rewound", [False, True])
+def test_paused_quorum_without_a_member_still_obeys_the_operator(is_rewound):
+    with Scenario() as s:
+        dead, others = s.leader, s.followers
+        cut_all_links(s, others)
+        s.act("kill", dead)
+        s.wait(1.0)
+        s.reconnect()
+        s.wait(2.0)
+        (leader,) = (group for group in others if s.conductor(group).control.core.withholds_claim)
+        if is_rewound:
+            s.call(leader, "conductor_rewind", quantity(s.head(leader)), None, "a test")
+            assert s.until(lambda: state_of(s, leader).rewinds, 2.0)
+        s.call(leader, "conductor_resume")
+        assert_chain_continues(s, leader)
+
+
+def test_overridden_follower_replaces_what_the_old_leader_never_published():
+    with Scenario() as s:
+        leader, (follower, other) = s.leader, s.followers
+        s.until(lambda: (block := state_of(s, follower).open_block) and block.last_index == 0, 2.0)
+        cut_all_links(s, [leader, other])
+        lead_alone(s, follower)
+        restore(s, permutations([leader, other]))
+        s.wait(2.0)
+        s.reconnect()
+        assert_adopted(s, follower, [CONFLICT_REASON])
+
+
+def test_rewind_that_only_the_override_has_carried_out_is_committed_again():
+    with Scenario() as s:
+        leader, others = s.leader, s.followers
+        s.wait(1.0)
+        state = state_of(s, leader)
+        s.act("kill", *others)
+        propose(s, leader, Rewind(state.epoch + 1, leader, state.head_number - 1, state.recent_hashes[-2], "a test"))
+        s.isolate(*s.groups)
+        s.act("start", *others)
+        cut_all_links(s, others)
+        lead_alone(s, leader)
+        require(state_of(s, leader).rewinds, "the override has rewound")
+        restore(s, permutations(others))
+        s.wait(2.0)
+        s.reconnect()
+        assert_adopted(s, leader, ["a test"])
+
+
+def test_quorum_does_not_claim_the_epoch_that_only_the_standalone_group_knows():
+    with Scenario() as s:
+        leader, others = s.leader, s.followers
+        epoch = state_of(s, leader).epoch
+        s.isolate(*s.groups)
+        propose(s, leader, Claim(epoch + 1, leader))
+        s.wait(1.0)
+        lead_alone(s, leader)
+        require(state_of(s, leader).epoch == epoch + 1, "the override uses the uncommitted epoch")
+        restore(s, permutations(others))
+        assert s.until(lambda: state_of(s, others[0]).epoch > epoch, 5.0)
+        assert state_of(s, others[0]).epoch > state_of(s, leader).epoch
+
+
+def override_the_leader_of_dead_peers(s):
+    leader, others = s.leader, s.followers
+    s.act("kill", *others)
+    s.wait(0.5)
+    lead_alone(s, leader)
+    return leader, others
+
+
+@pytest.mark.parametrize("error_s", [15, -15])
+def test_blocks_are_adopted_although_the_clock_is_wrong_by_then(error_s):
+    with Scenario() as s:
+        leader, others = override_the_leader_of_dead_peers(s)
+        s.cluster.skews[leader][0] += error_s
+        s.act("start", *others)
+        head = await_end(s, leader, REFUSED_S_MAX)
+        assert state_of(s, leader).is_canonical(*head) and not state_of(s, leader).rewinds
+        assert_chain_continues(s, others[0], 8.0)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("error_s", "rewinds"), [(12, []), (40, [REFUSED_REASON])])
+def test_blocks_from_the_future_are_awaited_briefly_and_then_withdrawn(error_s, rewinds):
+    with Scenario() as s:
+        leader, others = override_the_leader_of_dead_peers(s)
+        number = state_of(s, leader).head_number
+        s.cluster.skews[leader][0] += error_s
+        require(s.until(lambda: state_of(s, leader).head_number > number + error_s, 20.0), "it builds ahead")
+        s.act("start", *others)
+        head = await_end(s, leader, REFUSED_S_MAX + 3)
+        assert [each.reason for each in state_of(s, leader).rewinds] == rewinds
+        assert state_of(s, leader).is_canonical(*head) == (not rewinds)
+        assert_chain_continues(s, others[0], 8.0)
+        s.cluster.skews[leader][0] -= error_s
+        assert s.finish().keys() <= {"stalled"}, "the stream pauses during the wait"
+
+
+def test_any_lasting_refusal_ends_in_a_rewind():
+    with Scenario() as s:
+        leader, others = override_the_leader_of_dead_peers(s)
+        conductor = s.conductor(leader)
+        accept, number = conductor.raft.propose, state_of(s, leader).head_number
+
+        async def refuse(command, timeout_s):
+            is_adopted = conductor.control.core.override.state is OverrideState.REJOINING
+            if is_adopted and isinstance(command, Append) and command.number == number:
+                return Rejected(RejectionReason.QUEUE_FULL)
+            return await accept(command, timeout_s)
+
+        conductor.raft.propose = refuse
+        s.act("start", *others)
+        await_end(s, leader, REFUSED_S_MAX + 3)
+        assert [(each.number, each.reason) for each in state_of(s, leader).rewinds] == [(number - 1, REFUSED_REASON)]
+        assert_chain_continues(s, leader)
+        assert s.finish().keys() <= {"stalled"}, "the stream pauses during the wait"
+
+
+def test_blocks_survive_a_restart_of_the_standalone_conductor():
+    with Scenario() as s:
+        leader, others = override_the_leader_of_dead_peers(s)
+        s.act("kill", leader)
+        s.act("start", leader)
+        s.wait(0.5)
+        lead_alone(s, leader)
+        s.act("start", *others)
+        assert_adopted(s, leader, [CONFLICT_REASON])
+
+
+@pytest.mark.parametrize("was_rewound", [False, True])
+def test_readers_leave_the_blocks_of_an_outvoted_override(was_rewound):
+    """No rewind announces them. Once a chain has been rewound, its readers trust only the announced heads."""
+    with Scenario() as s:
+        leader, others = s.leader, s.followers
+        if was_rewound:
+            s.call(leader, "conductor_rewind", quantity(s.head(leader)), None, "a test")
+            s.wait(1.0)
+            require(state_of(s, leader).rewinds, "the chain was rewound")
+        cut_all_links(s)
+        lead_alone(s, leader)
+        restore(s, permutations(others))
+        s.wait(4.0)
+        since = len(s.cluster.history)
+        s.wait(2.0)
+        reads = [each for each in s.cluster.history[since:] if isinstance(each, PendingRead)]
+        assert reads and all(each.latest_hash == data(state_of(s, others[0]).hash_at(each.latest)) for each in reads)
+        assert any(isinstance(each, GapAnnounced) for each in s.cluster.history)
+        s.reconnect()
+        head = await_end(s, leader)
+        require(not state_of(s, leader).is_canonical(*head), "the override was outvoted")
+        assert s.finish().keys() <= RULES_OF_REPLACED_BLOCKS, "all nodes agree, and every transaction is mined"
+
+
+def test_quorum_that_never_stopped_outvotes_an_override_in_its_own_epoch():
+    with Scenario() as s:
+        leader, follower = s.leader, s.followers[0]
+        s.isolate(follower)
+        s.wait(1.0)
+        lead_alone(s, follower)
+        head = state_of(s, leader).head
+        s.reconnect()
+        await_end(s, follower)
+        assert_chain_continues(s, follower)
+        assert state_of(s, follower).is_canonical(*head) and not state_of(s, follower).rewinds
