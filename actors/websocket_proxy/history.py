@@ -63,6 +63,11 @@ class HistoryFetcher:
         self._deadline = asyncio.get_running_loop().time() + self._timeout_s
         self._try_next_upstream()
 
+    def on_rewind(self, number: int) -> None:
+        """Stop fetching if a rewind to block `number` has discarded the flashblock to which the history leads."""
+        if self._first is not None and number < self._first.number:
+            self.close()
+
     def close(self) -> None:
         """Stop fetching. Idempotent."""
         self.done.set()

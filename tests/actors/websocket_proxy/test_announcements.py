@@ -1,0 +1,160 @@
+"""Every subscriber learns of gaps and rewinds, live or from the backlog, and gets nothing of a discarded chain."""
+
+import asyncio
+from contextlib import AsyncExitStack
+from functools import partial
+
+import orjson
+import pytest
+import structlog
+from websockets.asyncio.client import connect
+
+from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
+from flashblocks.actors.websocket_proxy.settings import Settings
+from flashblocks.chaos.simulation.kernel import running_process
+from flashblocks.chaos.simulation.proxy import PUBLIC_PORT, Subscribers
+from flashblocks.wire.frames import AnnounceGapFrame, RewindFrame, SealedFrame, decode_frame
+from flashblocks.wire.hexadecimal import data
+from tests.actors.websocket_proxy.upstreams import ProxyHarness, block_hash, flashblock_frame, last_index
+from tests.virtual_clock import on_virtual_clock
+
+DELIVERY_S = 0.05
+TIMEOUTS_S = 10.0
+REWIND = RewindFrame(2, 7, block_hash(7, last_index), 1, "test")
+
+
+def blocks(*numbers, epoch=1):
+    return [flashblock_frame(number, index, epoch=epoch) for number in numbers for index in range(last_index + 1)]
+
+
+async def start_proxy(world):
+    """Start a proxy on the virtual clock, and return its upstream, which replays nothing."""
+    upstream = await world.start(world.platform.frame_server("127.0.0.1", 0))
+    settings = Settings(port=PUBLIC_PORT, upstream_ws=[f"ws://127.0.0.1:{upstream.port}"])
+
+    def create(platform):
+        return WebsocketProxy(settings, structlog.get_logger(), platform, partial(Subscribers, running_process()))
+
+    world.spawn("proxy", create)
+    await asyncio.sleep(1)
+    return upstream
+
+
+async def publish(upstream, *frames, link=0, wait_s=TIMEOUTS_S):
+    for frame in frames:
+        upstream.send(upstream.peers[link], frame)
+    await asyncio.sleep(wait_s)
+
+
+async def subscribe(world, start=None):
+    """Return the list that receives a new subscriber's frames."""
+    received = []
+    await world.start(world.platform.frame_client(f"ws://proxy:{PUBLIC_PORT}", received.append, start=lambda: start))
+    await asyncio.sleep(TIMEOUTS_S)
+    return received
+
+
+def without_lineage(frames):
+    return [frame for frame in frames if not isinstance(frame, RewindFrame | SealedFrame)]
+
+
+@on_virtual_clock
+async def test_gaps_are_announced_live_and_at_the_same_place_in_the_backlog(world):
+    upstream = await start_proxy(world)
+    live = await subscribe(world)
+    before, after = blocks(7)[:2], blocks(8)[1:]
+    await publish(upstream, *before, *after)
+    gaps = [AnnounceGapFrame(7, 2, 2), AnnounceGapFrame(8, 0, 0)]
+    assert live == [*before, *gaps, *after]
+    assert await subscribe(world, (7, 0)) == live
+    assert await subscribe(world, (7, 2)) == [*gaps, *after]
+    assert await subscribe(world, (8, 1)) == after
+    assert await subscribe(world, (6, 1)) == [AnnounceGapFrame(6, 1, 1), *live]
+    assert len(upstream.peers) == 1, "the links for the replay and the history are closed"
+
+
+@on_virtual_clock
+async def test_rewind_is_announced_and_its_discarded_blocks_leave_the_backlog(world):
+    upstream = await start_proxy(world)
+    live = await subscribe(world)
+    await publish(upstream, *blocks(7, 8, 9), REWIND)
+    assert live == [*blocks(7, 8, 9), REWIND]
+    late = await subscribe(world, (7, 0))
+    assert late[:2] == [REWIND, SealedFrame(7, REWIND.block_hash, 2)]
+    assert without_lineage(late) == blocks(7)
+
+
+@pytest.mark.parametrize("rebuilt", [(8,), (8, 9, 10)])
+@on_virtual_clock
+async def test_history_that_a_rewind_has_overtaken_is_not_served(world, rebuilt):
+    upstream = await start_proxy(world)
+    await publish(upstream, *blocks(10), wait_s=DELIVERY_S)
+    live, history = upstream.peers
+    await publish(upstream, REWIND, *blocks(*rebuilt, epoch=2), wait_s=DELIVERY_S)
+    for frame in blocks(8, 9):
+        upstream.send(history, frame)
+    assert without_lineage(await subscribe(world, (8, 0))) == blocks(*rebuilt, epoch=2)
+    assert upstream.peers == [live]
+
+
+@on_virtual_clock
+async def test_history_is_served_after_rewinds_that_keep_the_first_flashblock(world):
+    upstream = await start_proxy(world)
+    shallow = RewindFrame(3, 10, block_hash(10, last_index), 2, "test")
+    await publish(upstream, REWIND, *blocks(10, epoch=2), shallow, wait_s=DELIVERY_S)
+    await publish(upstream, *blocks(8, 9, epoch=2), link=1)
+    assert without_lineage(await subscribe(world, (8, 0))) == blocks(8, 9, 10, epoch=2)
+
+
+@on_virtual_clock
+async def test_restarted_chain_replaces_the_backlog(world):
+    upstream = await start_proxy(world)
+    await publish(upstream, *blocks(100, epoch=9))
+    for number in range(1, 6):
+        await publish(upstream, *blocks(number), wait_s=2)
+    assert await subscribe(world, (4, 0)) == blocks(4, 5)
+
+
+@pytest.mark.usefixtures("idle_clock")
+async def test_each_kind_of_subscriber_gets_each_rewind_once_whether_it_connects_before_or_after():
+    rewinds = [REWIND, RewindFrame(3, 8, block_hash(8, last_index), 2, "test")]
+    as_json = [
+        {
+            "rewind": {
+                "block_number": each.number,
+                "block_hash": data(each.block_hash),
+                "epoch": each.epoch,
+                "reason": "test",
+            }
+        }
+        for each in rewinds
+    ]
+    rebuilt = flashblock_frame(9, 0, epoch=3)
+    async with ProxyHarness() as cluster, AsyncExitStack() as stack:
+
+        async def join(query="", **options):
+            return await stack.enter_async_context(connect(cluster.url + query, **options))
+
+        for frames in ([*rewinds, rebuilt], []):
+            plain = await join()
+            opted_in = await join("?announce=true")
+            native = [await join(subprotocols=[f"flashblocks.frame.v{version}"]) for version in (1, 2, 3)]
+            for frame in frames:
+                cluster.conductors[0].server.publish(frame)
+            assert orjson.loads(await plain.recv())["index"] == 0
+            assert [orjson.loads(await opted_in.recv()) for _ in rewinds] == as_json
+            for subscriber in native:
+                received = []
+                while (frame := decode_frame(await subscriber.recv())) != rebuilt:
+                    received.append(frame)
+                assert [each for each in received if isinstance(each, RewindFrame)] == rewinds
+
+
+@pytest.mark.usefixtures("idle_clock")
+async def test_rebuilt_block_that_is_shorter_than_the_discarded_one_is_named_as_the_predecessor():
+    async with ProxyHarness() as cluster, connect(cluster.url) as subscriber:
+        for frame in (*blocks(7, 8), flashblock_frame(8, last_index + 1), REWIND, *blocks(8, 9, epoch=2)):
+            cluster.conductors[0].server.publish(frame)
+        while (metadata := orjson.loads(await subscriber.recv())["metadata"])["block_number"] < 9:
+            pass
+    assert metadata["prev_flashblock_id"] == f"8-{last_index}"
