@@ -69,3 +69,14 @@ def test_recent_blocks_of_the_stream_override_a_lagging_execution_client():
     assert cache.update(address, AccountState(0, 0), 0.0) == AccountState(70, 9)
     cache.on_flashblock(8, {})
     assert cache.update(address, AccountState(0, 4), 0.0) == AccountState(70, 4), "a missed block may have changed it"
+
+
+def test_every_streamed_balance_counts_until_the_stream_skips_a_block() -> None:
+    cache = AccountCache(streamed_blocks=4)
+    balances = {b"a" * 20: 5, b"b" * 20: 6}
+    for address in balances:
+        cache.update(address, AccountState(0, 1), 0.0)
+    cache.on_flashblock(7, balances)
+    assert {address: cache.get(address, 0.0).balance for address in balances} == balances
+    cache.on_flashblock(9, {})
+    assert cache.update(b"a" * 20, AccountState(0, 2), 0.0, 7).balance == 2

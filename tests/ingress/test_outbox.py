@@ -8,9 +8,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from flashblocks.execution.pool.validation import DROPPED_PREFIX
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import Action, ForwardAction, LookUpReceiptAction, ReplyAction, ReportRemovalAction
-from flashblocks.ingress.outbox import Outbox
+from flashblocks.ingress.outbox import DROPPED_REMEMBERED_MAX, PRUNE_AFTER_BLOCKS, RESEND_AFTER_S, Outbox
 from flashblocks.ingress.rejections import DROPPED_BY_OPERATOR, Rejection
 from flashblocks.ingress.target_queues import BATCH_BYTES_MAX, BATCH_TRANSACTIONS_MAX
 from flashblocks.ingress.transaction_table import OutboxLimits
@@ -544,3 +545,165 @@ def test_rewind_resends_transactions_unless_outbox_is_cleared() -> None:
         outbox.check()
         assert (rewound.hash in {each for sent in forwarded_batches(actions).values() for each in sent}) is not clear
         assert len(outbox.table) == (0 if clear else 2)
+
+
+def filled_outbox(count: int, builder: str | None = None) -> tuple[Outbox, tuple[bytes, ...]]:
+    """Return an outbox whose transactions every target, or only the active builder, has accepted, and their hashes."""
+    outbox = Outbox(TARGETS, batch_interval_s=0.0)
+    for target in TARGETS:
+        outbox.on_target_up(0.0, target)
+    if builder is not None:
+        outbox.on_target_building(0.0, builder)
+    for nonce in range(count):
+        outbox.enqueue(0.0, transaction(0, nonce))
+    hashes = tuple(transaction(0, nonce).hash for nonce in range(count))
+    accept_all(outbox, 0.0, outbox.flush(0.0))
+    return outbox, hashes
+
+
+def accept_all(outbox: Outbox, now: float, actions: list[Action]) -> dict[str, set[bytes]]:
+    """Accept every batch until none follows, and return what each target has received."""
+    received: dict[str, set[bytes]] = {}
+    while batches := forwarded_batches(actions):
+        actions = []
+        for target, hashes in batches.items():
+            received.setdefault(target, set()).update(hashes)
+            actions += outbox.on_response(now, target, dict.fromkeys(hashes))
+    outbox.check()
+    return received
+
+
+def test_every_transaction_of_a_lost_builder_is_broadcast() -> None:
+    outbox, hashes = filled_outbox(3, "builder-0")
+    assert forwarded_batches(outbox.on_target_down(0.1, "builder-0")) == {"el-0": hashes, "el-1": hashes}
+
+
+def test_results_of_removed_targets_no_longer_count() -> None:
+    outbox, hashes = filled_outbox(2)
+    assert forwarded_batches(outbox.set_targets(0.1, ["new"])) == {"new": hashes}
+    outbox.set_targets(0.1, ["new"])  # keeps the batch in flight
+    actions = outbox.on_response(0.2, "new", dict.fromkeys(hashes, Rejection(-32000, "invalid sender")))
+    assert actions == [ReportRemovalAction(each, "refused", "invalid sender") for each in hashes]
+
+
+@pytest.mark.parametrize("responds", [False, True])
+def test_every_unsealed_transaction_without_a_result_is_forwarded_again(responds: bool) -> None:
+    outbox, hashes = filled_outbox(3)
+    outbox.on_target_up(0.1, "el-0")
+    outbox.on_sealed(0.1, 7, hashes[:1])
+    actions = outbox.on_response(0.2, "el-0", {}) if responds else outbox.on_no_response(0.2, "el-0")
+    assert actions + outbox.flush(1.0) == [ForwardAction("el-0", hashes[1:])]
+
+
+def test_rewind_forwards_all_transactions_of_all_later_blocks() -> None:
+    outbox, hashes = filled_outbox(8)
+    outbox.on_sealed(0.0, 7, hashes[:2])
+    outbox.on_sealed(0.0, 8, hashes[2:4])
+    outbox.on_included(9, hashes[4:6])
+    outbox.on_included(10, hashes[6:])
+    assert accept_all(outbox, 1.0, outbox.on_rewind(1.0, 7, clear=False)) == dict.fromkeys(
+        TARGETS, frozenset(hashes[2:])
+    )
+    assert outbox.next_unused_nonce(transaction(0, 0).sender, 0) == 8
+    assert accept_all(outbox, 2.0, outbox.on_rewind(2.0, 6, clear=False)) == dict.fromkeys(
+        TARGETS, frozenset(hashes[:2])
+    )
+
+
+def test_rewound_transaction_outlasts_pools_that_still_have_its_block() -> None:
+    outbox, (tx_hash,) = filled_outbox(1)
+    outbox.on_sealed(0.0, 7, [tx_hash])
+    assert outbox.next_unused_nonce(transaction(0, 0).sender, 0) == 1
+    outbox.on_rewind(1.0, 6, clear=False)
+    for target, text in zip(TARGETS, ("invalid", "invalid", "nonce too low"), strict=True):
+        actions = outbox.on_response(1.0, target, {tx_hash: Rejection(-32000, text)})
+    assert actions == [LookUpReceiptAction(tx_hash)]
+
+
+def test_rewound_transaction_does_not_displace_a_queued_one_with_its_nonce() -> None:
+    outbox, hashes = filled_outbox(1)
+    outbox.restore_sealed(7, transaction(0, 0, tip=10**9))
+    outbox.on_rewind(1.0, 6, clear=False)
+    assert tuple(entry.transaction.hash for entry in outbox.table) == hashes
+
+
+def test_revert_forgets_sealed_and_unincludable_transactions() -> None:
+    outbox, hashes = filled_outbox(2)
+    outbox.on_sealed(0.0, 7, hashes[:1])
+    outbox.on_unincludable(hashes[1], Rejection(-32000, DROPPED_PREFIX))
+    outbox.on_rewind(1.0, 6, clear=True)
+    assert (outbox.on_reorg(1.0, 0), outbox.validate(transaction(0, 1))) == ([], None)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "insufficient funds for gas * price + value",
+        "account limit exceeded",
+        "authority already reserved",
+        "max fee per gas less than block base fee",
+        "the chain is busy",
+        "gapped-nonce tx from delegated accounts",
+        "in-flight transaction limit reached for delegated accounts",
+        "nonce too high",
+        "txpool is full",
+        "transaction underpriced",
+        "AlreadyKnown",
+        "transaction already imported",
+        "known transaction",
+    ],
+)
+def test_accepted_transaction_stays_unless_every_pool_rejects_it_permanently(text: str) -> None:
+    outbox, (tx_hash,) = filled_outbox(1)
+    outbox.tick(RESEND_AFTER_S)
+    for target, each in zip(TARGETS, ("invalid", text, "invalid"), strict=True):
+        assert outbox.on_response(RESEND_AFTER_S, target, {tx_hash: Rejection(-32000, each)}) == []
+    assert outbox.on_reply_timeout(tx_hash) == []
+    assert outbox.tick(RESEND_AFTER_S + 1) == [], "the next resend is not due yet"
+
+
+def test_preconfirmed_transaction_cannot_be_dropped() -> None:
+    outbox, (tx_hash,) = filled_outbox(1)
+    outbox.on_included(7, [tx_hash])
+    assert outbox.on_unincludable(tx_hash, Rejection(-32000, DROPPED_PREFIX)) == []
+    assert outbox.on_receipt_lookup(tx_hash, None) == outbox.drop([tx_hash]) == []
+
+
+def test_preconfirmed_transactions_are_pruned_if_their_seals_were_missed() -> None:
+    outbox, hashes = filled_outbox(4)
+    for number, tx_hash in zip((6, 7, 7, 8), hashes, strict=True):
+        outbox.on_included(number, [tx_hash])
+    assert {action.hash for action in outbox.on_included(7 + PRUNE_AFTER_BLOCKS, [])} == set(hashes[:3])
+    assert outbox.table.preconfirming_blocks() == [8]
+
+
+@pytest.mark.parametrize("result", [None, Rejection(-32000, "invalid")])
+def test_accepted_transaction_never_leaves_without_a_reason_after_a_replacement(result: Rejection | None) -> None:
+    outbox, (old,) = filled_outbox(1)
+    new = transaction(0, 0, tip=10**9)
+    enqueue_and_flush(outbox, 0.0, new)
+    for tx_hash in (new.hash, old):
+        for target in TARGETS:
+            outbox.on_response(0.0, target, {tx_hash: result})
+    assert outbox.drop_reasons == {old: f"replaced by 0x{new.hash.hex()}" if result is None else "invalid"}
+
+
+def test_only_the_newest_drop_reasons_are_kept() -> None:
+    outbox = Outbox(TARGETS)
+    hashes = [number.to_bytes(32) for number in range(DROPPED_REMEMBERED_MAX + 1)]
+    outbox.restore_drop_reasons(dict.fromkeys(hashes, "why"))
+    assert list(outbox.drop_reasons) == hashes[1:]
+
+
+@pytest.mark.parametrize("stale_max", [0, 1_024])
+def test_eviction_follows_the_current_usage_and_spares_replacements(monkeypatch, stale_max: int) -> None:
+    monkeypatch.setattr("flashblocks.ingress.transaction_table.STALE_HEAP_ENTRIES_MAX", stale_max)
+    outbox = Outbox(TARGETS, OutboxLimits(transactions_max=7))
+    for nonce in range(7):
+        outbox.enqueue(0.0, transaction(0, nonce))
+    outbox.on_sealed(0.0, 7, [transaction(0, nonce).hash for nonce in range(6)])
+    for nonce in range(6):
+        outbox.enqueue(0.0, transaction(1, nonce))
+    assert outbox.validate(transaction(1, 0, tip=10**9)) is None
+    outbox.enqueue(0.0, transaction(2, 0))
+    assert list(outbox.drop_reasons) == [transaction(1, 5).hash]

@@ -1,5 +1,6 @@
 """Tests of the ingress's transaction validation and its error messages."""
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -109,3 +110,17 @@ def test_replacement_needs_ten_percent_higher_fees() -> None:
     assert can_replace(decode_with_sender(raw(maxFeePerGas=11 * 10**8, maxPriorityFeePerGas=11)), old)
     assert not can_replace(decode_with_sender(raw(maxFeePerGas=11 * 10**8, maxPriorityFeePerGas=10)), old)
     assert not can_replace(decode_with_sender(raw(maxFeePerGas=11 * 10**8 - 1, maxPriorityFeePerGas=20)), old)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        ((1000, 100), (1100, 110), True),
+        ((1000, 100), (1099, 200), False),
+        ((1000, 100), (2000, 109), False),
+        ((1000, 0), (2000, 0), False),
+    ],
+)
+def test_replacement_must_raise_each_fee_by_a_tenth(old, new, expected) -> None:
+    fees = [SimpleNamespace(max_fee_per_gas=cap, max_priority_fee_per_gas=tip) for cap, tip in (new, old)]
+    assert can_replace(*fees) is expected

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
-from flashblocks.rollup_boost.actions import Action, IncrementCounterAction
+from flashblocks.rollup_boost.actions import Action, ApplyFlashblockAction, IncrementCounterAction
 from flashblocks.rollup_boost.config import CoreConfig
 from flashblocks.rollup_boost.core import RollupBoostCore
 from flashblocks.rollup_boost.events import (
@@ -18,7 +18,7 @@ from flashblocks.rollup_boost.events import (
     LeadershipEvent,
 )
 from flashblocks.wire.assembly import assemble
-from flashblocks.wire.payload_id import payload_id
+from flashblocks.wire.payload_id import payload_id, with_payload_era
 
 ActionT = TypeVar("ActionT", bound=Action)
 T0 = 1_700_000_000.0
@@ -65,6 +65,24 @@ class CoreHarness:
     def commit(self, index: int, salt: str = "", epoch: int = 1) -> list[Action]:
         return self.dispatch(FlashblockCommittedEvent(self.frame(index, salt, epoch)))
 
+    def commit_other(self, number: int, index: int = 0, *, epoch: int = 1, era: int = 0) -> list[Action]:
+        """Commit a flashblock of another group's block, whose parent is the first flashblock of the block before."""
+        flashblock = self.samples.flashblock(
+            index, number=number, identifier=with_payload_era(bytes([number]) * 8, era)
+        )
+        parent = self.samples.flashblock(0, number=number - 1).diff.block_hash
+        return self.dispatch(FlashblockCommittedEvent(self.samples.frame(flashblock, epoch, parent)))
+
+    def respond(self, actions: list[Action], status: ApplyStatus = ApplyStatus.VALID) -> list[Action]:
+        """Respond to each request in `actions` to execute a flashblock."""
+        requests = of_type(actions, ApplyFlashblockAction)
+        return self.dispatch(
+            *(
+                ApplyResultEvent(one.target, one.payload_id, one.frame.index, one.frame.digest, status)
+                for one in requests
+            )
+        )
+
     def frame(self, index: int, salt: str = "", epoch: int = 0) -> Any:
         return self.samples.frame(self.samples.flashblock(index, salt), epoch)
 
@@ -91,3 +109,7 @@ def counted_reasons(actions: list[Action]) -> list[tuple[str, str]]:
         for count in of_type(actions, IncrementCounterAction)
         if count.metric != "messages_processed"
     ]
+
+
+def positions(actions: list[Action], kind: type[Action]) -> list[tuple[int, int]]:
+    return [action.frame.key for action in of_type(actions, kind)]

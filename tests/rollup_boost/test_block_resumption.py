@@ -17,7 +17,7 @@ from flashblocks.rollup_boost.events import (
     RewindEvent,
 )
 from flashblocks.wire.payload_id import payload_id
-from tests.rollup_boost.core_harness import EL, CoreHarness, counted_reasons, of_type
+from tests.rollup_boost.core_harness import BUILDER, EL, CoreHarness, counted_reasons, of_type
 
 NEWER_L1 = {"prev_randao": b"\x77" * 32}
 CLIENT_PAYLOAD_ID = b"\x03" * 8
@@ -104,3 +104,41 @@ def test_open_block_survives_a_conductor_that_replays_the_log_from_before_a_rewi
 
     assert start_build(harness, **NEWER_L1).payload_id == identifier
     assert not harness.core.block(CLIENT_PAYLOAD_ID).done
+
+
+@pytest.mark.parametrize(("is_same_parent", "era", "resumes"), [(True, 0, True), (False, 0, False), (True, 1, False)])
+def test_open_block_is_resumed_only_on_its_parent_and_in_its_era(
+    harness, samples, is_same_parent, era, resumes
+) -> None:
+    harness.commit_other(99)
+    harness.commit(0)
+    head = samples.head if is_same_parent else bytes(32)
+    attributes = samples.attributes(gas_limit=1, era=era, due_ms=5)
+    update = ForkchoiceUpdatedEvent(1, head, attributes, payload_id(head, attributes))
+    (forwarded,) = of_type(harness.dispatch(update), ForwardForkchoiceAction)
+    assert forwarded.attributes == (samples.attributes(due_ms=5) if resumes else attributes)
+    assert forwarded.payload_id == (samples.payload_id if resumes else update.payload_id)
+
+
+def test_committed_block_is_still_resumed_after_a_build_on_another_parent(harness, samples) -> None:
+    harness.open_block()
+    harness.receive_validate_commit(0)
+    harness.dispatch(ForkchoiceUpdatedEvent(2, bytes(32), samples.attributes(), bytes(8)))
+    harness.open_block(gas_limit=1)
+    assert of_type(harness.actions, ForwardForkchoiceAction)[-1].payload_id == samples.payload_id
+
+
+@pytest.mark.parametrize(("requested", "forwarded"), [(0, 1), (2, 2)])
+def test_update_without_an_era_gets_that_of_the_last_rewind(harness, samples, requested, forwarded) -> None:
+    harness.dispatch(RewindEvent(1, 99, 1))
+    harness.open_block(era=requested)
+    (update,) = of_type(harness.actions, ForwardForkchoiceAction)
+    assert update.payload_id == payload_id(samples.head, samples.attributes(era=forwarded))
+
+
+def test_every_id_of_a_superseded_build_returns_the_committed_block(harness) -> None:
+    own = harness.open_block(gas_limit=1)
+    harness.dispatch(PayloadIdReceivedEvent(BUILDER, own, b"builders"), PayloadIdReceivedEvent(EL, own, b"fallback"))
+    harness.commit(0)
+    for identifier in (own, b"builders", b"fallback"):
+        assert ReturnEnvelopeAction(9, harness.envelope(""), 1) in harness.dispatch(GetPayloadEvent(9, identifier))

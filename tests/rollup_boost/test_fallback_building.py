@@ -16,6 +16,7 @@ from flashblocks.rollup_boost.block_state import Producer
 from flashblocks.rollup_boost.config import CoreConfig
 from flashblocks.rollup_boost.events import (
     ApplyStatus,
+    BlockSealedEvent,
     ClientConnectionEvent,
     ClientPayloadsEvent,
     EngineCallFinishedEvent,
@@ -23,6 +24,7 @@ from flashblocks.rollup_boost.events import (
     FallbackBuildResultEvent,
     FlashblockReceivedEvent,
     ForkchoiceUpdatedEvent,
+    GetPayloadEvent,
     LeadershipEvent,
     PayloadIdReceivedEvent,
     TickEvent,
@@ -288,3 +290,53 @@ def test_healthy_builder_never_triggers_fallback(harness: CoreHarness) -> None:
         harness.commit(index)
     harness.dispatch(EngineCallFinishedEvent(EL), after=0.01)
     assert requested_indices(harness.actions) == []
+
+
+@pytest.mark.parametrize("obstacle", ["payload returned", "sealed", "other parent"])
+def test_fallback_flashblock_that_no_longer_fits_is_dropped(harness: CoreHarness, obstacle: str) -> None:
+    identifier = start_block(harness)
+    harness.receive_validate_commit(0)
+    assert requested_indices(harness.dispatch(TickEvent(), TickEvent(), after=1.0)) == [1]
+    ends = {"payload returned": GetPayloadEvent(9, identifier), "sealed": BlockSealedEvent(100)}
+    flashblock = harness.samples.flashblock(1, "el")
+    frame = harness.samples.frame(flashblock, parent=harness.samples.head if obstacle in ends else bytes(32))
+    harness.dispatch(ends.get(obstacle, TickEvent()), FallbackBuildResultEvent(identifier, 1, frame, flashblock))
+    assert len(harness.core.block(identifier).entries) == 1
+
+
+@pytest.mark.parametrize("add", [CoreHarness.receive, CoreHarness.commit])
+def test_fallback_el_builds_only_after_it_has_executed_every_flashblock(harness: CoreHarness, add: Any) -> None:
+    start_block(harness)
+    add(harness, 0)
+    assert requested_indices(harness.dispatch(TickEvent(), after=1.0)) == []
+    assert requested_indices(harness.validate(0, ApplyStatus.UNKNOWN_PARENT)) == []
+    assert requested_indices(harness.respond(harness.dispatch(TickEvent(), after=0.1))) == [1]
+
+
+@pytest.mark.parametrize("changes", [{}, {"no_tx_pool": True}, {"required_tx": bytes(32)}])
+def test_fallback_el_is_asked_once_and_only_for_an_ordinary_block(harness: CoreHarness, changes: Any) -> None:
+    start_block(harness, builder=False, **changes)
+    harness.dispatch(TickEvent(), after=1.0)
+    assert requested_indices(harness.actions) == ([] if changes else [0])
+
+
+@pytest.mark.parametrize("add", [CoreHarness.receive, CoreHarness.commit])
+def test_flashblock_from_another_producer_restarts_the_builders_timeout(harness: CoreHarness, add: Any) -> None:
+    start_block(harness)
+    harness.dispatch(TickEvent(), after=SILENCE_S + 0.01)
+    deliver_fallback_flashblock(harness, 0)
+    harness.commit(0, "el")
+    harness.now += 0.04
+    add(harness, 1)
+    harness.validate(1)
+    assert requested_indices(harness.dispatch(TickEvent(), after=SILENCE_S - 0.01)) == []
+    assert requested_indices(harness.dispatch(TickEvent(), after=0.02)) == [2]
+
+
+def test_builders_buffered_flashblock_does_not_follow_one_of_the_fallback_el(harness: CoreHarness) -> None:
+    identifier = start_block(harness)
+    harness.dispatch(TickEvent(), after=1.0)
+    harness.receive(2)
+    deliver_fallback_flashblock(harness, 0)
+    harness.receive(1, salt="rebuilt")
+    assert len(harness.core.block(identifier).entries) == 2

@@ -245,3 +245,43 @@ def test_builder_payload_may_be_selected_without_flashblocks(samples: SimpleName
     )
     assert of_type(actions, ReturnClientPayloadAction) == [ReturnClientPayloadAction(10, PayloadSource.L2)]
     assert harness.core.health.status == 206
+
+
+def test_every_request_waits_for_every_submitted_flashblock(harness: CoreHarness) -> None:
+    harness.open_block()
+    for index in range(3):
+        harness.respond(harness.receive(index))
+    harness.get_payload(1)
+    harness.get_payload(2)
+    harness.dispatch(TickEvent(), after=COMMIT_WAIT_S_MAX - 0.01)
+    for index in range(3):
+        harness.commit(index)
+    envelope = harness.envelope("", "", "")
+    assert of_type(harness.actions, ReturnEnvelopeAction) == [
+        ReturnEnvelopeAction(each, envelope, 3) for each in (1, 2)
+    ]
+
+
+def test_builders_own_payload_is_never_fetched_while_commits_are_required(harness: CoreHarness) -> None:
+    identifier = harness.open_block()
+    harness.dispatch(PayloadIdReceivedEvent(BUILDER, identifier, b"builders"))
+    assert FetchClientPayloadsAction(9, identifier, None, True) in harness.get_payload()
+
+
+def test_block_that_began_in_a_dry_run_stays_the_fallback_els(harness: CoreHarness) -> None:
+    harness.dispatch(ExecutionModeSetEvent(ExecutionMode.DRY_RUN))
+    identifier = harness.open_block()
+    harness.dispatch(ExecutionModeSetEvent(ExecutionMode.ENABLED))
+    assert not of_type(harness.respond(harness.receive(0)), SubmitFlashblockAction)
+    payloads = ClientPayloadsEvent(9, identifier, PayloadSummary(1), PayloadSummary(1))
+    assert ReturnClientPayloadAction(9, PayloadSource.L2) in harness.dispatch(payloads)
+
+
+def test_unknown_payload_is_served_by_the_fallback_el(harness: CoreHarness) -> None:
+    payloads = ClientPayloadsEvent(9, b"unknown!", PayloadSummary(1), None)
+    assert harness.dispatch(payloads) == [ReturnClientPayloadAction(9, PayloadSource.L2)]
+
+
+def test_block_without_its_required_transaction_is_not_returned(harness: CoreHarness) -> None:
+    identifier = harness.open_block(required_tx=bytes(32))
+    assert ReturnClientPayloadAction(9, None) in harness.dispatch(GetPayloadEvent(9, identifier))

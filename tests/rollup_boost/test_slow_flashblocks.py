@@ -8,6 +8,7 @@ from flashblocks.rollup_boost.actions import (
     ApplyFlashblockAction,
     BuildFallbackFlashblockAction,
     ReturnEnvelopeAction,
+    ScheduleTickAction,
     SetHealthAction,
     SubmitFlashblockAction,
 )
@@ -16,6 +17,7 @@ from flashblocks.rollup_boost.events import (
     BuilderBusyEvent,
     ClientConnectionEvent,
     FallbackBuildResultEvent,
+    LeadershipEvent,
     PayloadIdReceivedEvent,
     TickEvent,
 )
@@ -127,3 +129,23 @@ def test_catch_up_block_wait_is_bounded(samples: SimpleNamespace) -> None:
             harness.dispatch(TickEvent(), after=FIRST_POOL_FLASHBLOCK_WAIT_S_MAX), ReturnEnvelopeAction
         )
     ] == [1]
+
+
+@pytest.mark.parametrize("loss", [ClientConnectionEvent(EL, False), LeadershipEvent(2, False)])
+def test_all_requests_wait_for_a_slow_validation_only_while_it_can_lead_to_a_commit(harness: CoreHarness, loss) -> None:
+    harness.receive(1)
+    harness.validate(1, ApplyStatus.WORKING)
+    for token in (1, 2):
+        assert harness.get_payload(token) == [ScheduleTickAction(harness.now + SLOW_FLASHBLOCK_S_MAX)]
+    assert [each.token for each in of_type(harness.dispatch(loss), ReturnEnvelopeAction)] == [1, 2]
+
+
+def test_heartbeat_without_an_open_block_changes_nothing(samples: SimpleNamespace) -> None:
+    assert CoreHarness(samples).dispatch(BuilderBusyEvent()) == []
+
+
+@pytest.mark.parametrize("no_tx_pool", [False, True])
+def test_stream_is_reported_idle_only_for_a_block_without_the_pool(samples: SimpleNamespace, no_tx_pool: bool) -> None:
+    harness = CoreHarness(samples)
+    harness.open_block(no_tx_pool=no_tx_pool)
+    assert harness.core.health.stream_idle is no_tx_pool

@@ -139,3 +139,35 @@ def test_resumed_block_keeps_committed_stages(samples: SimpleNamespace) -> None:
     block.attributes = samples.attributes()
     assert validate(samples, block, samples.flashblock(3)) == (ValidationOutcome.ACCEPT, "")
     assert [entry.stage for entry in block.entries] == [FlashblockStage.COMMITTED] * 3
+
+
+@pytest.mark.parametrize(
+    ("included", "is_valid"),
+    [("abc", True), ("abcx", True), *((order, False) for order in ("", "a", "ab", "ac", "acb", "axc", "abxc", "xabc"))],
+)
+def test_builder_may_neither_omit_nor_reorder_a_deposit(
+    samples: SimpleNamespace, included: str, is_valid: bool
+) -> None:
+    raw = {"a": b"\x7e\x01", "b": b"\x7e\x02", "c": b"\x7e\x03", "x": b"\x02\x01"}
+    fresh = BlockState(samples.payload_id, samples.head, samples.attributes(transactions=tuple(map(raw.get, "abc"))))
+    first = samples.flashblock(0)
+    diff = msgspec.structs.replace(first.diff, transactions=tuple(map(raw.get, included)))
+    expected = (ValidationOutcome.ACCEPT, "") if is_valid else (ValidationOutcome.REJECT, "base_mismatch")
+    assert validate(samples, fresh, msgspec.structs.replace(first, diff=diff)) == expected
+
+
+@pytest.mark.parametrize("min_base_fee", [None, 5])
+def test_every_byte_and_the_length_of_the_extra_data_count(samples: SimpleNamespace, min_base_fee: int | None) -> None:
+    attributes = samples.attributes(min_base_fee=min_base_fee)
+    parameters = attributes.eip1559_params
+    valid = b"\0" + parameters if min_base_fee is None else b"\1" + parameters + min_base_fee.to_bytes(8)
+    flipped = [valid[:at] + bytes([valid[at] ^ 1]) + valid[at + 1 :] for at in range(len(valid))]
+    for extra_data in (valid, valid[:-1], valid + b"\0", *flipped):
+        base = samples.flashblock(0, base={"extra_data": extra_data}).base
+        assert (base_mismatch(base, samples.head, attributes) == "") is (extra_data == valid), extra_data
+
+
+@pytest.mark.parametrize("changes", [{"number": 101}, {"single_flashblock": True}, {"parent_hash": b"\x09" * 32}])
+def test_first_frame_must_match_its_body_too(samples: SimpleNamespace, changes: dict[str, Any]) -> None:
+    fresh = BlockState(samples.payload_id, samples.head, samples.attributes())
+    assert validate(samples, fresh, samples.flashblock(0), **changes) == (ValidationOutcome.REJECT, "frame_mismatch")

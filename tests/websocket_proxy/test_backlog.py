@@ -1,7 +1,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flashblocks.websocket_proxy.backlog import Backlog, CatchUp
+from flashblocks.websocket_proxy.backlog import REWIND_RETENTION_FACTOR, Backlog, CatchUp
 
 
 def filled_backlog(blocks, *, indices=3, blocks_max=4, bytes_max=1_000_000, size=10):
@@ -99,3 +99,11 @@ def test_position_below_a_rewind_that_emptied_the_backlog_is_missing():
     backlog.truncate_after(5)
     assert backlog.catch_up_from((5, 9)) == CatchUp([], (5, 9))
     assert backlog.catch_up_from((6, 0)) == backlog.catch_up_from(None) == CatchUp([])
+
+
+def test_first_block_after_a_rewind_is_kept_longer():
+    backlog = filled_backlog([7, 8], blocks_max=1)
+    backlog.truncate_after(7)
+    for number in range(8, 8 + REWIND_RETENTION_FACTOR):
+        backlog.add(number, 0, 10, (number, 0))
+    assert backlog.oldest == (8, 0)

@@ -38,3 +38,13 @@ def test_majority_can_name_a_new_genesis_but_not_another_chain_id():
 
 def test_upstream_of_an_earlier_release_is_accepted_at_once():
     assert connect(ChainChoice(), "a", UNKNOWN_CHAIN)
+
+
+def test_half_of_the_upstreams_neither_end_the_wait_nor_change_the_choice():
+    first, other = ChainIdentity(901, b"\1" * 32), ChainIdentity(901, b"\2" * 32)
+    choice = ChainChoice()
+    choice.on_named("b", first, ["a", "b"], 100.0)
+    assert not choice.accepts("b")
+    choice.on_named("b", first, ["a", "b"], 100.0 + MAJORITY_WAIT_S)
+    choice.on_named("a", other, ["a", "b"], 200.0)
+    assert (choice.accepts("a"), choice.accepts("b")) == (False, True)

@@ -1,7 +1,14 @@
 import orjson
 import pytest
+from msgspec.structs import replace
 
-from flashblocks.websocket_proxy.filters import TERMS_MAX, FlashblockIndex, InvalidFilter, parse_filter
+from flashblocks.websocket_proxy.filters import (
+    SUBSTRING_SEARCH_ADDRESSES_MAX,
+    TERMS_MAX,
+    FlashblockIndex,
+    InvalidFilter,
+    parse_filter,
+)
 from flashblocks.wire.flashblock_json import decode_json
 
 receiver, sender, emitter, absent = (bytes([n]) * 20 for n in (0xA1, 0xB2, 0xC3, 0xD4))
@@ -88,3 +95,11 @@ def test_bulk_address_search_equals_individual_search():
     wanted = frozenset({*unrelated, receiver, sender, emitter, absent})
     assert index.matching_addresses(wanted) == {receiver, sender, emitter}
     assert FlashblockIndex(flashblock(current_receipt)).matching_addresses(frozenset({receiver, absent})) == {receiver}
+
+
+@pytest.mark.parametrize("count", [2, SUBSTRING_SEARCH_ADDRESSES_MAX + 1])
+def test_addresses_are_found_at_the_end_of_every_transaction(count):
+    addresses = frozenset(b"\xee" + number.to_bytes(19) for number in range(count))
+    sample = flashblock(current_receipt)
+    diff = replace(sample.diff, transactions=tuple(b"\x02" + address for address in addresses))
+    assert FlashblockIndex(replace(sample, diff=diff)).matching_addresses(addresses) == addresses

@@ -1,12 +1,19 @@
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from msgspec.structs import replace
 
-from flashblocks.websocket_proxy.actions import AnnounceGapAction, DeliverAction, RequestReplayAction, RewindAction
+from flashblocks.websocket_proxy.actions import (
+    AnnounceGapAction,
+    AnnounceHeadAction,
+    DeliverAction,
+    RequestReplayAction,
+    RewindAction,
+)
 from flashblocks.websocket_proxy.events import FlashblockEvent
 from flashblocks.websocket_proxy.ordering import OrderSettings, StreamMerger
-from flashblocks.wire.frames import RewindFrame
+from flashblocks.wire.frames import RewindFrame, SealedFrame
 
 
 def block_hash(number, index):
@@ -490,3 +497,102 @@ class TestRewind:
         merger.on_rewind(RewindFrame(2, 7, block_hash(7, 2), 1, "why"), 0.0)
         merger.check()
         assert merger.gap_open
+
+    @pytest.mark.parametrize("epoch", [1, None])
+    def test_discarded_flashblocks_behind_a_gap_are_never_delivered(self, epoch):
+        merger = new_merger()
+        feed(merger, *(arrival(*key, epoch=epoch) for key in [(7, 0), (8, 0), (7, 2), (7, 3), (8, 1)]))
+        merger.on_rewind(RewindFrame(2, 7, block_hash(7, 3), 1, "why"), 0.0)
+        assert feed(merger, arrival(7, 1, epoch=epoch)) == [(7, 1), (7, 2), (7, 3)]
+        assert merger.tick(60.0) == []
+
+    def test_gap_that_outlasts_a_rewind_is_requested_again(self):
+        merger = new_merger()
+        feed(merger, arrival(7, 0), arrival(7, 2))
+        assert summarize(merger.on_rewind(RewindFrame(2, 7, block_hash(7, 2), 1, "why"), 0.9)) == [("ask", 0, (7, 1))]
+
+    def test_rewind_fences_the_old_leader_also_in_the_target_block(self):
+        merger = new_merger()
+        feed(merger, *(arrival(7, i) for i in range(3)), arrival(8, 0))
+        merger.on_rewind(RewindFrame(2, 7, block_hash(7, 2), 1, "why"), 0.0)
+        assert feed(merger, arrival(7, 3)) == []
+
+    @pytest.mark.parametrize(
+        ("key", "previous", "gaps"),
+        [
+            ((8, 1), None, [(8, 0, 0)]),
+            ((9, 0), (7, 2), []),
+            ((9, 0), (8, 2), [(8, 0, 0)]),
+            ((9, 1), (7, 2), [(8, 0, 0), (9, 0, 0)]),
+        ],
+    )
+    def test_stream_continues_after_the_target_of_a_rewind_below_its_start(self, key, previous, gaps):
+        merger = StreamMerger(start=(9, 1))
+        feed(merger, arrival(9, 1))
+        merger.on_rewind(RewindFrame(2, 7, block_hash(7, 2), 1, "why"), 0.0)
+        rebuilt = replace(arrival(*key, epoch=2), previous=previous)
+        assert feed(merger, rebuilt) == [*(("gap", *gap) for gap in gaps), key]
+
+    def test_head_is_announced_once_and_never_from_a_discarded_chain(self):
+        merger = new_merger()
+        head = SealedFrame(8, block_hash(8, 2), 1)
+        assert [merger.on_head(head), merger.on_head(head)] == [[AnnounceHeadAction(head)], []]
+        merger.on_rewind(RewindFrame(2, 7, block_hash(7, 2), 1, "why"), 0.0)
+        assert merger.on_head(SealedFrame(9, block_hash(9, 2), 1)) == []
+
+
+@pytest.mark.parametrize("field", ["payload_id", "block_hash", "digest"])
+def test_buffered_flashblock_is_not_replaced_by_one_that_differs_in_any_field(field):
+    merger = new_merger()
+    feed(merger, arrival(7, 1), replace(arrival(7, 1), **{field: b"other"}))
+    assert merger.on_flashblock(arrival(7, 0), 0.0) == [DeliverAction(arrival(7, 0)), DeliverAction(arrival(7, 1))]
+    assert merger.counters.equivocations == 1
+
+
+def test_buffered_flashblocks_of_another_payload_do_not_continue_the_block():
+    merger = new_merger()
+    feed(merger, arrival(7, 1, payload=b"other"), arrival(7, 2, payload=b"other"))
+    assert feed(merger, arrival(7, 0)) == [(7, 0)]
+    assert not merger.gap_open
+
+
+def test_another_payload_does_not_take_a_position_behind_a_gap():
+    merger = new_merger()
+    feed(merger, arrival(7, 0), arrival(7, 2), arrival(7, 3, payload=b"other"), arrival(7, 3))
+    assert feed(merger, arrival(7, 1)) == [(7, 1), (7, 2), (7, 3)]
+
+
+def test_replay_of_an_older_epoch_counts_only_inside_the_gap():
+    merger = new_merger(2)
+    feed(merger, arrival(7, 0, epoch=2), arrival(7, 2, epoch=2), arrival(7, 3, replay=True))
+    assert feed(merger, arrival(7, 1, replay=True)) == [(7, 1), (7, 2)]
+
+
+@pytest.mark.parametrize("is_filled", [False, True])
+def test_second_gap_gets_its_own_replay_and_timeout(is_filled):
+    merger = new_merger()
+    feed(merger, arrival(7, 0), arrival(7, 2), arrival(7, 4))
+    actions = merger.on_flashblock(arrival(7, 1), 1.0) if is_filled else merger.tick(1.0)
+    assert summarize(actions)[1:] == [(7, 2), ("ask", 0, (7, 3))]
+    assert summarize(merger.tick(2.0)) == [("gap", 7, 3, 3), (7, 4)]
+
+
+def test_replay_is_not_requested_from_a_disconnected_upstream():
+    merger = new_merger(3)
+    feed(merger, arrival(7, 0), arrival(7, 2), arrival(7, 3, upstream=1))
+    assert summarize(merger.on_upstream_down(1, 0.5)) == [("ask", 2, (7, 1))]
+
+
+@pytest.mark.parametrize(
+    ("number", "previous", "gap"),
+    [(8, (7, 0), (7, 1, 1)), (8, (7, 5), (7, 1, 5)), (9, (7, 9), (7, 1, 9)), (9, (8, 2), (8, 0, 0))],
+)
+def test_announced_gap_follows_from_the_named_predecessor(number, previous, gap):
+    merger = new_merger(resumable=False)
+    feed(merger, arrival(7, 0))
+    assert feed(merger, replace(arrival(number, 0), previous=previous)) == [("gap", *gap), (number, 0)]
+
+
+def test_upstreams_with_and_without_epochs_and_parent_hashes_form_one_stream():
+    merger = new_merger()
+    assert feed(merger, arrival(7, 0), arrival(8, 0, epoch=None, parent=b""), arrival(8, 1)) == [(7, 0), (8, 0), (8, 1)]

@@ -122,3 +122,14 @@ def test_detection_needs_progress_without_a_pause() -> None:
     assert not detector.observe(1, (3, 0), 12.5), "an older epoch is a different stream"
     detector.clear()
     assert not detector.observe(1, (9, 0), 13.0)
+
+
+def test_slow_upstream_that_repeats_delivered_flashblocks_is_no_restart(merger: StreamMerger) -> None:
+    keys = [(100, 0), (100, 1), (101, 0), (101, 1)]
+    assert feed(merger, *((3.0 * step, arrival(*key, epoch=57, upstream=1)) for step, key in enumerate(keys))) == []
+
+
+def test_rewind_shows_that_the_current_chain_is_alive(merger: StreamMerger) -> None:
+    feed(merger, (0.0, arrival(1, 0, epoch=1)), (3.0, arrival(2, 0, epoch=1)))
+    merger.on_rewind(RewindFrame(58, 100, b"", 1, "why"), 4.0)
+    assert feed(merger, (6.0, arrival(3, 0, epoch=1))) == []

@@ -7,6 +7,7 @@ import structlog
 
 from flashblocks.actors.component.switches import Switches, SwitchNotSaved, SwitchStore
 from flashblocks.wire.files import FileError
+from tests.power_loss import power_loss_at_exit
 
 
 class Example(Switches, frozen=True):
@@ -59,3 +60,22 @@ async def test_a_failed_write_is_reported_keeps_the_old_file_and_can_be_repeated
     monkeypatch.undo()
     await store.update(paused=True)
     assert open_store(tmp_path).current.paused
+
+
+async def test_setting_and_clearing_a_switch_both_survive_a_power_loss(tmp_path: Path) -> None:
+    store = open_store(tmp_path / "new")
+    for paused in (True, False):
+        with power_loss_at_exit(tmp_path):
+            await store.update(paused=paused)
+        assert open_store(tmp_path / "new").current == Example(paused=paused)
+
+
+async def test_clearing_a_switch_can_be_repeated_after_a_failure(tmp_path: Path, monkeypatch) -> None:
+    store = open_store(tmp_path)
+    await store.update(paused=True)
+    monkeypatch.setattr(Path, "unlink", Mock(side_effect=OSError(5, "Input/output error")))
+    with pytest.raises(SwitchNotSaved):
+        await store.update(paused=False)
+    monkeypatch.undo()
+    await store.update(paused=False)
+    assert open_store(tmp_path).current == Example()

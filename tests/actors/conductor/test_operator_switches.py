@@ -9,6 +9,7 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.wire.hexadecimal import to_int
 from tests.actors.group_under_test import Group, cluster
+from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
 
 
@@ -36,9 +37,9 @@ async def wait_until_able_to_start(group: Group) -> None:
     await until(lambda: control.claimed and control.health.readiness.name != "UNKNOWN", "it leads and knows its health")
 
 
-@pytest.mark.extended
-async def test_a_halt_survives_restarts_until_the_conductor_is_resumed(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as deployment:
+@on_virtual_clock
+async def test_a_halt_survives_restarts_until_the_conductor_is_resumed(world: World, tmp_path: Path) -> None:
+    async with cluster(tmp_path, world=world) as deployment:
         group = await until(lambda: deployment.leader, "a leader")
         await call(group.rpc(), "conductor_pause")
         await call(group.op_node_rpc(), "admin_stopSequencer")
@@ -53,9 +54,11 @@ async def test_a_halt_survives_restarts_until_the_conductor_is_resumed(tmp_path:
         await until(lambda: group.is_sequencing, "the resumed conductor starts the sequencer after a restart")
 
 
-@pytest.mark.extended
-async def test_a_stopped_conductor_stays_stopped_and_its_own_stop_of_the_sequencer_is_no_switch(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as deployment:
+@on_virtual_clock
+async def test_a_stopped_conductor_stays_stopped_and_its_own_stop_of_the_sequencer_is_no_switch(
+    world: World, tmp_path: Path
+) -> None:
+    async with cluster(tmp_path, world=world) as deployment:
         group = await until(lambda: deployment.leader, "a leader")
         await call(group.rpc(), "conductor_stop")
         await until(lambda: not group.is_sequencing, "the conductor stops the sequencer")
@@ -71,9 +74,9 @@ async def test_a_stopped_conductor_stays_stopped_and_its_own_stop_of_the_sequenc
         assert switches(group) == ({}, {})
 
 
-@pytest.mark.extended
-async def test_leader_overrides_are_shown_and_end_with_their_process(tmp_path: Path) -> None:
-    async with cluster(tmp_path) as deployment:
+@on_virtual_clock
+async def test_leader_overrides_are_shown_and_end_with_their_process(world: World, tmp_path: Path) -> None:
+    async with cluster(tmp_path, world=world) as deployment:
         group = await until(lambda: deployment.leader, "a leader")
         await call(group.rpc(), "conductor_overrideLeader", True)
         await call(group.op_node_rpc(), "admin_overrideLeader")
@@ -82,9 +85,11 @@ async def test_leader_overrides_are_shown_and_end_with_their_process(tmp_path: P
         assert switches(group) == ({}, {})
 
 
-@pytest.mark.extended
-async def test_the_latest_throttle_reaches_every_group_even_if_its_conductor_was_down(tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3) as deployment:
+@on_virtual_clock
+async def test_the_latest_throttle_reaches_every_group_even_if_its_conductor_was_down(
+    world: World, tmp_path: Path
+) -> None:
+    async with cluster(tmp_path, 3, world=world) as deployment:
         first, second, third = deployment.groups
         limits: dict[Group, tuple[int, ...]] = {}
 

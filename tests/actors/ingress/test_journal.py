@@ -1,5 +1,8 @@
 """Tests of the ingress's journal on a real disk: exactly the completed records survive a crash."""
 
+import asyncio
+import os
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -7,6 +10,7 @@ import pytest
 from flashblocks.actors.ingress.journal import COMPACTION_BYTES_MIN, JOURNAL_FILE, OutboxJournal
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.lineage import Lineage
+from tests.power_loss import power_loss_at_exit
 
 
 def load_from_disk(directory: Path) -> list[tuple[float, bytes]]:
@@ -108,3 +112,56 @@ def test_lineage_is_kept_with_the_transactions_that_reflect_it(tmp_path: Path) -
     journal = OutboxJournal(tmp_path)
     assert (journal.load(), journal.lineage, journal.loaded_drop_reasons) == ([(1.0, b"kept")], Lineage(7, 2), {})
     journal.close()
+
+
+@pytest.mark.parametrize("compacts", [False, True])
+async def test_exactly_the_synced_records_survive_a_power_loss(tmp_path: Path, compacts: bool) -> None:
+    with power_loss_at_exit(tmp_path), closing(OutboxJournal(tmp_path)) as journal:
+        journal.add(1.0, b"first")
+        await journal.sync()
+        if compacts:
+            journal.compact([(1.0, b"first")])
+        journal.add(2.0, b"second")
+        await journal.sync()
+        journal.add(3.0, b"not synced")
+    assert load_from_disk(tmp_path) == [(1.0, b"first"), (2.0, b"second")]
+
+
+async def test_power_loss_right_after_a_compaction_loses_nothing_and_is_no_damage(tmp_path: Path) -> None:
+    kept = [(1.0, b"one"), (2.0, b"two")]
+    with closing(OutboxJournal(tmp_path)) as journal:
+        for record in (*kept, (3.0, b"sealed")):
+            journal.add(*record)
+        await journal.sync()
+        with power_loss_at_exit(tmp_path) as store_names:
+            journal.compact(kept)
+            store_names()
+    with closing(OutboxJournal(tmp_path)) as journal:
+        assert (journal.load(), journal.damage) == (kept, None)
+
+
+async def test_sync_that_a_compaction_overtakes_does_not_count_for_the_new_file(tmp_path: Path, monkeypatch) -> None:
+    async def compact_after(flush, *arguments):
+        flush(*arguments)
+        journal.compact([])
+
+    with power_loss_at_exit(tmp_path), closing(OutboxJournal(tmp_path)) as journal:
+        journal.add(1.0, b"dropped")
+        monkeypatch.setattr(asyncio, "to_thread", compact_after)
+        await journal.sync()
+        monkeypatch.undo()
+        await journal.sync()
+    assert load_from_disk(tmp_path) == []
+
+
+@pytest.mark.parametrize("compacts", [False, True])
+def test_partial_write_is_an_error_and_leaves_the_journal_intact(tmp_path: Path, monkeypatch, compacts: bool) -> None:
+    write = os.write
+    with closing(OutboxJournal(tmp_path)) as journal:
+        journal.add(1.0, b"before")
+        with monkeypatch.context() as patch, pytest.raises(OSError, match="only 5 of"):
+            patch.setattr(os, "write", lambda file, content: write(file, content[:5]))
+            journal.compact([(1.0, b"before")]) if compacts else journal.add(2.0, b"partial")
+        journal.add(3.0, b"after")
+    with closing(OutboxJournal(tmp_path)) as journal:
+        assert (journal.load(), journal.has_holes) == ([(1.0, b"before"), (3.0, b"after")], False)

@@ -7,6 +7,7 @@ import pytest
 from flashblocks.actors.ingress import sealed_journal
 from flashblocks.actors.ingress.journal import JOURNAL_FILE
 from flashblocks.actors.ingress.sealed_journal import SealedJournal
+from tests.power_loss import power_loss_at_exit
 
 LIMIT = 4
 
@@ -55,3 +56,27 @@ async def test_damaged_record_costs_no_other(tmp_path):
     path = tmp_path / "b" / JOURNAL_FILE
     path.write_bytes(path.read_bytes().replace(b"transaction 1", bytes(13)))
     assert load(tmp_path) == [record(0), record(2)]
+
+
+async def test_synced_records_of_both_files_survive_a_power_loss(tmp_path):
+    with power_loss_at_exit(tmp_path), closing(SealedJournal(tmp_path)) as journal:
+        journal.replace([record(1), record(2)])
+        journal.add([record(3), record(4)])
+        await journal.sync()
+    assert load(tmp_path) == [record(number) for number in (1, 2, 3, 4)]
+
+
+def test_replacement_of_a_full_journal_is_not_evicted_by_the_next_record(tmp_path):
+    with closing(SealedJournal(tmp_path)) as journal:
+        journal.add(map(record, range(LIMIT)))
+        journal.replace([record(0)])
+        journal.add([record(1)])
+    assert load(tmp_path) == [record(0), record(1)]
+
+
+def test_size_in_bytes_is_bounded_too(tmp_path, monkeypatch):
+    monkeypatch.setattr(sealed_journal, "SEALED_BYTES_MAX", len(record(0)[1]))
+    with closing(SealedJournal(tmp_path)) as journal:
+        for number in range(3):
+            journal.add([record(number)])
+    assert load(tmp_path) == [record(1), record(2)]

@@ -1,0 +1,171 @@
+"""An accepted transaction survives crashes, power losses, rewinds and reorgs, and a reverted one does not return."""
+
+import asyncio
+import os
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+
+from flashblocks.actors.ingress import journal
+from flashblocks.actors.ingress.actor import SYNC_INTERVAL_S
+from flashblocks.actors.ingress.chain_tracker import BLOCK_POLL_S
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.ingress.outbox import RESEND_AFTER_S
+from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE
+from tests.actors.ingress.ingress_harness import IngressHarness, hash_of, transfer
+from tests.actors.ingress.simulated import CONNECT_S, client_of, spawn_ingress, spawn_pools, url_of
+from tests.power_loss import power_loss_at_exit
+from tests.virtual_clock import on_virtual_clock
+
+
+@pytest.mark.parametrize("a_sync_fails", [False, True])
+@on_virtual_clock
+async def test_queued_and_sealed_transactions_survive_a_power_loss(world, tmp_path, monkeypatch, a_sync_fails):
+    harness = await IngressHarness.start(world, tmp_path)
+    with power_loss_at_exit(tmp_path):
+        with monkeypatch.context() as patch:
+            if a_sync_fails:
+                patch.setattr(os, "fsync", Mock(side_effect=OSError(5, "Input/output error")))
+            await harness.send(0, 1, 2, 3)
+            await harness.seal(0, 1)
+        await asyncio.sleep(2 * SYNC_INTERVAL_S)
+        harness.ingress.kill()
+    await harness.seal()
+    await harness.restart()
+    assert await harness.queued() == [2, 3]
+    await harness.rewind(0)
+    assert await harness.queued() == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize(("rewindable", "expected"), [(False, [1, 2, 3]), (True, [])])
+@pytest.mark.parametrize("is_down", [False, True], ids=["killed right after", "killed before"])
+@on_virtual_clock
+async def test_rewind_takes_effect_despite_a_crash(world, tmp_path, is_down, rewindable, expected):
+    harness = await IngressHarness.start(world, tmp_path, rewindable=rewindable)
+    await harness.send(0, 1, 2, 3)
+    await harness.seal(0)
+    await harness.seal(1, 2)
+    if is_down:
+        harness.ingress.kill()
+    await harness.rewind(1)
+    await harness.restart()
+    assert await harness.queued() == expected
+
+
+@on_virtual_clock
+async def test_replayed_revert_does_not_drop_a_transaction_that_was_accepted_after_it(world, tmp_path):
+    harness = await IngressHarness.start(world, tmp_path, rewindable=True)
+    await asyncio.sleep(SYNC_INTERVAL_S / 5)  # so that no periodic sync precedes the crash
+    await harness.rewind(0)
+    await harness.send(0)
+    await harness.restart()
+    assert await harness.queued() == [0]
+
+
+@on_virtual_clock
+async def test_rewound_transactions_stay_in_the_sealed_journal_while_the_outbox_cannot_be_stored(world, tmp_path):
+    harness = await IngressHarness.start(world, tmp_path)
+    await harness.send(0, 1)
+    await harness.seal(0, 1)
+    (tmp_path / "data/outbox/outbox.new").mkdir()
+    await harness.rewind(0)
+    await harness.restart()
+    assert await harness.queued() == [0, 1]
+
+
+@pytest.mark.parametrize("new_blocks", [2, 3])
+@on_virtual_clock
+async def test_transactions_of_blocks_that_were_replaced_without_a_rewind_are_stored_again(world, tmp_path, new_blocks):
+    harness = await IngressHarness.start(world, tmp_path)
+    await harness.send(0, 1, 2, 3)
+    for nonces in ([0], [1], [2, 3]):
+        await harness.seal(*nonces)
+    harness.blocks[2:] = [[data(hash_of(3))]] + [[]] * (new_blocks - 1)
+    await asyncio.sleep(3 * BLOCK_POLL_S)
+    assert await harness.queued() == [1, 2]
+    await harness.restart()
+    assert await harness.queued() == [1, 2]
+
+
+@on_virtual_clock
+async def test_rewound_nonce_can_be_used_again_and_its_new_block_is_noticed(world, tmp_path):
+    harness = await IngressHarness.start(world, tmp_path, rewindable=True)
+    await harness.send(0, 1)
+    await harness.preconfirm(0, 1)
+    await harness.seal(0, 1)
+    with pytest.raises(RpcRejected, match="nonce too low: next nonce 2"):
+        await harness.send(1)
+    await harness.rewind(0)
+    await harness.send(0, 1)
+    await harness.seal(0)
+    assert await harness.queued() == [1]
+
+
+@pytest.mark.parametrize("discard", [IngressHarness.seal, lambda harness: harness.rewind(0)], ids=["seal", "rewind"])
+@on_virtual_clock
+async def test_preconfirmed_transactions_are_resent_only_once_their_flashblock_is_discarded(world, tmp_path, discard):
+    harness = await IngressHarness.start(world, tmp_path)
+    await harness.send(0, 1, 2)
+    await harness.preconfirm(0, 1)
+    await harness.empty_pools()
+    await asyncio.sleep(RESEND_AFTER_S + 1)
+    assert harness.pooled() == [[2], [2]]
+    await discard(harness)
+    assert harness.pooled() == [[0, 1, 2], [0, 1, 2]]
+
+
+@on_virtual_clock
+async def test_transactions_that_an_rpc_node_has_accepted_are_journaled_whatever_the_rate_limit(world, tmp_path):
+    harness = await IngressHarness.start(world, tmp_path, per_sender_rate=1, per_sender_burst=1)
+    assert await harness.forward(0, 1, is_accepted=True) == ["", ""]
+    await harness.restart()
+    assert await harness.queued() == [0, 1]
+
+
+@pytest.mark.parametrize(("era", "error"), [(0, EARLIER_ERA_MESSAGE), (1, ""), (2, EARLIER_ERA_MESSAGE)])
+@on_virtual_clock
+async def test_transactions_are_rejected_if_either_side_has_missed_a_revert(world, tmp_path, era, error):
+    harness = await IngressHarness.start(world, tmp_path, rewindable=True)
+    await harness.rewind(0)
+    assert await harness.forward(0, 1, era=era) == [error, error]
+    assert await harness.queued() == ([] if error else [0, 1])
+
+
+@on_virtual_clock
+async def test_journal_shrinks_once_its_transactions_are_sealed(world, tmp_path, monkeypatch):
+    harness = await IngressHarness.start(world, tmp_path)
+    await harness.send(0, 1, 2, 3)
+    await harness.seal(0, 1)
+    path = tmp_path / "data/outbox" / journal.JOURNAL_FILE
+    size_bytes = path.stat().st_size
+    monkeypatch.setattr(journal, "COMPACTION_BYTES_MIN", 1)
+    await asyncio.sleep(SYNC_INTERVAL_S)
+    assert path.stat().st_size < size_bytes
+    await harness.restart()
+    assert await harness.queued() == [2, 3]
+
+
+@on_virtual_clock
+async def test_pools_that_replace_the_old_one_get_its_transactions_and_report_their_seal(world):
+    old, *new = spawn_pools(world, 3)
+    slot = await spawn_ingress(world, [old])
+    ingress = slot.component
+    tx_hash = await client_of(world, slot).call("eth_sendRawTransaction", transfer(0))
+    old.kill()
+    slot.process.spawn(ingress.update_addresses(replace(ingress.settings, target_urls=[*map(url_of, new)])))
+    await asyncio.sleep(CONNECT_S)
+    for pool in new:
+        assert hash_of(0) in pool.component.pool
+        pool.component.blocks.append([tx_hash])
+    await asyncio.sleep(2 * BLOCK_POLL_S)
+    assert ingress.status()["held"] == 0
+
+
+@on_virtual_clock
+async def test_next_nonce_is_not_reported_before_the_callers_revert_has_arrived(world, tmp_path):
+    harness = await IngressHarness.start(world, tmp_path, rewindable=True)
+    assert await harness.call("ingress_nextNonce", data(bytes(20)), "0x0", "0x0") == "0x0"
+    with pytest.raises(RpcRejected, match=EARLIER_ERA_MESSAGE):
+        await harness.call("ingress_nextNonce", data(bytes(20)), "0x0", "0x1")
