@@ -48,6 +48,8 @@ TRANSFER_RETRY_S: Final = 0.002
 TRANSFER_RESEND_S: Final = 0.1
 TRANSFER_ROUND_TRIPS: Final = 3
 """What a transfer takes besides its timeout: the last commit, the request, the vote and the first heartbeat."""
+TRANSFER_WRITES: Final = 5
+"""The journal writes that it awaits: one in progress, two pending proposals, the vote and the successor's entry."""
 UNKNOWN_REASONS: Final = {syncobj.DISCARDED: "discarded"}
 
 _log = logging.getLogger(__name__)
@@ -340,8 +342,9 @@ class RaftNode:
             return Rejected(RejectionReason.TRANSFERRING, "a leadership transfer is already in progress")
         self._transferring = True
         try:
-            assert self._consensus is not None
-            return await self._transfer(target, timeout_s + TRANSFER_ROUND_TRIPS * self._consensus.round_trip_s)
+            assert self._consensus is not None and self._journal is not None
+            network_s = TRANSFER_ROUND_TRIPS * self._consensus.round_trip_s
+            return await self._transfer(target, timeout_s + network_s + TRANSFER_WRITES * self._journal.write_time_s)
         finally:
             self._transferring = False
 

@@ -6,7 +6,7 @@ DIRECTORY:
 
 - ``<pid>.<point>`` arms a fault point, and is removed when the point fires.
 - ``<pid>.clock`` holds seconds to add to the wall clock.
-- ``<pid>.slow-disk`` holds seconds to add to every journal or store write.
+- ``<pid>.slow-disk`` holds seconds to add to every sync of a file, such as the journal.
 - ``<pid>.diverges`` makes a builder's state differ from that of other nodes while the file exists.
 
 The chain store's fault points are in `actors/execution/store/fault_points.py`.
@@ -109,12 +109,13 @@ class FaultParameter:
 
 
 def install_fault_hooks() -> None:
-    """Patch the wall clock and disk writes so that drills can shift and slow them. No-op unless faults are enabled."""
+    """Patch the wall clock and disk syncs so that drills can shift and slow them. No-op unless faults are enabled."""
     if _directory:
         own = Path(_directory) / str(os.getpid())
         time.time = with_clock_offset(time.time, FaultParameter(own.with_suffix(f".{CLOCK}")))
         slow = FaultParameter(own.with_suffix(f".{SLOW_DISK}"))
-        os.pwrite, os.pwritev = with_write_delay(os.pwrite, slow), with_write_delay(os.pwritev, slow)
+        os.fsync = with_sync_delay(os.fsync, slow)
+        os.fdatasync = with_sync_delay(os.fdatasync, slow)
 
 
 def with_clock_offset(clock: Callable[[], float], offset_s: FaultParameter) -> Callable[[], float]:
@@ -122,13 +123,13 @@ def with_clock_offset(clock: Callable[[], float], offset_s: FaultParameter) -> C
     return lambda: clock() + offset_s.read()
 
 
-def with_write_delay(write: Callable[P, int], delay_s: FaultParameter) -> Callable[P, int]:
-    """Return `write` delayed by the current value of `delay_s`, to simulate a busy disk."""
+def with_sync_delay(sync: Callable[P, None], delay_s: FaultParameter) -> Callable[P, None]:
+    """Return `sync` delayed by the current value of `delay_s`. A busy disk does not delay writes to the page cache."""
 
-    def write_slowly(*args: P.args, **kwargs: P.kwargs) -> int:
+    def sync_slowly(*args: P.args, **kwargs: P.kwargs) -> None:
         delay = delay_s.read()
         if delay > 0:
             time.sleep(delay)
-        return write(*args, **kwargs)
+        sync(*args, **kwargs)
 
-    return write_slowly
+    return sync_slowly

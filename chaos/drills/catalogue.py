@@ -59,7 +59,7 @@ from flashblocks.chaos.target import DrillError, remote_hosts_skip_reason
 
 HALT_S = 8.0
 BEHIND_BLOCKS = 200
-SLOW_WRITE_S = 0.1
+SLOW_SYNC_S = 0.1
 DEAD_S = 10.0
 
 
@@ -352,17 +352,17 @@ def _host_drills() -> list[Drill]:
         ),
         Drill(
             name="slow-disk-leader",
-            title=f"delay each write to the leader's journal and chain stores by {SLOW_WRITE_S * 1000:.0f} ms for 5 s",
+            title=f"delay each sync of the leader's journal and chain stores by {SLOW_SYNC_S * 1000:.0f} ms for 5 s",
             row="slow disk on one node",
-            fault=lambda context: slow_disk(context.target, [context.leader], SLOW_WRITE_S),
+            fault=lambda context: slow_disk(context.target, [context.leader], SLOW_SYNC_S),
             bound=BOUND_SLOW_DISK,
             preconditions=(fault_point_faults.fault_points_skip_reason,),
         ),
         Drill(
             name="slow-disk-follower",
-            title=f"delay each write to a follower's journal and chain stores by {SLOW_WRITE_S * 1000:.0f} ms for 5 s",
+            title=f"delay each sync of a follower's journal and chain stores by {SLOW_SYNC_S * 1000:.0f} ms for 5 s",
             row="slow disk on one node",
-            fault=lambda context: slow_disk(context.target, context.random_followers(1), SLOW_WRITE_S),
+            fault=lambda context: slow_disk(context.target, context.random_followers(1), SLOW_SYNC_S),
             expect=StreamExpectation.UNAFFECTED,
             preconditions=(fault_point_faults.fault_points_skip_reason,),
         ),

@@ -18,7 +18,7 @@ def clock_jump(target: DrillTarget, groups: Sequence[Group], offset_s: float) ->
 
 
 def slow_disk(target: DrillTarget, groups: Sequence[Group], delay_s: float) -> ParameterFault:
-    """Return a fault that adds `delay_s` to every journal and chain store write in `groups`."""
+    """Return a fault that adds `delay_s` to every journal and chain store sync in `groups`."""
     return ParameterFault(target, groups, f"slow disk +{delay_s * 1000:.0f} ms", SLOW_DISK, delay_s)
 
 

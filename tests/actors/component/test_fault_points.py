@@ -16,7 +16,6 @@ from flashblocks.actors.component.fault_points import (
     FaultParameter,
     arm,
     with_clock_offset,
-    with_write_delay,
 )
 
 
@@ -25,9 +24,9 @@ def test_fault_points_are_disabled_without_the_variable(monkeypatch, tmp_path):
     arm(tmp_path, os.getpid(), BEFORE_PUBLISH)
     for place in FAULT_POINTS:
         fault_points.crash_if_armed(place)
-    before = time.time, os.pwrite
+    before = time.time, os.fdatasync
     fault_points.install_fault_hooks()
-    assert (time.time, os.pwrite) == before
+    assert (time.time, os.fdatasync) == before
 
 
 @pytest.mark.parametrize("place", FAULT_POINTS)
@@ -82,12 +81,18 @@ def test_parameter_file_reads_are_rate_limited(tmp_path):
     assert parameter.read() == 0.0
 
 
-def test_delayed_write_still_writes(tmp_path, monkeypatch):
-    slept = []
+def test_slow_disk_delays_syncs_but_not_writes(tmp_path, monkeypatch):
+    slept, synced = [], []
+    monkeypatch.setattr(fault_points, "_directory", str(tmp_path))
     monkeypatch.setattr(fault_points.time, "sleep", slept.append)
-    (tmp_path / "dial").write_text("0.05")
+    monkeypatch.setattr(time, "time", time.time)  # restores the clock afterwards
+    monkeypatch.setattr(os, "fsync", synced.append)
+    monkeypatch.setattr(os, "fdatasync", synced.append)
+    (tmp_path / f"{os.getpid()}.slow-disk").write_text("0.05")
+    fault_points.install_fault_hooks()
     with open(tmp_path / "file", "w+b") as file:
-        assert with_write_delay(os.pwrite, FaultParameter(tmp_path / "dial"))(file.fileno(), b"abc", 1) == 3
-        assert with_write_delay(os.pwrite, FaultParameter(tmp_path / "none"))(file.fileno(), b"d", 0) == 1
-    assert (tmp_path / "file").read_bytes() == b"dabc"
-    assert slept == [0.05]
+        os.pwrite(file.fileno(), b"abc", 0)
+        os.fdatasync(file)
+        os.fsync(file)
+    assert synced == [file, file]
+    assert slept == [0.05, 0.05]
