@@ -24,11 +24,13 @@ from flashblocks.chaos.faults.process import (
 )
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.conductor.lag import BlockStatus
 from flashblocks.wire.jsonrpc import request_object
 from flashblocks.wire.jwt import bearer_header
 
 HALTED_S_MAX = 10.0
 HALTED_POLL_S = 0.02
+REJOIN_S_MAX = 10.0
 UNDO_S_MAX = 2.0
 UNDO_RETRY_S = 0.25
 UNDO_RESTART_S_MAX = 15.0
@@ -86,6 +88,7 @@ class StandaloneOverride(KeepDown):
         super().__init__(target, select_victims(groups, ["conductor"]), hold_s)
         self._survivors = {group.conductor.rpc: group for group in survivors}
         self._standalone_url = ""
+        self._standalone_head = 0, ""
 
     async def prepare(self) -> None:
         """Kill the conductors and select the most advanced survivor. Raises DrillError if a leader remains."""
@@ -104,14 +107,17 @@ class StandaloneOverride(KeepDown):
         group = self._survivors[self._standalone_url]
         await operator_call(self._target, group, "conductor", self._standalone_url, "conductor_overrideLeader", True)
 
+    async def lift(self) -> None:
+        """Record the newest standalone block, and allow the killed conductors to restart."""
+        group = self._survivors[self._standalone_url]
+        status = await operator_call(self._target, group, "op-node", group.actors["op-node"].rpc, "optimism_syncStatus")
+        self._standalone_head = status["unsafe_l2"]["number"], status["unsafe_l2"]["hash"]
+        await super().lift()
+
     async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until the killed conductors are back. Raises DrillError if the override did not end automatically."""
+        """Wait until the killed conductors are back, and the quorum has committed the standalone blocks."""
         found = await super().recovered(run)
-        status = await self._target.status(self._standalone_url)
-        if status is None or status.role == "overridden":
-            raise DrillError(
-                f"{self._survivors[self._standalone_url].name} still leads standalone after the quorum returned"
-            )
+        await wait_for_rejoin(self._target, self._survivors[self._standalone_url], self._standalone_head)
         return found
 
     def abandon(self) -> None:
@@ -121,6 +127,27 @@ class StandaloneOverride(KeepDown):
             post_best_effort(
                 self._target, self._standalone_url, orjson.dumps(request_object("conductor_overrideLeader", False))
             )
+
+
+async def wait_for_rejoin(target: DrillTarget, group: Group, head: tuple[int, str]) -> None:
+    """Wait until a group's override has ended, and its block `head` is committed. Raises DrillError otherwise."""
+    url = group.conductor.rpc
+    number, block_hash = head
+    now = asyncio.get_running_loop().time
+    deadline = now() + REJOIN_S_MAX
+    while True:
+        problem = "still leads standalone"
+        status = await target.status(url)
+        if status is not None and status.role != "overridden":
+            found = await operator_call(
+                target, group, "conductor", url, "flashblocks_blockStatus", hex(number), block_hash
+            )
+            if found == BlockStatus.COMMITTED.value:
+                return
+            problem = f"has not had its block {number} committed"
+        if now() > deadline:
+            raise DrillError(f"{group.name} {problem}, {REJOIN_S_MAX:.0f} s after the quorum returned")
+        await asyncio.sleep(HALTED_POLL_S)
 
 
 def _position(status: Status) -> tuple[int, int, int]:
