@@ -212,6 +212,8 @@ class FailoverTraced(msgspec.Struct, frozen=True, tag="failover"):
     reason: str
     took_ms: float
     covered_ms: float
+    skipped_transfer: bool = False
+    """Whether the fault was an operation that did not have to transfer leadership."""
 
 
 class FaultInjected(msgspec.Struct, frozen=True, tag="fault"):

@@ -66,10 +66,13 @@ class DrillRunner:
                 if isinstance(fault, Scenario):
                     self._run_scenario(fault, number)
                 else:
-                    self._chain.inject(self._chain.loop.run(self._create_fault(fault))).wait()
+                    created = self._chain.loop.run(self._create_fault(fault))
+                    self._chain.inject(created).wait()
                     events = report.history[since:]
                     run = next(fault_runs(events, self._drill.expect))
-                    failovers = self._chain.loop.run(read_failovers(self._chain.target, events, run.run))
+                    failovers = self._chain.loop.run(
+                        read_failovers(self._chain.target, events, run.run, skipped_transfer=created.skipped_transfer)
+                    )
                     report.history.extend(failovers)
                     self._print_run(run, failovers)
 

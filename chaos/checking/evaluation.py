@@ -20,7 +20,7 @@ from flashblocks.chaos.checking.checker import (
     check,
 )
 from flashblocks.chaos.checking.evidence import Verdict, verdict_of
-from flashblocks.chaos.checking.failover_causes import check_failovers
+from flashblocks.chaos.checking.failover_causes import check_failovers, other_failovers
 from flashblocks.chaos.expectation import MAY_PAUSE, RecoveryBound, StreamExpectation
 from flashblocks.chaos.history import (
     ActorRestored,
@@ -105,6 +105,8 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     violations: list[str]
     other_restarts: list[str] = []
     """The actor of each restart that no fault in `runs` explains, such as one after `ray.kill`. `kills` counts them."""
+    other_failovers: list[str] = []
+    """The failovers of a built-in drill whose cause is not the one that its fault should have."""
     preconfirmations: int = 0
     honoured: int = 0
     broken: int = 0
@@ -167,6 +169,7 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         runs=runs,
         violations=violations,
         other_restarts=restarts,
+        other_failovers=[] if started is None else other_failovers(history, started),
         doubts=doubts,
         **_counts(history, report),
     )

@@ -67,7 +67,9 @@ def expected_causes(drill: str) -> Causes | None:
     return next((causes for pattern, causes in EXPECTED_CAUSES.items() if fnmatchcase(drill, pattern)), None)
 
 
-async def read_failovers(target: DrillTarget, history: Sequence[HistoryEvent], run: int) -> list[FailoverTraced]:
+async def read_failovers(
+    target: DrillTarget, history: Sequence[HistoryEvent], run: int, *, skipped_transfer: bool = False
+) -> list[FailoverTraced]:
     """Return the failovers that the conductors have traced since fault `run` began.
 
     The conductors are asked rather than the trace files, which may be on other hosts or disabled. If the leader changed
@@ -81,7 +83,9 @@ async def read_failovers(target: DrillTarget, history: Sequence[HistoryEvent], r
     while True:
         statuses = [each for each in await asyncio.gather(*map(target.conductor_status, target.groups())) if each]
         summaries = [status.last_failover for status in statuses if not status.is_external]
-        found = [_to_event(run, each) for each in summaries if each is not None and _is_after(each, before)]
+        found = [
+            _to_event(run, each, skipped_transfer) for each in summaries if each is not None and _is_after(each, before)
+        ]
         is_external = bool(statuses) and not summaries  # op-conductor records no traces
         if found or is_external or leaders[True].group == before.group:
             return found
@@ -95,9 +99,10 @@ def _is_after(summary: Failover, leader: LeaderObserved) -> bool:
     return summary.epoch > leader.epoch or (summary.epoch == leader.epoch and summary.to != leader.group)
 
 
-def _to_event(run: int, summary: Failover) -> FailoverTraced:
+def _to_event(run: int, summary: Failover, skipped_transfer: bool) -> FailoverTraced:
     cause = (summary.cause, summary.failed_component, summary.reason)
-    return FailoverTraced(time.time(), run, *cause, summary.took_ms, round(sum(summary.steps_ms.values()), 1))
+    covered_ms = round(sum(summary.steps_ms.values()), 1)
+    return FailoverTraced(time.time(), run, *cause, summary.took_ms, covered_ms, skipped_transfer)
 
 
 def describe_failover(traced: FailoverTraced) -> str:
@@ -105,10 +110,19 @@ def describe_failover(traced: FailoverTraced) -> str:
     return ": ".join(filter(None, (traced.cause, traced.component, traced.reason))) or "no trace"
 
 
+def other_failovers(history: Sequence[HistoryEvent], started: DrillStarted) -> list[str]:
+    """Describe each traced failover whose cause the drill does not expect."""
+    expected = expected_causes(started.drill)
+    traced = [event for event in history if isinstance(event, FailoverTraced) and event.cause]
+    others = [each for each in traced if expected is not None and (each.cause, each.component) not in expected]
+    return [f"fault {each.run}: {describe_failover(each)}" for each in others]
+
+
 def check_failovers(history: Sequence[HistoryEvent], started: DrillStarted) -> list[str]:
     """Return a violation message for each fault whose failover is untraced, misattributed or not covered by stages.
 
-    A busy machine may add failovers of its own, so one with the expected cause is enough.
+    A busy machine may add failovers of its own, so one with the expected cause is enough. Such a failover can also
+    spare an operation its transfer.
     """
     expected = expected_causes(started.drill)
     failovers = [event for event in history if isinstance(event, FailoverTraced)]
@@ -119,9 +133,10 @@ def check_failovers(history: Sequence[HistoryEvent], started: DrillStarted) -> l
     ]
     for run in sorted({each.run for each in failovers}):
         own = [each for each in failovers if each.run == run]
+        needs_cause = not (expected == PLANNED and own[0].skipped_transfer)
         if not own[0].cause:
             texts.append(f"wrong trace: fault {run}: the leader changed, but no failover was traced")
-        elif expected and expected.isdisjoint((each.cause, each.component) for each in own):
+        elif needs_cause and expected and expected.isdisjoint((each.cause, each.component) for each in own):
             wanted = " or ".join(sorted(": ".join(filter(None, pair)) for pair in expected))
             texts.append(f"wrong trace: fault {run}: expected {wanted}; got {'; '.join(map(describe_failover, own))}")
     return texts

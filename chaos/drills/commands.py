@@ -18,6 +18,8 @@ from flashblocks.chaos.target import DrillError, DrillTarget
 OPERATION_S_MAX = 900.0
 LEADER_S_MAX = 30.0
 ERROR_LINES_MAX = 3
+TRANSFER_TEXTS = ("transferring leadership", "transferred leadership")
+"""How the progress lines of `rollout` and of `scale` report a transfer."""
 PROGRAM = (sys.executable, "-P", "-m", "flashblocks.cli.main")
 
 
@@ -75,6 +77,7 @@ class OperationFault(Fault):
     async def _follow(self, process: asyncio.subprocess.Process) -> None:
         assert process.stdout is not None
         self.output, lines = await asyncio.gather(process.stdout.read(), self._read_progress(process))
+        self.skipped_transfer = not any(text in line for line in lines for text in TRANSFER_TEXTS)
         if await process.wait():
             raise DrillError(f"the operation failed: {' '.join(lines[-ERROR_LINES_MAX:])}")
         if self._kill_leader_at:

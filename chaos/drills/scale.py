@@ -32,6 +32,7 @@ class ScaleUpAndDown(OperationFault):
         await asyncio.sleep(LEAD_S)
         await self._down.inject()
         await self._down.lift()
+        self.skipped_transfer = self._down.skipped_transfer  # the removed group had the trace of the first transfer
 
     async def _lead_with(self, name: str) -> None:
         leader, _ = await self._target.wait_for_leader(LEADER_S_MAX)

@@ -48,6 +48,8 @@ class Fault:
     victims: list[Victim]
     hold_s: float = 0.0
     """How long the fault lasts before it is lifted, in seconds."""
+    skipped_transfer = False
+    """Whether the fault is an operation that has finished without a leadership transfer."""
 
     async def prepare(self) -> None:
         """Run any setup that must finish before the fault's timing starts. Raises DrillError on failure."""

@@ -76,6 +76,8 @@ def format_result(result: DrillResult, bound: RecoveryBound | None = None) -> st
         f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}",
         format_preconfirmations(result),
     ]
+    if result.other_failovers:
+        lines.append(f"failovers with another cause: {'; '.join(result.other_failovers)}")
     if result.other_restarts:
         lines.append(f"restarted by other means, such as ray.kill or a crash: {', '.join(result.other_restarts)}")
     if result.runs:

@@ -1,10 +1,14 @@
 """Tests for the drills' check of each failover's trace."""
 
+import sys
+from types import SimpleNamespace
+
 import pytest
 
 from flashblocks.chaos.checking.evaluation import evaluate
 from flashblocks.chaos.checking.failover_causes import expected_causes
 from flashblocks.chaos.drills.catalogue import DRILLS
+from flashblocks.chaos.drills.commands import OperationFault
 from flashblocks.chaos.expectation import StreamExpectation
 from flashblocks.chaos.history import DrillStarted, FailoverTraced
 
@@ -36,6 +40,13 @@ def test_every_drill_that_may_change_the_leader_expects_a_cause():
         ("hang-conductor", [(*PLANNED, 9.0, 9.0)], ["expected leader lost: conductor; got transfer: " + PLANNED[2]]),
         ("transfer", [("", "", "", 0.0, 0.0)], ["the leader changed, but no failover was traced"]),
         ("kill-follower-builder", [(*PLANNED, 9.0, 9.0)], []),
+        ("rollout", [(*BUILDER, 9.0, 9.0)], ["expected transfer; got unhealthy: builder: connection lost"]),
+        ("rollout", [(*BUILDER, 9.0, 9.0, True)], []),
+        (
+            "backup-leader-killed",
+            [(*BUILDER, 9.0, 9.0, True)],
+            ["expected leader lost: conductor; got unhealthy: builder: connection lost"],
+        ),
     ],
 )
 def test_verdict_checks_cause_and_coverage(drill, failovers, expected):
@@ -43,3 +54,19 @@ def test_verdict_checks_cause_and_coverage(drill, failovers, expected):
     violations = evaluate([header, *(FailoverTraced(1.0, 1, *each) for each in failovers)]).violations
     prefix = "wrong trace: fault 1: "
     assert [text.removeprefix(prefix) for text in violations if text.startswith(prefix)] == expected
+
+
+def test_failovers_with_another_cause_are_reported():
+    expect = StreamExpectation.UNAFFECTED
+    header = DrillStarted(at=0.0, drill="scale", count=1, seed=1, tps=0.0, expect=expect, bound=None)
+    result = evaluate([header, *(FailoverTraced(1.0, 1, *each, 9.0, 9.0) for each in (BUILDER, PLANNED))])
+    assert result.other_failovers == ["fault 1: unhealthy: builder: connection lost"]
+
+
+@pytest.mark.parametrize(("line", "is_skipped"), [("a: transferring leadership", False), ("a: restarting", True)])
+async def test_operation_records_whether_it_transferred_leadership(line, is_skipped):
+    target = SimpleNamespace(endpoints=lambda: SimpleNamespace(name="test"))
+    fault = OperationFault(target, [line], program=(sys.executable, "-Sc", "import sys; sys.stderr.write(sys.argv[1])"))
+    await fault.inject()
+    await fault.lift()
+    assert fault.skipped_transfer == is_skipped
