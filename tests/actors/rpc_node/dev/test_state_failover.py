@@ -100,6 +100,7 @@ def test_a_restarted_op_node_cannot_apply_an_edit_again() -> None:
             for slot in op_nodes:
                 slot.component.core.driver.forced.add(bytes.fromhex(raw[2:]))
             await chain.call("anvil_mine", 3)
+            await chain.assert_groups_agree()  # an op-node that imports the edit after its restart would remember it
             for slot in op_nodes:
                 slot.kill()
                 slot.start()
