@@ -56,6 +56,8 @@ class Options(UpstreamPrograms, frozen=True):
     groups: str = "abc"
     conductor: dict = field(default_factory=dict)
     """Settings that replace those of the how-to. None omits one."""
+    has_builder_url: bool = False
+    """Whether the conductors get `--builder-url` for our builder too."""
     has_own_rollup_boost: bool = False
     has_state_roots: bool = True
     blocks_in_memory: int = 0
@@ -112,6 +114,7 @@ class Stack:
     def conductor_settings(self, group):
         name = f"{group}/conductor"
         boost = f"{group}/rollup-boost"
+        watches_builder = self.options.has_builder_url or self.options.builder == "op-rbuilder"
         settings = {
             "name": group,
             "data_dir": str(self.directory / name),
@@ -128,7 +131,7 @@ class Stack:
             "execution_url": self.url(boost),
             "rollup_boost_ws_url": self.url(boost, "ws", "ws"),
             "rollup_boost_debug_url": self.url(boost, "debug"),
-            "builder_url": self.url(f"{group}/builder", "engine") if self.options.builder == "op-rbuilder" else None,
+            "builder_url": self.url(f"{group}/builder", "engine") if watches_builder else None,
             "operator_addresses": [REMOTE_ADDRESS] if self.options.has_batcher else None,
             "reorg_recovery_enabled": "true" if self.options.has_batcher else None,
         }
@@ -349,20 +352,25 @@ class Stack:
         Returns:
             The published transactions that no rewind has withdrawn, and those of them that are not in their place.
         """
-        published = {}
-        for epoch, number, index, hashes in list(self.flashblocks):
-            if not any(each.epoch > epoch and each.number < number for each in self.rewinds.values()):
-                published.setdefault(number, []).append((self._places[epoch, number, index, frozenset(hashes)], hashes))
-        last = max(published) + 1
+        seen = list(self.flashblocks)
 
-        async def agree():
-            blocks = [await self.block(owner, last) for owner in (*self.groups, VERIFIER)]
-            return all(blocks) and len({block["hash"] for block in blocks}) == 1
+        async def read_chain():
+            """Return None unless the nodes agree, and no rewind is announced while the blocks are read."""
+            rewinds = list(self.rewinds.values())
+            published = {}
+            for epoch, number, index, hashes in seen:
+                if not any(each.epoch > epoch and each.number < number for each in rewinds):
+                    place = self._places[epoch, number, index, frozenset(hashes)]
+                    published.setdefault(number, []).append((place, hashes))
+            tips = [await self.block(owner, max(published) + 1) for owner in (*self.groups, VERIFIER)]
+            if not all(tips) or len({block["hash"] for block in tips}) > 1:
+                return None
+            chain = [(await self.block(VERIFIER, number), flashblocks) for number, flashblocks in published.items()]
+            return chain if len(rewinds) == len(self.rewinds) and all(block for block, _ in chain) else None
 
-        await self.until(agree, f"every node has the same block {last}")
         promised, broken = {}, {}
-        for number, flashblocks in published.items():
-            sealed = (await self.block(VERIFIER, number))["transactions"]
+        for block, flashblocks in await self.until(read_chain, "every node has the same block above the published"):
+            sealed = block["transactions"]
             for place, hashes in flashblocks:
                 promised |= dict.fromkeys(hashes)
                 # If an earlier flashblock was missed, only the order within this one is known.
@@ -371,6 +379,10 @@ class Stack:
         return list(promised), list(broken)
 
     async def assert_nothing_lost(self):
+        async def has_evidence():
+            return any(self.user_transactions.intersection(hashes) for *_, hashes in self.flashblocks)
+
+        await self.until(has_evidence, "a user's transaction is published")
         promised, broken = await self.broken_preconfirmations()
         print(f"{len(promised)} published transactions, {len(self.rewinds)} rewinds, broken: {broken}")
         assert self.user_transactions.intersection(promised) and not broken

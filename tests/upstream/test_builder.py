@@ -19,19 +19,20 @@ def follower_of(stack, leader):
     return next(each for each in stack.groups if each != leader)
 
 
-async def wait_for_problem(stack, group, text):
+async def wait_for_problem(stack, group, text, readiness=None):
     async def is_named():
         status = await stack.status(group)
-        return any(text in each for each in status["problems"]) and status
+        has_readiness = readiness in (None, status["readiness"])
+        return has_readiness and any(text in each for each in status["problems"]) and status
 
-    return await stack.until(is_named, f"{group} has the problem {text!r}", 120)
+    return await stack.until(is_named, f"{group} has the problem {text!r}, and {readiness or 'any'} readiness", 120)
 
 
 async def restart_builder_after_blocks(stack):
     leader = await stack.start_conductors()
     group = follower_of(stack, leader)
     await stack.kill(f"{group}/builder")
-    assert (await wait_for_problem(stack, group, "refuses connections"))["readiness"] == "without_builder"
+    await wait_for_problem(stack, group, "refuses connections", "without_builder")  # rollup-boost reports the latter
     await wait_for_blocks(stack, 4)
     await stack.start(f"{group}/builder")
     await stack.wait_until_steady()

@@ -18,7 +18,7 @@ from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 from flashblocks.wire.payload_id import payload_id as expected_id
 from tests.upstream.runner import on_stacks
-from tests.upstream.stack import L1_BLOCK_TIME_S, VERIFIER
+from tests.upstream.stack import BLOCK_TIME_S, L1_BLOCK_TIME_S, VERIFIER
 
 pytestmark = pytest.mark.extended
 
@@ -33,6 +33,13 @@ async def error_of(call):
 
 
 async def stop_sequencer(stack):
+    """Stop inside a block. Between two blocks, op-node may still start a build that it has already scheduled."""
+
+    async def is_inside_block():
+        timestamp = (await stack.head("a"))["timestamp"]
+        return BLOCK_TIME_S / 4 < stack.now() - timestamp < BLOCK_TIME_S / 2
+
+    await stack.until(is_inside_block, "the sequencer is inside a block")
     await stack.call(OP_NODE, "admin_stopSequencer")
     await stack.wait_for_head(VERIFIER, number := (await stack.head("a"))["number"])
     return number

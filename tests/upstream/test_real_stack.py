@@ -17,7 +17,13 @@ KILLS = REWINDS = 10
 async def assert_chain_is_whole(stack):
     """Assert that nothing was lost, and that the verifier derives the chain so far, with every deposit, from L1."""
     await stack.assert_nothing_lost()
-    number = (await stack.head(VERIFIER))["number"]
+
+    async def head_after_a_deposit():
+        number = (await stack.head(VERIFIER))["number"]
+        _, on_l1 = await stack.count_deposits(number)
+        return on_l1 and number
+
+    number = await stack.until(head_after_a_deposit, "a deposit has reached the head's L1 origin")
 
     async def is_safe():
         return to_int((await stack.block(VERIFIER, "safe"))["number"]) >= number
@@ -30,7 +36,7 @@ async def assert_chain_is_whole(stack):
 
 
 @pytest.mark.parametrize("component", ["conductor", "builder", "op-node", "rollup-boost"])
-@on_stacks(REAL, has_batcher=True)
+@on_stacks(REAL, has_batcher=True, has_builder_url=True)
 async def test_ten_kills_lose_nothing(stack, component):
     await stack.start_conductors()
     gaps_ms = await kill_leaders(stack, component, KILLS)
