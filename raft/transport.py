@@ -427,8 +427,8 @@ class Transport:
             if link in self._unauthenticated:
                 link.send(self._encode_handshake(name), now)  # so that the peer can name both versions too
             raise
-        if handshake.version == self._version and handshake.members != self._members:
-            # Disagreeing about the quorum is unsafe.
+        if handshake.version == self._version == 1 and handshake.members != self._members:
+            # Different initial members are unsafe. Later versions may differ by a change that Raft will truncate.
             raise HandshakeError(f"{name!r} is configured with different members: {handshake.members}")
         return handshake
 

@@ -530,14 +530,11 @@ def test_member_with_a_wrong_password_is_not_called_incompatible(harness):
     assert a.transport.status()["incompatible"] == b.transport.status()["incompatible"] == {}
 
 
-def test_handshake_is_checked_against_the_changed_members(harness):
+def test_handshake_accepts_a_member_whose_log_has_another_change(harness):
     a = harness.open("a")
     a.transport.set_membership(["a", "b", "c"], 2)
-    refused, _ = connect_with_handshake(harness, handshake("b", "a", members=["a", "b", "d"], version=2))
-    harness.until(lambda: a.transport.rejected_connections == 1)
-    accepted, _ = connect_with_handshake(harness, handshake("b", "a", members=["a", "b", "c"], version=2))
+    accepted, _ = connect_with_handshake(harness, handshake("b", "a", members=["a", "b", "d"], version=2))
     harness.until(a.transport.connected)
     a.transport.dropNode(B)
     assert a.transport.connected() == set()
-    refused.close()
     accepted.close()
