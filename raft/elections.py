@@ -185,7 +185,7 @@ class Elections:
             self._library.transport.send(node, {"type": "higher_term", "term": term})
             return
         last_term, last_index = message["last_log_term"], message["last_log_index"]
-        if not is_log_up_to_date(last_term, last_index, self._journal) or self._rejoin.is_active:
+        if not is_log_up_to_date(last_term, last_index, self._journal) or not self._rejoin.may_vote_for(message):
             return
         is_longer = is_log_up_to_date(last_term, last_index - 1, self._journal)
         if self._has_live_leader():
@@ -211,10 +211,9 @@ class Elections:
 
     def _count_offers(self) -> None:
         """Count the recent offers of the members that would grant a request, if this member is asking for any."""
-        _, last_index, last_term = self._journal[-1]
         for name, (offer, received_at) in self._offers.items():
             is_current = offer["term"] == self._library.term and clock() - received_at < self.pre_votes.hold_s
-            if is_current and (last_term, last_index) >= (offer["last_log_term"], offer["last_log_index"]):
+            if is_current and self._journal.end >= (offer["last_log_term"], offer["last_log_index"]):
                 self._count_grant(name, self.pre_votes.open_round)
 
     def _count_grant(self, name: str, round_number: int | None) -> None:

@@ -27,8 +27,8 @@ MEMBERSHIP_ENTRY_PREFIX: Final = b"\x02"
 INITIAL_MEMBERS_ENTRY_PREFIX: Final = b"\x04"
 """First byte of the log entry that holds the initial members. Earlier releases skip it."""
 
-NON_MEMBER_MESSAGE_TYPES: Final = ("append_entries", "pre_vote", "request_vote")
-"""Message types accepted from a non-member, which may be a leader or candidate that this log does not know yet."""
+NON_MEMBER_MESSAGE_TYPES: Final = ("append_entries", "pre_vote", "request_vote", "memory", "time")
+"""Message types accepted from a non-member, which may be a voter that this log does not know yet."""
 
 
 class MemberChange(msgspec.Struct, frozen=True, array_like=True):
@@ -70,6 +70,14 @@ class MembershipOverlay(msgspec.Struct, frozen=True, array_like=True):
         )
 
 
+class Configuration(msgspec.Struct, frozen=True, array_like=True):
+    """The sorted names of the voters and of all members, at one version of the membership."""
+
+    version: int = 0
+    voters: tuple[str, ...] = ()
+    members: tuple[str, ...] = ()
+
+
 class MemberChangeRejected(Exception):
     """A membership change is not allowed now; the membership is unchanged."""
 
@@ -107,6 +115,11 @@ class Membership:
         self.is_stored = False
         """Whether the log holds the initial members, so that the configured peers no longer decide who votes."""
         self._refresh()
+
+    @property
+    def configuration(self) -> Configuration:
+        """The current members, without their addresses."""
+        return Configuration(self.version, tuple(sorted(self.voters)), tuple(sorted(self.addresses)))
 
     def initial_members_entry(self) -> bytes:
         """Return the log entry that stores the configured peers as the initial members."""
@@ -227,7 +240,7 @@ class Membership:
             else:
                 addresses[name] = self._configured.get(name, address) if name in overlay.configured else address
         voters = frozenset(addresses) - overlay.non_voters
-        changed = (addresses, voters) != (self.addresses, self.voters)
+        changed = (addresses, voters, 1 + overlay.count) != (self.addresses, self.voters, self.version)
         self.addresses = addresses
         self.voters = voters
         self.version = 1 + overlay.count

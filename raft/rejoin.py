@@ -1,38 +1,53 @@
-"""Safe rejoin of a member that may have lost its log or its votes. It abstains from elections at first.
+"""Safe rejoin of a member that may have lost its log or its votes. Meanwhile it does not campaign.
 
-This applies when the journal was quarantined or the disk is empty. An empty disk may be new or wiped, and the two
-cannot be told apart, so both are treated as data loss. Three rules apply:
+This applies after a quarantine, and when the disk is empty. An empty disk may be new or wiped, and the two cannot be
+told apart, so both are treated as data loss. The member queries its peers (`log_statuses.py`), and these rules apply:
 
-- The member ignores leaders until it knows a term at least as high as any that it voted in. Otherwise a leader of an
-  earlier term could count it toward a quorum against the leader that it helped elect. It queries enough peers to
-  intersect every quorum that it was part of. (A quarantined journal keeps its vote file.)
-- It votes and campaigns again once it has caught up with a leader that has committed an entry in its own term, because
-  everything that it acknowledged is then restored.
-- Alternatively, it does so once every other member has reported an empty log: nothing was ever acknowledged, so this is
-  the cluster's first start. That requires all members, once. A majority is not enough, because members with wiped disks
-  look like new ones.
+- Without its vote file, it ignores leaders and candidates until it knows a term at least as high as any in which its
+  vote can count. Otherwise a leader of an earlier term could count it toward a quorum against the leader that it helped
+  elect. A peer that reports its term therefore ignores the vote requests that are still in flight (`VoteFence`).
+- It votes only for a candidate whose log is known to be complete. Either the peers' reports show that, or the member
+  has lost only its vote or its snapshot, and knows where its log ended.
+- The rejoin ends when its log reaches that end, or has caught up with a leader that has committed an entry in its own
+  term, because everything that it acknowledged is then restored.
+- It also ends once every other member has reported an empty log: nothing was ever acknowledged, so this is the
+  cluster's first start. That requires all members, once. A majority is not enough, because members with wiped disks
+  look like new ones. The configured peers may be fewer than the voters, so each member stores the voters beside its
+  vote, where they survive a quarantine.
+
+Raft's proof does not cover these rules, so `tests/raft/rejoin.pml` models them.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 import random
-from collections.abc import Collection
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
-from flashblocks.raft.journal import EMPTY_LOG_INDEX, REJOINING_FILE, Journal
+from flashblocks.raft.journal import (
+    EMPTY_LOG_INDEX,
+    QUARANTINE_PREFIX,
+    REJOINING_FILE,
+    Journal,
+    LogPosition,
+    encode_sector,
+    mark_rejoining,
+    read_sector_if_intact,
+)
+from flashblocks.raft.log_statuses import LogStatus, PeerLogStatuses
+from flashblocks.raft.membership import Configuration, Membership
 from flashblocks.raft.replication import Message, election_rank, prevote_retry_s, term_at
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.syncobj import Library, clock
 from flashblocks.raft.transport import Peer
 from flashblocks.wire.durable import sync_directory, write_file
 
-if TYPE_CHECKING:
-    from flashblocks.raft.membership import Membership
-
+MEMBERS_FILE: Final = "members"
 MESSAGES_REQUIRING_STORED_TERM: Final = ("append_entries", "higher_term")
 """Message types that a member ignores until it knows in which terms it may have voted."""
 WAIT_LOG_INTERVAL_ROUNDS: Final = 64
@@ -41,138 +56,185 @@ WAIT_LOG_INTERVAL_ROUNDS: Final = 64
 _log = logging.getLogger(__name__)
 
 
-class LogStatus(msgspec.Struct, frozen=True):
-    """A member's report of its term, its last log index, and whether it still has all that it acknowledged."""
-
-    term: int
-    last_index: int
-    intact: bool
-
-
-class PeerLogStatuses:
-    """The latest log status reported by each peer."""
-
-    def __init__(self) -> None:
-        self._statuses: dict[str, LogStatus] = {}
-
-    def record(self, member: str, status: LogStatus) -> None:
-        """Store a member's status, replacing any earlier one."""
-        self._statuses[member] = status
-
-    def safe_term(self, others: Collection[str]) -> int | None:
-        """Return a term at least as high as any that this member voted in, or None until enough peers have reported.
-
-        Every quorum that included this member contains `majority - 1` peers, so fewer than that many may be missing.
-        Peers that lost data themselves do not count.
-        """
-        members = len(others) + 1
-        needed = min(members - members // 2, len(others))
-        if sum(self._statuses[name].intact for name in others if name in self._statuses) < needed:
-            return None
-        return self.highest_term()
-
-    def highest_term(self) -> int:
-        """Return the highest reported term, or 0 if there are no reports."""
-        return max((status.term for status in self._statuses.values()), default=0)
-
-    def all_empty(self, others: Collection[str]) -> bool:
-        """Return whether every other member has reported an empty log."""
-        return all(name in self._statuses and self._statuses[name].last_index <= EMPTY_LOG_INDEX for name in others)
-
-    def unreported(self, others: Collection[str]) -> list[str]:
-        """Return the peers that have not reported yet."""
-        return sorted(set(others) - set(self._statuses))
-
-
 def needs_rejoin(directory: Path, journal: Journal) -> bool:
     """Return whether the disk may have lost acknowledged data, and record that in a marker file."""
     marker = directory / REJOINING_FILE
     if not marker.exists() and (journal.fresh or not journal.has_stored_vote):
-        write_file(marker, b"rejoining\n")
+        mark_rejoining(directory, journal.end if journal.last_index > EMPTY_LOG_INDEX else None)
     return marker.exists()
+
+
+class VoteFence:
+    """Identifies the vote requests that may have been sent before this member reported its term to a rejoining peer.
+
+    That peer may have granted the same request, and forgotten it. A candidate sends all its requests at once, and a
+    link keeps their order. A request is thus newer than the report if it follows the response to a later ping. Nothing
+    is stored, because no request survives this member's restart.
+    """
+
+    def __init__(self, ping_all: Callable[[], None]) -> None:
+        self._ping_all = ping_all
+        self._reported_at = -math.inf
+        self._informed: set[str] = set()
+        self._pinged_at: dict[str, float] = {}  # the last ping to which each peer has responded
+
+    def on_connected(self, name: str) -> None:
+        """Handle a new link, whose peer may have restarted."""
+        self._informed.discard(name)
+
+    def on_report(self, name: str) -> None:
+        """Handle a report to a peer. Only the first on a link counts, so that repeated queries stop no election."""
+        if name not in self._informed:
+            self._informed.add(name)
+            self._reported_at = clock()
+            self._ping_all()
+
+    def on_pong(self, name: str, pinged_at: float) -> None:
+        """Handle a peer's response to a ping."""
+        self._pinged_at[name] = pinged_at
+
+    def blocks(self, candidate: str) -> bool:
+        """Return whether this candidate's request may be older than a report."""
+        return self._pinged_at.get(candidate, -math.inf) < self._reported_at
 
 
 class Rejoin:
     """Rejoins a member after data loss. `is_active` starts as the result of `needs_rejoin`. Runs on the Raft thread."""
 
     def __init__(
-        self, settings: RaftSettings, journal: Journal, library: Library, membership: Membership, *, is_active: bool
+        self,
+        settings: RaftSettings,
+        journal: Journal,
+        library: Library,
+        membership: Membership,
+        fence: VoteFence,
+        *,
+        is_active: bool,
     ) -> None:
         self._settings = settings
         self._journal = journal
         self._library = library
         self._membership = membership
-        self._peer_log_statuses = PeerLogStatuses()
+        self._fence = fence
+        self._statuses = PeerLogStatuses(settings.node_id)
         self._log_status_rounds = 0
+        self._stored = read_sector_if_intact(settings.data_dir / MEMBERS_FILE, Configuration)
+        self._former_log_end = read_sector_if_intact(settings.data_dir / REJOINING_FILE, LogPosition)
+        self._listens_until = clock() + settings.raft_max_timeout_s
         self.is_active = is_active
 
+    @property
+    def acknowledged_end(self) -> LogPosition | None:
+        """A position that no entry acknowledged by this member exceeds, or None if it has lost that knowledge."""
+        if self.is_active:
+            return self._former_log_end and max(self._former_log_end, self._journal.end)
+        return self._journal.end
+
+    @property
+    def _known_term(self) -> int:
+        return max(self._library.term, (self.acknowledged_end or self._journal.end).term)
+
     def _other_voters(self) -> set[str]:
-        return set(self._membership.voters) - {self._settings.node_id}
+        return set((self._stored or self._membership).voters) - {self._settings.node_id}
+
+    def store_configuration(self) -> None:
+        """Store the log's configuration, unless it may be an old one of a log that is being refilled."""
+        current = self._membership.configuration
+        is_newer = self._stored is not None and self._membership.is_stored and current.version >= self._stored.version
+        if current != self._stored and (is_newer or not self.is_active):
+            write_file(self._settings.data_dir / MEMBERS_FILE, encode_sector(current))
+            self._stored = current
+
+    def may_vote_for(self, request: Message) -> bool:
+        """Return whether the log of a candidate has every committed entry that this member may have lost."""
+        if not self.is_active:
+            return True
+        sufficient = (self._former_log_end, self._statuses.complete_log_end(self._other_voters(), self._stored))
+        offered = LogPosition(request["last_log_term"], request["last_log_index"])
+        return self._journal.has_stored_vote and any(end is not None and offered >= end for end in sufficient)
 
     def request_log_statuses(self, now: float) -> None:
         """Request the log status of all peers and schedule the next round."""
         self._log_status_rounds += 1
         self._library.election_deadline = now + random.uniform(*prevote_retry_s(self._log_status_rounds))
-        for node in self._library.other_voters:
+        for node in self._library.linked_nodes():
             self._library.transport.send(node, {"type": "ask_memory"})
-        unreported = self._peer_log_statuses.unreported(self._other_voters())
         if self._log_status_rounds % WAIT_LOG_INTERVAL_ROUNDS == 0:
             _log.warning(
                 "%s has an empty or damaged disk and cannot vote yet; waiting for: %s",
                 self._settings.node_id,
-                ", ".join(unreported) or "a leader to catch up with",
+                ", ".join(self._statuses.unreported(self._other_voters())) or "a leader to catch up with",
             )
         self._evaluate_log_statuses()
 
     def send_log_status(self, node: Peer) -> None:
-        """Tell a peer this member's term, the end of its log, and whether it is rejoining."""
-        self._library.transport.send(
-            node,
-            {
-                "type": "memory",
-                "term": self._library.term,
-                "last_log_index": self._journal.last_index,
-                "whole": not self.is_active,
-            },
+        """Send a peer this member's term, the end and the configuration of its log, and whether it is rejoining."""
+        self._fence.on_report(node.id)
+        end = self._journal.end
+        status = LogStatus(
+            self._known_term, end.last_index, not self.is_active, end.term, self._membership.configuration
         )
+        self._library.transport.send(node, {"type": "memory", **msgspec.to_builtins(status)})
 
-    def on_log_status(self, node: Peer, message: Message) -> None:
+    def on_log_status(self, node: Peer, status: LogStatus) -> None:
         """Take a peer's response to `request_log_statuses`."""
         if self.is_active:
-            self._peer_log_statuses.record(
-                node.id, LogStatus(message["term"], message["last_log_index"], message["whole"])
-            )
+            self._statuses.record(node.id, status)
             self._evaluate_log_statuses()
 
     def _evaluate_log_statuses(self) -> None:
+        own = self._settings.node_id
         others = self._other_voters()
-        term = self._peer_log_statuses.safe_term(others)
+        configured = self._settings.peers.keys() - {own}
+        known = {*others, *configured, *self._membership.voters, *self._statuses.configuration.voters} - {own}
+        if not known and self._must_wait_for_unknown_voters():
+            return
+        term = self._statuses.safe_term(others, knows_log_end=self._former_log_end is not None)
         if term is not None and not self._journal.has_stored_vote:
             self._forfeit_votes_up_to(term)
-        empty = self._journal.last_index <= EMPTY_LOG_INDEX and self._peer_log_statuses.all_empty(others)
-        # A log that is still being refilled may end at a time when this member was the only voter.
-        if empty or (not others and len(self._settings.peers) == 1):
-            self._forfeit_votes_up_to(self._peer_log_statuses.highest_term())
-            self._finish_rejoin()
+        is_empty = self._journal.last_index <= EMPTY_LOG_INDEX and self._statuses.all_empty(known)
+        if not known or (is_empty and known == configured):
+            self._finish_rejoin(self._statuses.highest_term())
             # First start: the first member campaigns first, because a cluster starts that member's group first.
-            rank = election_rank(self._settings.node_id, "", others)
+            rank = election_rank(own, "", known)
             self._library.election_deadline = clock() + rank * self._settings.election_stagger_s
+        elif self._has_former_log() and self._journal.has_stored_vote:
+            self._finish_rejoin(self._library.term)
+
+    def _must_wait_for_unknown_voters(self) -> bool:
+        """Return whether a member without peers may be the founder of a grown cluster, whose members will dial it."""
+        if self._stored is not None or self._has_former_log():
+            return False
+        if clock() < self._listens_until:
+            self._library.election_deadline = self._listens_until
+            return True
+        quarantines = sorted(map(str, self._settings.data_dir.glob(f"{QUARANTINE_PREFIX}*")))
+        if quarantines and self._log_status_rounds % WAIT_LOG_INTERVAL_ROUNDS == 2:  # the first round after listening
+            _log.warning("the voters are unknown; if this member was the only one, remove %s", ", ".join(quarantines))
+        return bool(quarantines)
+
+    def _has_former_log(self) -> bool:
+        return self._former_log_end is not None and self._journal.end >= self._former_log_end
 
     def _forfeit_votes_up_to(self, term: int) -> None:
-        """Store a vote for this node in `term`, because it may already have voted in any term up to that one."""
-        self._library.store_term(max(term, self._library.term), self._settings.node_id)
+        """Store a vote in `term`, because this member may already have voted in any term up to that one."""
+        term = max(term, self._known_term)
+        if term > self._journal.getCurrentTerm() or self._journal.getVotedForNodeId() is None:
+            self._library.store_term(term, self._settings.node_id)
 
     def finish_if_caught_up(self, message: Message) -> None:
-        """Finish rejoining if this member has caught up with a leader that has committed in its own term."""
+        """Finish rejoining if this member has its former log, or all that a leader has committed in its own term."""
         committed = self._library.commit_index
-        if committed >= message["commit_index"] and term_at(self._journal, committed) == message["term"]:
-            self._forfeit_votes_up_to(message["term"])
-            self._finish_rejoin()
+        is_caught_up = committed >= message["commit_index"] and term_at(self._journal, committed) == message["term"]
+        if is_caught_up or self._has_former_log():
+            self._finish_rejoin(message["term"])
 
-    def _finish_rejoin(self) -> None:
+    def _finish_rejoin(self, term: int) -> None:
+        self._forfeit_votes_up_to(term)
         self._journal.sync()  # must be durable before the marker is removed
+        self.is_active = False
+        self.store_configuration()
         (self._settings.data_dir / REJOINING_FILE).unlink(missing_ok=True)
         sync_directory(self._settings.data_dir)
-        self.is_active = False
         for node in self._library.other_voters:
             self.send_log_status(node)

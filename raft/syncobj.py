@@ -188,6 +188,10 @@ class Library:
         self.syncobj._SyncObj__serializer = store
         self.syncobj._SyncObj__needLoadDumpFile = False
 
+    def linked_nodes(self) -> list[Peer]:
+        """Return the nodes with an open link, including those that are not members according to this log."""
+        return [MemberNode(name, "") for name in sorted(self.transport.connected())]
+
     def tick(self, wait_s: float) -> None:
         """Run one iteration of the library, which ends by waiting for messages."""
         self.syncobj.doTick(wait_s)

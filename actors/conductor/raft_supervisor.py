@@ -19,6 +19,8 @@ from flashblocks.wire.durable import make_directory
 
 DISK_POLL_S = 0.5
 LOG_REPEAT_S = 60.0
+QUARANTINES_MAX = 2
+"""One for the vote, and one for the log with its snapshot."""
 
 
 class RaftStopped(RuntimeError):
@@ -46,12 +48,13 @@ class RaftSupervisor:
             self._stopped.set()
 
     async def _open(self) -> None:
-        try:
-            await self.raft.start()
-        except JournalDamaged as error:
-            aside = quarantine_journal(self._directory)
-            self._log.error("journal damaged, rejoining from the peers", error=str(error), kept=str(aside))
-            await self.raft.start()
+        for _ in range(QUARANTINES_MAX):
+            try:
+                return await self.raft.start()
+            except JournalDamaged as error:
+                aside = quarantine_journal(self._directory, error.log_end)
+                self._log.error("journal damaged, rejoining from the peers", error=str(error), kept=str(aside))
+        await self.raft.start()
 
     async def supervise(self) -> None:
         """Restart the Raft node whenever it stops on a full disk, as soon as there is space.

@@ -55,6 +55,7 @@ class RaftRules:
         self._needless_reasons = [WITHDRAWAL_REASON] + [ORPHANED_ORIGIN_REASON] * (L1_REORG not in fault_kinds)
         self._leaders: dict[int, str] = {}  # by term
         self._votes: dict[str, tuple[int, str]] = {}  # by member: the last term in which it voted, and for whom
+        self._candidacies: dict[tuple[int, str], int] = {}  # the last index, by term and candidate
         self._acknowledged: dict[str, dict[int, int]] = defaultdict(dict)  # the last index, by member and term
         self._committed: dict[int, int] = defaultdict(int)  # the commit index of each term's leader
         self._transfers: list[float] = []  # the times of the conductors' own, since the last commit
@@ -127,7 +128,12 @@ class RaftRules:
             self._votes[member] = message["term"], receiver if kind == "response_vote" else member
             acknowledged = self._acknowledged[member].items()
             needed = max((min(index, self._committed[term]) for term, index in acknowledged), default=0)
-            if (last := raft.status()["last_index"]) < needed:
+            if kind == "request_vote":
+                self._candidacies[message["term"], member] = message["last_log_index"]
+            # A rejoining member may vote for a complete log. Any other member must have the entries itself.
+            status = raft.status()
+            last = self._candidacies[self._votes[member]] if status["rejoining"] else status["last_index"]
+            if last < needed:
                 self._report(FORGOTTEN_ENTRY, f"{member} voted with a log up to {last}, but had acknowledged {needed}")
 
     def _check_timestamp(self, raft: Any, change: StateChange) -> None:

@@ -70,7 +70,7 @@ class TestCommits:
     def test_single_voter_commits_only_what_is_on_disk(self, make_member):
         member = make_member("b")
         member.start()
-        assert member.run_until_sent("nothing", 0.2) is None and member.consensus.is_caught_up()
+        assert member.run_until_sent("nothing", 0.5) is None and member.consensus.is_caught_up()
         results = propose(member)
         member.tick()
         assert results == [Accepted()]

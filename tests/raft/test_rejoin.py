@@ -6,8 +6,9 @@ import shutil
 import pytest
 
 from flashblocks.raft.journal import Journal, quarantine_journal
+from flashblocks.raft.log_statuses import LogStatus, PeerLogStatuses
 from flashblocks.raft.node import RaftNode
-from flashblocks.raft.rejoin import LogStatus, PeerLogStatuses, needs_rejoin
+from flashblocks.raft.rejoin import needs_rejoin
 from flashblocks.wire.chain_identity import ChainIdentity, OtherChainData
 from tests.damage import read_files
 from tests.raft.test_node import append, claim, commit_blocks

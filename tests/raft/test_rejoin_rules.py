@@ -1,11 +1,13 @@
 """What a member may do after it has lost its disk or its journal, message by message."""
 
+import shutil
+
 import pytest
 
-from flashblocks.raft.journal import REJOINING_FILE, quarantine_journal
+from flashblocks.raft.journal import REJOINING_FILE, JournalDamaged, quarantine_journal
 from flashblocks.raft.membership import MemberChange, Membership, encode_change
-from flashblocks.raft.rejoin import WAIT_LOG_INTERVAL_ROUNDS
-from tests.raft.scripted_member import STEP_S, address_of, entry
+from flashblocks.raft.rejoin import MEMBERS_FILE, WAIT_LOG_INTERVAL_ROUNDS
+from tests.raft.scripted_member import STEP_S, address_of, entry, snapshot_up_to
 
 
 @pytest.fixture
@@ -16,8 +18,42 @@ def wiped(make_member):
 
 
 def tell(member, names, term=5, last=9, is_whole=True):
+    """Report as release 0.4.0 does."""
     for name in names:
         member.receive(name, "memory", term=term, last_log_index=last, whole=is_whole)
+
+
+def status(voters, end=(5, 9), *, non_voters="", version=1, is_whole=True):
+    configuration = [version, sorted(voters), sorted(voters + non_voters)]
+    log = {"last_term": end[0], "last_log_index": end[1], "configuration": configuration}
+    return {"term": end[0], "whole": is_whole, **log}
+
+
+def votes_for(member, end, name="a"):
+    """Return whether the member votes for a candidate of the next term whose log has this term and index at its end."""
+    term = max(member.library.term, end[0]) + 1
+    return bool(member.receive(name, "request_vote", term=term, last_log_term=end[0], last_log_index=end[1]))
+
+
+def restart_damaged(member, *patterns, connected=None):
+    """Flip a bit in each file, and start the member as a conductor does."""
+    member.stop()
+    for pattern in patterns:
+        path = min(member.directory.glob(pattern))
+        content = path.read_bytes()
+        path.write_bytes(content[:40] + bytes([content[40] ^ 1]) + content[41:])
+    for _ in patterns:
+        with pytest.raises(JournalDamaged) as raised:
+            member.start()
+        quarantine_journal(member.directory, raised.value.log_end)
+    member.start(connected)
+
+
+def started(make_member, members):
+    member = make_member(members)
+    member.store(1, 1, 2)
+    member.start()
+    return member
 
 
 def votes(member, term, name="c"):
@@ -34,7 +70,7 @@ def is_rejoining(member):
 
 def test_asks_its_peers_and_says_that_it_is_not_whole(wiped):
     assert wiped.take("ask_memory") == [(name, {"type": "ask_memory"}) for name in "ac"]
-    assert wiped.receive("a", "ask_memory") == [{"type": "memory", "term": 0, "last_log_index": 1, "whole": False}]
+    assert wiped.receive("a", "ask_memory") == [{"type": "memory", **status("abc", (0, 1), is_whole=False)}]
     delays_s = [wiped.run_until_sent("ask_memory") for _ in range(6)]
     assert delays_s == pytest.approx([0.08, 0.08, 0.08, 0.08, 0.16, 0.32], abs=STEP_S)
 
@@ -49,7 +85,7 @@ def test_logs_whom_it_waits_for(wiped, caplog):
 
 
 def test_whole_member_reports_its_term_and_log_and_ignores_such_reports(member):
-    assert member.receive("a", "ask_memory") == [{"type": "memory", "term": 2, "last_log_index": 4, "whole": True}]
+    assert member.receive("a", "ask_memory") == [{"type": "memory", **status("abc", (2, 4))}]
     tell(member, "ac", term=9, last=1)
     assert (member.library.term, member.take("ask_memory")) == (2, [])
 
@@ -146,3 +182,155 @@ def test_configured_single_member_leads_again_unless_its_log_names_another_voter
     member.start()
     member.run_until_sent("nothing", 1.0)
     assert (is_rejoining(member), bool(member.roles)) == (has_grown, not has_grown)
+
+
+def test_malformed_configuration_is_counted_and_ignored(wiped):
+    for name in "ac":
+        wiped.receive(name, "memory", **{**status("abc"), "configuration": "abc"})
+    assert (wiped.consensus.malformed_messages, wiped.journal.has_stored_vote) == (2, False)
+
+
+class TestVoteFence:
+    @pytest.fixture
+    def ping(self, member):
+        """The ping to `a` that follows a report to `c`."""
+        member.transport.telling_time = {"a", "c"}
+        member.receive("c", "ask_memory")
+        return dict(member.take("ask_time"))["a"]
+
+    def pong(self, member, sent_at):
+        member.receive("a", "time", sent_at=sent_at, wall=0.0, schedule=0.0)
+
+    def test_request_counts_only_after_the_response_to_a_ping_that_followed_the_report(self, member, ping):
+        self.pong(member, ping["sent_at"] - STEP_S)
+        assert not votes_for(member, (2, 4))
+        self.pong(member, ping["sent_at"])
+        assert votes_for(member, (2, 4))
+
+    @pytest.mark.parametrize("has_restarted", [False, True])
+    def test_only_the_first_query_on_a_link_holds_up_an_election(self, member, ping, has_restarted):
+        self.pong(member, ping["sent_at"])
+        member.now += STEP_S
+        if has_restarted:
+            member.connect("c")
+        member.receive("c", "ask_memory")
+        assert votes_for(member, (2, 4)) != has_restarted
+
+    def test_candidate_that_this_log_does_not_know_is_pinged_too(self, member, ping):
+        member.transport.telling_time.add("x")
+        member.connect("x")
+        assert not votes_for(member, (2, 4), "x")
+        member.receive("x", "time", sent_at=dict(member.take("ask_time"))["x"]["sent_at"], wall=0.0, schedule=0.0)
+        assert votes_for(member, (2, 4), "x")
+
+
+class TestOutdatedPeers:
+    @pytest.mark.parametrize("files", [["log-*"], ["vote"], ["vote", "log-*"]], ids="+".join)
+    @pytest.mark.parametrize("has_grown", [False, True])
+    def test_damaged_founder_leads_alone_only_if_it_was_the_only_voter(self, make_member, files, has_grown):
+        member = started(make_member, "b")
+        if has_grown:
+            member.journal.add(encode_change(MemberChange("a", address_of("a"))), 5, 2)
+        restart_damaged(member, *files, connected="")
+        member.restart_after_power_loss()
+        member.run_until_sent("nothing", 1.0)
+        assert (is_rejoining(member), bool(member.roles)) == (has_grown, not has_grown)
+
+    def test_quarantine_without_stored_voters_is_no_first_start(self, make_member, caplog):
+        member = started(make_member, "b")
+        (member.directory / MEMBERS_FILE).unlink()
+        restart_damaged(member, "log-*")
+        member.run_until_sent("nothing", 1.0)
+        assert not member.roles and caplog.messages[-1].endswith(f"remove {member.directory / 'damaged-1'}")
+        shutil.rmtree(member.directory / "damaged-1")
+        member.run_until_sent("nothing", 1.0)
+        assert member.roles
+
+    def test_refilled_log_replaces_the_stored_voters_only_with_later_ones(self, make_member):
+        member = started(make_member, "b")
+        member.journal.add(encode_change(MemberChange("a", address_of("a"))), 5, 2)
+        restart_damaged(member, "log-*")
+        member.append(2, (1, 0), (Membership(member.settings.peers).initial_members_entry(), 2, 1), commit=9)
+        member.restart_after_power_loss()
+        member.run_until_sent("nothing", 1.0)
+        assert (is_rejoining(member), member.roles) == (True, [])
+
+    def test_wiped_founder_joins_the_members_that_dial_it(self, make_member):
+        member = make_member("b")
+        member.start()
+        member.run_until_sent("nothing", 0.3)
+        member.connect("a")
+        assert member.take("ask_memory")
+        member.receive("a", "memory", **status("abc"))
+        member.run_until_sent("nothing", 1.0)
+        assert (member.roles, member.journal.has_stored_vote) == ([], False)
+        member.receive("c", "memory", **status("abc", (6, 9)))
+        assert member.journal.getCurrentTerm() == 6
+
+    @pytest.mark.parametrize(
+        ("voters", "non_voters", "needed"),
+        [("ab", "", "a"), ("ab", "c", "ac"), ("abcd", "", "acd"), ("abcde", "", "acd"), ("acd", "b", "ac")],
+    )
+    def test_term_needs_a_majority_of_the_reported_voters_or_all_members(self, make_member, voters, non_voters, needed):
+        member = make_member("ab")
+        member.start()
+        for name in needed:
+            assert not member.journal.has_stored_vote
+            member.receive(name, "memory", **status(voters, non_voters=non_voters))
+        assert member.journal.getCurrentTerm() == 5
+
+
+class TestVoteWhileRejoining:
+    def test_one_of_two_votes_for_the_reported_log_but_no_shorter_one(self, make_member):
+        member = make_member("ab")
+        member.start()
+        assert not votes_for(member, (5, 9))
+        member.receive("a", "memory", **status("ab"))
+        assert [votes_for(member, end) for end in ((5, 8), (4, 10), (5, 9))] == [False, False, True]
+        member.append(6, (1, 0), entry(2, 6), commit=2)
+        assert (is_rejoining(member), member.journal.getVotedForNodeId()) == (False, "a")
+
+    def test_two_of_four_vote_for_the_newer_of_the_intact_logs(self, make_member):
+        member = make_member("abcd")
+        member.start()
+        member.receive("a", "memory", **status("abcd", (5, 8)))
+        member.receive("c", "memory", **status("abcd", (5, 9)))
+        assert not votes_for(member, (5, 9), "c"), "d may have removed a voter, and committed more with b alone"
+        member.receive("d", "memory", **status("abcd", (0, 1), is_whole=False))
+        assert (votes_for(member, (5, 8)), votes_for(member, (5, 9), "c")) == (False, True)
+
+    @pytest.mark.parametrize(
+        ("voters", "intact", "version", "may_vote"),
+        [("abcd", "ac", 1, True), ("abcd", "ac", 3, False), ("abc", "a", 1, False), ("abcde", "acd", 1, False)],
+    )
+    def test_beside_a_silent_member(self, make_member, voters, intact, version, may_vote):
+        member = started(make_member, voters)
+        restart_damaged(member, "log-*")
+        for name in intact:
+            member.receive(name, "memory", **status(voters, version=version))
+        assert votes_for(member, (5, 9)) == may_vote
+
+
+class TestIntactLog:
+    def test_survives_a_damaged_vote_and_is_whole_once_all_members_have_reported(self, member):
+        restart_damaged(member, "vote")
+        member.restart_after_power_loss()
+        assert member.receive("c", "ask_memory")[0]["term"] == 2
+        member.receive("a", "memory", **status("abc", (1, 3)))
+        assert is_rejoining(member) and not votes_for(member, (5, 9))
+        member.receive("c", "memory", **status("abc", (1, 3), is_whole=False))
+        assert (is_rejoining(member), member.log) == (False, [1, 1, 2])
+        assert (member.journal.getCurrentTerm(), member.journal.getVotedForNodeId()) == (2, "b")
+
+    def test_its_end_survives_a_damaged_snapshot(self, member, tmp_path):
+        member.send_snapshot(2, snapshot_up_to(tmp_path, 8, 2))
+        member.append(2, (8, 2), entry(9, 2))
+        restart_damaged(member, "snapshot")
+        member.restart_after_power_loss()
+        assert (votes_for(member, (2, 8)), votes_for(member, (2, 9))) == (False, True)
+
+    def test_end_of_a_partly_refilled_log_says_nothing(self, wiped, tmp_path):
+        tell(wiped, "ac")
+        wiped.send_snapshot(5, snapshot_up_to(tmp_path, 8, 2), commit=20)
+        restart_damaged(wiped, "snapshot")
+        assert not votes_for(wiped, (5, 20))

@@ -410,7 +410,7 @@ def test_wiped_member_test_fails_without_vote_guard(mutate, tmp_path, monkeypatc
 
 
 def test_rule_catches_a_member_that_votes_at_its_first_contact(tmp_path, monkeypatch):
-    monkeypatch.setattr(rejoin.Rejoin, "finish_if_caught_up", lambda self, _: self._finish_rejoin())
+    monkeypatch.setattr(rejoin.Rejoin, "finish_if_caught_up", lambda self, _: self._finish_rejoin(0))
     with pytest.raises(AssertionError, match="votes without entries that it had"):
         test_wiped_member_votes_only_once_it_has_the_whole_log_again(tmp_path, monkeypatch)
 
