@@ -46,7 +46,14 @@ def describe_host_warnings(endpoints: Endpoints) -> list[str]:
 
 
 def describe_clock_warnings(snapshot: Snapshot) -> list[str]:
-    """Return a line for each group whose clock differs from the majority's."""
+    """Return a line for each group whose clock differs from the majority's, or one line if there is no majority."""
+    statuses = (snapshot.status(group, "conductor") for group in snapshot.endpoints.groups)
+    disagreement_s = max((each.clock_disagreement_s for each in statuses if each is not None), default=0.0)
+    if disagreement_s > CLOCK_WARNING_S:
+        return [
+            f"WARNING: the groups' clocks differ by {disagreement_s:.1f} s, and no majority shows which is wrong; "
+            "synchronize all of them with chrony or systemd-timesyncd"
+        ]
     lines = []
     for group in snapshot.endpoints.groups:
         status = snapshot.status(group, "conductor")

@@ -5,7 +5,10 @@ clocks can therefore neither advance it nor hold it back. With a voter missing, 
 block from the future cannot be undone.
 
 A peer's reading is kept relative to this member's monotonic clock. A jump of this member's own clock thus shows at
-once, and the reading of a lost member stays usable.
+once. The reading of a lost member stays usable until it first differs from the quorum's time, so it can confirm that
+time, but cannot side with a clock that goes wrong later.
+
+If no majority agrees, as with two voters whose clocks differ, it is unknown which clock is wrong.
 """
 
 from __future__ import annotations
@@ -20,6 +23,8 @@ OFFSET_S_MAX: Final = 3.0
 EXCHANGE_INTERVAL_S: Final = 0.5
 ROUND_TRIP_S_MAX: Final = 1.0
 """Slower responses are ignored, because a reading is only exact to half of its round trip."""
+READING_AGE_S_MAX: Final = EXCHANGE_INTERVAL_S + ROUND_TRIP_S_MAX
+"""A member whose last reading is older counts as lost, even if its link is open."""
 
 
 class ClockTimes(NamedTuple):
@@ -32,6 +37,10 @@ class ClockTimes(NamedTuple):
     def minus(self, seconds: float) -> ClockTimes:
         """Return both values less `seconds`."""
         return ClockTimes(self.wall - seconds, self.schedule - seconds)
+
+    def ahead_of(self, other: ClockTimes) -> ClockTimes:
+        """Return both values less those of `other`."""
+        return ClockTimes(self.wall - other.wall, self.schedule - other.schedule)
 
     @property
     def largest(self) -> float:
@@ -46,6 +55,7 @@ class PeerClocks:
         self._read_clocks = read_clocks
         self._monotonic = monotonic
         self._readings: dict[str, ClockTimes] = {}  # by member, each less this member's monotonic time
+        self._read_at: dict[str, float] = {}
         self._requested_at = float("-inf")
         self._own_wall_s = 0.0  # at that time, and less the monotonic time
 
@@ -73,20 +83,45 @@ class PeerClocks:
         if 0 <= round_trip_s <= ROUND_TRIP_S_MAX:
             read_at = response["sent_at"] + round_trip_s / 2
             self._readings[member] = ClockTimes(response["wall"], response["schedule"]).minus(read_at)
+            self._read_at[member] = read_at
+
+    def drop_wrong_readings(self, own_name: str, voters: Collection[str], connected: Collection[str]) -> None:
+        """Drop the readings of lost members, except those that agree with the quorum's time."""
+        oldest = self._monotonic() - READING_AGE_S_MAX
+        if lost := [name for name in self._readings if name not in connected or self._read_at[name] < oldest]:
+            bounds = self._majority_bounds(own_name, self._own_reading(), voters)
+            for name in lost:
+                if bounds is None or abs(self._readings[name].ahead_of(bounds[0]).largest) > OFFSET_S_MAX:
+                    del self._readings[name], self._read_at[name]
 
     def spread_s(self, voters: Collection[str]) -> float:
         """Return the largest difference between the wall clocks of this member and the voters."""
         peers = (reading.wall for name, reading in self._readings.copy().items() if name in voters)
-        walls = [self._read_clocks().wall - self._monotonic(), *peers]
+        walls = [self._own_reading().wall, *peers]
         return max(walls) - min(walls)
 
     def offsets(self, own_name: str, voters: Collection[str]) -> ClockTimes | None:
         """Return how far this member's clocks are ahead of the quorum's, or None until a quorum's are known."""
-        own = self._read_clocks().minus(self._monotonic())
+        own = self._own_reading()
+        bounds = self._majority_bounds(own_name, own, voters)
+        return None if bounds is None else own.ahead_of(bounds[0])
+
+    def disagreement_s(self, own_name: str, voters: Collection[str]) -> float:
+        """Return how much later than the quorum's time the true time may be, because no majority rules that out."""
+        bounds = self._majority_bounds(own_name, self._own_reading(), voters)
+        return 0.0 if bounds is None else bounds[1].ahead_of(bounds[0]).largest
+
+    def _own_reading(self) -> ClockTimes:
+        return self._read_clocks().minus(self._monotonic())
+
+    def _majority_bounds(
+        self, own_name: str, own: ClockTimes, voters: Collection[str]
+    ) -> tuple[ClockTimes, ClockTimes] | None:
+        """Return the latest time that a majority has reached, and the earliest that a majority has not passed."""
         readings = {**self._readings, own_name: own}
         known = [readings[name] for name in voters if name in readings]
         quorum = len(voters) // 2 + 1
         if len(known) < quorum:
             return None
-        wall, schedule = (sorted(times)[-quorum] for times in zip(*known, strict=True))
-        return ClockTimes(own.wall - wall, own.schedule - schedule)
+        walls, schedules = map(sorted, zip(*known, strict=True))
+        return ClockTimes(walls[-quorum], schedules[-quorum]), ClockTimes(walls[quorum - 1], schedules[quorum - 1])

@@ -305,6 +305,11 @@ class RaftNode:
         consensus = self._consensus
         return None if consensus is None else consensus.clocks.offsets(self.node_id, consensus.membership.voters)
 
+    def clock_disagreement_s(self) -> float:
+        """Return the difference between the voters' clocks that no majority decides."""
+        consensus = self._consensus
+        return 0.0 if consensus is None else consensus.clocks.disagreement_s(self.node_id, consensus.membership.voters)
+
     def clock_spread_s(self) -> float:
         """Return the largest difference between two voters' wall clocks."""
         return 0.0 if self._consensus is None else self._consensus.clocks.spread_s(self._membership.voters)

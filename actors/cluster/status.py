@@ -80,6 +80,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     sealed: int | None = None
     rewind_count: int | None = None
     clock_ahead_s: float = 0.0  # of the majority's time
+    clock_disagreement_s: float = 0.0  # that no majority decides
     forks: str = ""
     problems: list[str] = []
     last_failover: Failover | None = None

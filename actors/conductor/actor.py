@@ -33,7 +33,7 @@ from flashblocks.actors.conductor.op_node_repair import OpNodeRepair
 from flashblocks.actors.conductor.peer_client import PeerClient, admit_peers
 from flashblocks.actors.conductor.peers import QUERY_S_MAX as PEER_S_MAX
 from flashblocks.actors.conductor.peers import PeerPoller
-from flashblocks.actors.conductor.problems import RefusedCallers, describe_group
+from flashblocks.actors.conductor.problems import RefusedCallers, describe_group, describe_voters
 from flashblocks.actors.conductor.protocol_limit import ProtocolLimit
 from flashblocks.actors.conductor.raft_supervisor import RaftSupervisor
 from flashblocks.actors.conductor.rewind_check import OLDEST_METHOD, RewindCheck
@@ -411,6 +411,7 @@ class Conductor:
             "sealed": state.head_number,
             "rewind_count": state.rewind_count,
             "clock_ahead_s": self.clock.offset_s(),
+            "clock_disagreement_s": self.raft.clock_disagreement_s(),
             "forks": core.fork_schedule,
             "rollup_boost": core.health.rollup_boost_status,
             "published": self.stream.published_count,
@@ -426,7 +427,9 @@ class Conductor:
     def _problems(self) -> list[str]:
         builder = None if self.builder_watch is None else self.builder_watch.problem
         group = describe_group(self.control.core, self.control.unhealthy_for_s, self.op_node_repair.failure, builder)
-        return [*self.neighbours.problems, *self._refused_callers.problems(), *group]
+        configured = {*self.settings.raft_peers, *self.settings.raft_joining_peers}
+        voters = describe_voters({each.id for each in self.raft.members() if each.voter}, configured, self.clock)
+        return [*self.neighbours.problems, *self._refused_callers.problems(), *voters, *group]
 
     def check(self) -> None:
         """Assert the invariants that hold between events."""

@@ -27,13 +27,22 @@ class ClockGuard:
         self._block_time_s = block_time_s
 
     def offset_s(self) -> float | None:
-        """Return how far this host's clock is ahead of the quorum's time, or None until that is known."""
-        offsets = self._raft.clock_offsets()
-        return None if offsets is None else offsets.largest
+        """Return how far this host's clock is ahead of the quorum's time, or None until that is known.
+
+        If no majority agrees, each side reports its offset from the other, because either may be the wrong one.
+        """
+        if (offsets := self._raft.clock_offsets()) is None:
+            return None
+        return max(offsets.largest, offsets.largest - self._raft.clock_disagreement_s(), key=abs)
 
     def is_wrong(self) -> bool:
-        """Return whether this host's clock is too far off for its group to lead."""
-        return abs(self.offset_s() or 0.0) > OFFSET_S_MAX
+        """Return whether this host's clock is too far from the quorum's time for its group to lead."""
+        offsets = self._raft.clock_offsets()
+        return offsets is not None and abs(offsets.largest) > OFFSET_S_MAX
+
+    def lacks_majority(self) -> bool:
+        """Return whether the clocks differ by more than a leader's may, and no majority shows which are wrong."""
+        return self._raft.clock_disagreement_s() > OFFSET_S_MAX
 
     def quorum_time(self) -> float:
         """Return the time by which a quorum schedules blocks, or this host's until that is known."""

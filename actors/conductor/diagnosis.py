@@ -102,6 +102,8 @@ class Diagnosis:
                 return CONDUCTOR, "starved of CPU"
             case UnhealthyReason.WRONG_CLOCK:
                 return CONDUCTOR, "wrong clock"
+            case UnhealthyReason.CLOCKS_DISAGREE:
+                return CONDUCTOR, "clocks disagree"
             case UnhealthyReason.NO_PROGRESS | UnhealthyReason.CHAIN_STALLED:
                 return self._stall()
             case UnhealthyReason.NONE:

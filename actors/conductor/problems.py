@@ -1,4 +1,4 @@
-"""The entries of a conductor's `problems` that concern its group's state and its callers, not the configuration."""
+"""The entries of a conductor's `problems` that concern its group's state, the voters and its callers."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from functools import wraps
 from typing import Any, Final
 
 from flashblocks.actors.component.switches import MINER_METHODS
+from flashblocks.actors.conductor.clock_guard import ClockGuard
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.operator_methods import FOR_OPERATORS
 from flashblocks.actors.links.jsonrpc.server import Method
@@ -50,6 +51,20 @@ def describe_group(core: ConductorCore, unhealthy_s: float, repair_failure: str,
         if strategy.execution_mode in ("", "enabled"):
             cause = "it prefers the fallback EL's blocks, as it does in dry_run or with --block-selection-policy"
         yield f"only sealed blocks are published from rollup-boost, because {cause}"
+
+
+def describe_voters(voters: set[str], configured: set[str], clock: ClockGuard) -> Iterator[str]:
+    """Yield a sentence if the voters' clocks have no majority, and one if the configured peers are no majority."""
+    if clock.lacks_majority():
+        yield (
+            "the voters' clocks differ, and no majority shows which is wrong; the chain waits for the earlier clock, "
+            "so check the time on every sequencer host"
+        )
+    if 2 * len(voters & configured) <= len(voters):
+        yield (
+            f"add {', '.join(sorted(voters - configured))} to --raft-peers; with an empty disk, this conductor could "
+            "otherwise start a second cluster"
+        )
 
 
 def _describe_lag(core: ConductorCore, repair_failure: str) -> str:

@@ -74,6 +74,7 @@ class StateSelector:
             stall_s=raft.stall_s,
             starved_alone=raft.is_starved_alone,
             clock_wrong=clock_wrong,
+            clocks_disagree=clock_wrong and self._clock.lacks_majority(),
             overridden=self.override_active,
             standalone_chain=None if standalone is None else standalone.chain,
         )

@@ -41,7 +41,7 @@ TRANSFER_RETRY_S: Final = 0.25
 RETRY_S_FIRST: Final = 0.05
 RETRY_S_MAX: Final = 2.0
 """Maximum retry delay. op-conductor picks 0 to 2 s at random; here the delay doubles up to the same limit."""
-MINORITY_REASONS: Final = (UnhealthyReason.OTHER_FORKS, UnhealthyReason.WRONG_CLOCK)
+MINORITY_REASONS: Final = (UnhealthyReason.OTHER_FORKS, UnhealthyReason.WRONG_CLOCK, UnhealthyReason.CLOCKS_DISAGREE)
 """A group that disagrees with the majority in this way does not sequence, even if no other group can."""
 
 

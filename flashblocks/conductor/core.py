@@ -573,7 +573,9 @@ class ConductorCore:
 
     def _evaluate_health(self, now: float) -> Health:
         health = self.health.evaluate(now)
-        if self.context.raft_status.clock_wrong:
+        if self.context.raft_status.clocks_disagree:
+            reason = UnhealthyReason.CLOCKS_DISAGREE
+        elif self.context.raft_status.clock_wrong:
             reason = UnhealthyReason.WRONG_CLOCK
         elif self.context.peers.majority_disagrees_with(self.fork_schedule):
             # After a fork that it schedules differently, no peer would accept its blocks.

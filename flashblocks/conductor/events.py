@@ -39,6 +39,8 @@ class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Whether other voters have no such stall."""
     clock_wrong: bool = False
     """Whether this node's clock is too far from the quorum's time for it to lead."""
+    clocks_disagree: bool = False
+    """Whether no majority of the clocks agrees, so that this one may be right despite `clock_wrong`."""
     overridden: bool = False
     """Whether this node leads without a quorum under an operator override."""
     standalone_chain: StandaloneChain | None = None

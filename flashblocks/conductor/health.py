@@ -32,6 +32,7 @@ class UnhealthyReason(Enum):
     NO_PROGRESS = "sequencer is not healthy: it leads and publishes nothing"
     OTHER_FORKS = "sequencer is not healthy: a majority has other fork times"
     WRONG_CLOCK = "sequencer is not healthy: its clock differs from the majority's"
+    CLOCKS_DISAGREE = "sequencer is not healthy: the clocks differ, and no majority shows which is wrong"
     DISK_SLOW = "sequencer is not healthy: its disk is slow"
     STARVED = "sequencer is not healthy: it is starved of CPU"
     ROLLUP_BOOST_DOWN = "cannot connect to rollup boost endpoint"
@@ -64,6 +65,7 @@ READINESS_BY_REASON: Final = {
     UnhealthyReason.NO_PROGRESS: Readiness.BEHIND,
     UnhealthyReason.OTHER_FORKS: Readiness.UNABLE,
     UnhealthyReason.WRONG_CLOCK: Readiness.UNABLE,
+    UnhealthyReason.CLOCKS_DISAGREE: Readiness.UNABLE,
     UnhealthyReason.DISK_SLOW: Readiness.WITHOUT_BUILDER,
     UnhealthyReason.STARVED: Readiness.WITHOUT_BUILDER,
     UnhealthyReason.ROLLUP_BOOST_DOWN: Readiness.UNABLE,

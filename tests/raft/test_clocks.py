@@ -76,6 +76,39 @@ def test_own_jump_shows_at_once_and_lost_members_still_count():
     assert members.offset_s("a") == -300
 
 
+@pytest.mark.parametrize(("connected", "silent_s"), [("c", 0.0), ("bc", 2.0)], ids=["closed", "silent"])
+def test_lost_members_wrong_clock_does_not_side_with_a_later_error(connected, silent_s):
+    members = Members(0, 300, 0)
+    members.exchange("a", "b")
+    members.now += silent_s
+    members.exchange("a", "c")
+    members.clocks["a"].drop_wrong_readings("a", "abc", connected)
+    members.errors_s["a"] = 300
+    assert members.offset_s("a") == 300
+
+
+def test_lost_members_clock_counts_only_until_the_others_have_left_it():
+    members = Members(300, 300, 300)
+    members.exchange("a", "b")
+    offsets_s = []
+    for name, error_s in (("a", 0), ("c", 0), ("a", 300)):
+        members.errors_s[name] = error_s
+        members.exchange("a", "c")
+        members.clocks["a"].drop_wrong_readings("a", "abc", "c")
+        offsets_s.append(members.offset_s("a"))
+    assert offsets_s == [-300, 0, 300]
+
+
+@pytest.mark.parametrize(
+    ("errors_s", "known", "expected_s"),
+    [((0, -9), "b", 9), ((0, 9, 0), "bc", 0), ((0, 9, 0), "b", 9), ((9, 0, 0, 0), "bcd", 0), ((9, 9, 0, 0), "bcd", 9)],
+)
+def test_disagreement_is_what_no_majority_decides(errors_s, known, expected_s):
+    members = Members(*errors_s)
+    members.exchange("a", known)
+    assert round(members.clocks["a"].disagreement_s("a", members.errors_s), 3) == expected_s
+
+
 def test_schedule_that_has_yet_to_follow_a_corrected_clock_counts():
     members = Members(0, 0, 0)
     members.slews_s["a"] = -8

@@ -43,6 +43,16 @@ def test_wrong_clock_costs_its_group_the_leadership_and_is_named(tmp_path, monke
             set_clock(tmp_path, wrong["actors"].values(), 0)
 
 
+def test_two_groups_with_different_clocks_are_both_named(tmp_path, monkeypatch):
+    monkeypatch.setenv(FAULT_POINTS_VARIABLE, str(tmp_path))
+    with cluster(tmp_path / "data", "--groups", 2, "--proxies", 1):
+        _, status = wait_for_status(lambda status: status["advancing"])
+        set_clock(tmp_path, status["groups"][1]["actors"].values(), -300)
+        _, status = wait_for_status(lambda status: str(status).count("the voters' clocks differ") >= 2)
+        assert "the groups' clocks differ by" in str(status["warnings"])
+        assert "the majority's" not in str(status) and "wrong_clock" not in str(status)
+
+
 @pytest.mark.parametrize("part", ["sequencer-0/conductor/raft", "ingress-0/ingress"])
 def test_directory_of_another_chain_from_the_same_genesis_is_refused(tmp_path, part):
     first, second = tmp_path / "first", tmp_path / "second"

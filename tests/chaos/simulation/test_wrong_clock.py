@@ -8,6 +8,7 @@ import pytest
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.wallets import Wallets
 from flashblocks.conductor.health import UnhealthyReason
+from tests.chaos.simulation.scenario import Scenario
 
 SHAPE = ClusterShape(3, 1, 250, -70, 1.0, 0)
 NEVER_S = 1 << 40
@@ -63,6 +64,36 @@ def test_follower_with_a_wrong_clock_does_not_take_over(cluster, error_s, place)
     cluster.network.slots[f"{leader}/conductor"].kill()
     run_and_check_the_pace(cluster, 3.0, right)
     assert sequencers(cluster) == [right]
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_wrong_clock_of_a_lost_member_has_no_vote(fault):
+    with Scenario() as s:
+        leader, (lost, right) = s.leader, s.followers
+        s.cluster.skews[lost][0] += 300
+        s.wait(1.0)
+        s.act(fault, lost)
+        s.wait(2.0)
+        s.cluster.skews[leader][0] += 300
+        run_and_check_the_pace(s.cluster, 3.0, right)
+
+
+@pytest.mark.parametrize("error_s", [300, -300])
+@pytest.mark.parametrize("place", [0, 1], ids=["leader", "follower"])
+def test_two_groups_blame_neither_clock_and_follow_the_earlier_one(place, error_s):
+    with Scenario(2) as s:
+        wrong = [s.leader, *s.followers][place]
+        s.cluster.skews[wrong][0] += error_s
+        stepped_at = s.clock.now
+        s.wait(4.0)
+        assert s.head(wrong) == pytest.approx(s.clock.now if error_s > 0 else stepped_at, abs=1.1)
+        with s.clock.as_running_loop():
+            statuses = [s.conductor(group).status() for group in s.groups]
+        assert sorted(round(each["clock_ahead_s"]) for each in statuses) == [-300, 300]
+        for each in statuses:
+            assert each["health"] != "wrong_clock" and "no majority shows which is wrong" in each["problems"][0]
+        s.cluster.skews[wrong][0] -= error_s
+        run_and_check_the_pace(s.cluster, 5.0, wrong)
 
 
 def test_chain_follows_when_all_clocks_are_set_ahead(cluster):
