@@ -351,6 +351,7 @@ class Conductor:
 
     def _on_leader_loss(self, term: int, loss: LeaderLoss | None) -> None:
         self.trace.on_leader_loss(term, loss)
+        self.control.on_leader_loss(loss)
 
     def _on_raft_fault(self, fault: str) -> None:
         self.journal.on_fault(fault)

@@ -37,7 +37,7 @@ from flashblocks.conductor.operations import CONTROL_LOOP_TOKEN
 from flashblocks.conductor.outages import OutageDetector
 from flashblocks.conductor.proposals import to_payload
 from flashblocks.conductor.sealing_strategies import UpstreamStrategy
-from flashblocks.raft.leader_loss import Cause, LeaderLoss
+from flashblocks.raft.leader_loss import NO_HEARTBEAT, QUORUM_LOST, Cause, LeaderLoss
 from flashblocks.raft.node import LeadershipTransferred
 from flashblocks.replicated_state.commands import Accepted, ChainRewound, Claim, EpochClaimed, Rewind, StateChange
 from flashblocks.tracing.logs import Logger
@@ -321,7 +321,13 @@ class ControlLoop:
         """Dispatch gaining or losing Raft leadership."""
         self._log.info("leadership", leading=leading, term=term, epoch=self._raft.replicated_state.epoch)
         self._observe_leader()
-        self.dispatch(events.LeadershipChangedEvent(leading, leading and self._outages.is_recovering))
+        after_outage = self._outages.suspects_override(is_paused=self.core.control.paused or self.core.control.stopped)
+        self.dispatch(events.LeadershipChangedEvent(leading, leading and after_outage))
+
+    def on_leader_loss(self, loss: LeaderLoss | None) -> None:
+        """Record how a leadership has ended."""
+        if loss in (NO_HEARTBEAT, QUORUM_LOST):
+            self._outages.on_leader_silent(self._now())
 
     async def _propose(self, request: actions.ProposeAction) -> None:
         if request.frame is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 OUTAGE_S_MIN: Final = 1.0
-"""Longer than an election and than the interval between ticks, and shorter than an operator needs for an override."""
+"""Longer than an election and than the interval between ticks."""
 
 
 class OutageDetector:
@@ -14,6 +14,7 @@ class OutageDetector:
     def __init__(self) -> None:
         self.is_recovering = True
         """Whether the chain has yet to run normally since the last outage."""
+        self._may_be_partitioned = False
         self._had_leader_at = self._outage_at = float("-inf")
 
     def observe(self, now: float, *, has_leader: bool) -> None:
@@ -24,7 +25,19 @@ class OutageDetector:
         if has_leader:
             self._had_leader_at = now
 
+    def on_leader_silent(self, now: float) -> None:
+        """Record that the leadership has ended in a timeout, as it does in a network outage of any length."""
+        self._may_be_partitioned = True
+        self._outage_at = now
+
+    def suspects_override(self, *, is_paused: bool) -> bool:
+        """Return whether a new leader must look for a standalone peer.
+
+        A brief outage looks like a failover, which must not be delayed. A paused leader delays nothing.
+        """
+        return self.is_recovering or (is_paused and self._may_be_partitioned)
+
     def on_commit(self, now: float) -> None:
         """Record a commit. The first ones after an outage prove nothing, because their entries may predate it."""
         if now - self._outage_at > OUTAGE_S_MIN:
-            self.is_recovering = False
+            self.is_recovering = self._may_be_partitioned = False

@@ -22,6 +22,8 @@ from flashblocks.replicated_state.commands import (
     BlockSealed,
     ChainRewound,
     FlashblockAppended,
+    Rejected,
+    RejectionReason,
     Rewind,
     StateChange,
 )
@@ -29,7 +31,7 @@ from flashblocks.replicated_state.standalone import StandaloneChain
 
 RETRY_S: Final = 0.2
 REFUSED_S_MAX: Final = 15.0
-"""How much time all failed attempts may take together. Successful commits do not count, however many there are."""
+"""How long attempts may fail without any progress, and how long blocks from the future are awaited in total."""
 CONFLICT_REASON: Final = "the blocks of a leader override are committed in place of the quorum's last entries"
 REFUSED_REASON: Final = "the quorum did not accept the later blocks of a leader override"
 
@@ -55,6 +57,7 @@ class QuorumRejoin:
         self._attempt_at: float | None = None
         self._refused_s = 0.0
         self._counted_until = 0.0
+        self._has_future_blocks = False
 
     @property
     def _standalone(self) -> StandaloneChain:
@@ -69,6 +72,8 @@ class QuorumRejoin:
             self._counted_until = self._context.now
             if isinstance(change, ChainRewound):
                 self._conflict_number = None
+            elif not self._has_future_blocks:
+                self._refused_s = 0.0  # an overloaded quorum commits proposals that have timed out
             return True
         if standalone.is_consistent_with(change):
             return True
@@ -109,6 +114,8 @@ class QuorumRejoin:
 
     def on_result(self, event: AdoptionEvent) -> RejoinResult:
         """Continue after an event that it `awaits`."""
+        if isinstance(event, ProposalResultEvent) and isinstance(event.outcome, Rejected):
+            self._has_future_blocks |= event.outcome.reason is RejectionReason.WRONG_CLOCK
         if not self._rewind.complete(event.request):
             return self._on_adopted(self._adopter.on_result(event))
         assert isinstance(event, ProposalResultEvent)

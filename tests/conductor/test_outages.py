@@ -35,6 +35,16 @@ def test_outage_lasts_until_the_chain_runs_normally(ticks, is_recovering):
     assert detector.is_recovering == is_recovering
 
 
+def test_only_a_paused_leader_suspects_an_override_after_a_brief_timeout():
+    detector = OutageDetector()
+    detector.on_commit(0.0)
+    detector.on_leader_silent(1.0)
+    detector.on_commit(1.5)
+    assert detector.suspects_override(is_paused=True) and not detector.suspects_override(is_paused=False)
+    detector.on_commit(2.5)
+    assert not detector.suspects_override(is_paused=True)
+
+
 class NewLeader:
     """A leader that is elected at time 0, in epoch 3. Its one peer did not respond to the last query."""
 

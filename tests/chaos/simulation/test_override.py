@@ -7,7 +7,7 @@ import pytest
 from flashblocks.chaos.history import GapAnnounced, PendingRead
 from flashblocks.conductor.override import OverrideState
 from flashblocks.conductor.rejoin import CONFLICT_REASON, REFUSED_REASON, REFUSED_S_MAX
-from flashblocks.replicated_state.commands import Append, Claim, Rejected, RejectionReason, Rewind
+from flashblocks.replicated_state.commands import Append, Claim, Rejected, RejectionReason, Rewind, UnknownOutcome
 from flashblocks.wire.hexadecimal import data, quantity
 from tests.chaos.simulation.scenario import Scenario, require
 
@@ -79,6 +79,22 @@ def test_blocks_survive_the_end_of_a_network_outage(groups, seed, is_paused):
         leader = s.leader
         cut_all_links(s, s.followers if is_paused else ())
         lead_alone(s, leader, 4.0 + 0.3 * seed)
+        s.reconnect()
+        assert_adopted(s, leader)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_flashblocks_survive_an_outage_that_paused_peers_take_for_a_failover(seed):
+    with Scenario(3, seed) as s:
+        leader, others = s.leader, s.followers
+        s.isolate(*s.groups)
+        call_all(s, others, "conductor_pause")
+        s.wait(0.55)
+        s.call(leader, "conductor_overrideLeader", True)
+        s.wait(0.3)
+        require(s.conductor(leader).state_selector.override_active, "the override is active")
+        restore(s, permutations(others))
+        s.wait(1.5)
         s.reconnect()
         assert_adopted(s, leader)
 
@@ -222,6 +238,23 @@ def test_any_lasting_refusal_ends_in_a_rewind():
         assert [(each.number, each.reason) for each in state_of(s, leader).rewinds] == [(number - 1, REFUSED_REASON)]
         assert_chain_continues(s, leader)
         assert s.finish().keys() <= {"stalled"}, "the stream pauses during the wait"
+
+
+def test_proposals_that_time_out_but_are_committed_do_not_count_as_refusals(monkeypatch):
+    monkeypatch.setattr("flashblocks.conductor.rejoin.REFUSED_S_MAX", 1.0)
+    with Scenario() as s:
+        leader, others = override_the_leader_of_dead_peers(s)
+        conductor = s.conductor(leader)
+        accept = conductor.raft.propose
+
+        async def time_out(command, timeout_s):
+            outcome = await accept(command, timeout_s)
+            is_adopted = conductor.control.core.override.state is OverrideState.REJOINING
+            return UnknownOutcome("timeout") if is_adopted and not outcome.duplicate else outcome
+
+        conductor.raft.propose = time_out
+        s.act("start", *others)
+        assert_adopted(s, leader)
 
 
 def test_blocks_survive_a_restart_of_the_standalone_conductor():
