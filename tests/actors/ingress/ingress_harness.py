@@ -118,7 +118,7 @@ class IngressHarness:
         await asyncio.sleep(CONNECT_S)
 
     async def block_hash(self) -> bytes:
-        return to_bytes((await self.pools[0].component.block("latest", False))["hash"])
+        return to_bytes((await self.pools[0].component.block(hex(len(self.blocks) - 1), False))["hash"])
 
     async def _publish(self, frame: Frame) -> None:
         self.stream.publish(frame)

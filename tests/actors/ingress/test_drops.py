@@ -5,9 +5,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from flashblocks.actors.ingress.admission import FIRST_RESPONSE_S_MAX
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.errors import InvalidTransaction
+from flashblocks.execution.pool.validation import DROPPED_PREFIX
 from flashblocks.ingress.outbox import RESEND_AFTER_S
 from flashblocks.wire.hexadecimal import data
 from tests.actors.ingress.ingress_harness import DELIVERY_S, IngressHarness, hash_of, transfer
@@ -124,3 +126,24 @@ async def test_sealed_chain_decides_when_the_pools_call_a_nonce_used(
     harness.serve("eth_getTransactionReceipt", receipt)
     await asyncio.sleep(RESEND_AFTER_S + 1)
     assert (await harness.queued(), list(harness.reported_drops.values())) == (queued, reasons)
+
+
+@on_virtual_clock
+async def test_one_pools_report_of_an_unincludable_transaction_is_passed_on_at_once(world, tmp_path):
+    harness = await IngressHarness.start(world, tmp_path)
+    await harness.send(0)
+    pool = harness.pools[0]
+    pool.process.run_inside(pool.component.forwarding.notify_dropped, hash_of(0), DROPPED_PREFIX + "too slow")
+    await asyncio.sleep(DELIVERY_S)
+    assert "too slow" in harness.reported_drops[hash_of(0)]
+    assert harness.pooled() == [[], []]
+
+
+@on_virtual_clock
+async def test_senders_get_the_only_responding_pools_rejection_at_the_deadline(world, tmp_path):
+    harness = await IngressHarness.start(world, tmp_path)
+    harness.pools[0].kill()
+    harness.pools[1].component.pool.add = Mock(side_effect=InvalidTransaction("invalid"))
+    async with asyncio.timeout(FIRST_RESPONSE_S_MAX + 0.5):
+        assert await harness.forward(0, 1) == ["invalid", "invalid"]
+    assert await harness.queued() == []

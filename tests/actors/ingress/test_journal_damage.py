@@ -115,3 +115,13 @@ async def test_ingress_restores_lost_transactions_from_the_pools(world: World, t
     await asyncio.sleep(CONNECT_S)
     assert sorted(await restored_by(ingress, pool)) == sorted(raws)
     assert ingress.component._journal.damage is None
+
+
+async def test_journal_that_has_lost_its_synced_tail_is_usable_again_after_a_compaction(tmp_path):
+    _, versions = await write_history(tmp_path, random.Random(0))
+    os.truncate(tmp_path / JOURNAL_FILE, len(versions[-2][JOURNAL_FILE]))
+    with closing(OutboxJournal(tmp_path)) as journal:
+        found = journal.load()
+        assert journal.damage is not None and journal.needs_compaction()
+        journal.compact(found)
+        assert not journal.needs_compaction()

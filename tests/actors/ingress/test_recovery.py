@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from contextlib import closing
 from unittest.mock import Mock
 
 import pytest
@@ -10,12 +11,14 @@ from msgspec.structs import replace
 from flashblocks.actors.ingress import journal
 from flashblocks.actors.ingress.actor import SYNC_INTERVAL_S
 from flashblocks.actors.ingress.chain_tracker import BLOCK_POLL_S
+from flashblocks.actors.ingress.sealed_journal import SealedJournal
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.ingress.outbox import RESEND_AFTER_S
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE
-from tests.actors.ingress.ingress_harness import IngressHarness, hash_of, transfer
-from tests.actors.ingress.simulated import CONNECT_S, client_of, spawn_ingress, spawn_pools, url_of
+from tests.actors.ingress.ingress_harness import DELIVERY_S, IngressHarness, hash_of, transfer
+from tests.actors.ingress.simulated import CONNECT_S, announce_builder, client_of, spawn_ingress, spawn_pools, url_of
 from tests.power_loss import power_loss_at_exit
 from tests.virtual_clock import on_virtual_clock
 
@@ -169,3 +172,71 @@ async def test_next_nonce_is_not_reported_before_the_callers_revert_has_arrived(
     assert await harness.call("ingress_nextNonce", data(bytes(20)), "0x0", "0x0") == "0x0"
     with pytest.raises(RpcRejected, match=EARLIER_ERA_MESSAGE):
         await harness.call("ingress_nextNonce", data(bytes(20)), "0x0", "0x1")
+
+
+@on_virtual_clock
+async def test_rewound_transactions_leave_the_sealed_journal(world, tmp_path):
+    harness = await IngressHarness.start(world, tmp_path)
+    await harness.send(0, 1, 2)
+    await harness.seal(0, 1)
+    await harness.seal(2)
+    await harness.rewind(1)
+    with closing(SealedJournal(tmp_path / "data/sealed")) as sealed:
+        assert [(number, data(raw)) for number, raw, _ in sealed.load()] == [(1, transfer(0)), (1, transfer(1))]
+
+
+@on_virtual_clock
+async def test_transactions_of_a_killed_builder_reach_the_other_pool_at_once(world, tmp_path):
+    harness = await IngressHarness.start(world, tmp_path)
+    builder, other = harness.pools
+    await announce_builder(builder)
+    await harness.send(0, 1)
+    assert harness.pooled() == [[0, 1], []]
+    builder.kill()
+    await asyncio.sleep(5 * DELIVERY_S)
+    assert all(hash_of(nonce) in other.component.pool for nonce in (0, 1))
+
+
+@on_virtual_clock
+async def test_transaction_that_is_accepted_while_all_pools_are_down_reaches_them_later(world, tmp_path):
+    harness = await IngressHarness.start(world, tmp_path)
+    for pool in harness.pools:
+        pool.kill()
+    await harness.send(0)
+    for pool in harness.pools:
+        pool.start()
+    await asyncio.sleep(CONNECT_S)
+    assert harness.pooled() == [[0], [0]]
+
+
+@on_virtual_clock
+async def test_replaced_transaction_in_a_pool_does_not_displace_its_replacement(world, tmp_path):
+    harness = await IngressHarness.start(world, tmp_path)
+    replacement = transfer(0, maxFeePerGas=2 * 10**9, maxPriorityFeePerGas=2_000)
+    await harness.call("eth_sendRawTransaction", replacement)
+    harness.serve("admin_exportTxpool", {"transactions": [transfer(0)]})
+    await harness.restart()
+    assert await harness.call("admin_queuedTransactions") == [replacement]
+
+
+@on_virtual_clock
+async def test_clients_on_a_discarded_block_neither_seal_a_transaction_nor_use_up_a_nonce(world, tmp_path):
+    async def next_nonce(address, block):
+        return "0x2" if block == "latest" else "0x0"
+
+    harness = await IngressHarness.start(world, tmp_path)
+    await harness.send(0)
+    await harness.seal()
+    await harness.seal(0)
+    discarded = list(harness.blocks)
+    await harness.empty_pools()
+    for pool in harness.pools:
+        pool.component.blocks = discarded
+        pool.component.server.methods["eth_getTransactionCount"] = next_nonce
+        pool.component.pool.add = Mock(side_effect=InvalidTransaction("nonce too low"))
+    harness.serve("eth_getTransactionReceipt", {"blockNumber": "0x2"})
+    await harness.rewind(1)
+    await asyncio.sleep(2 * BLOCK_POLL_S)
+    with pytest.raises(RpcRejected, match=EARLIER_ERA_MESSAGE):
+        await harness.send(1)
+    assert await harness.queued() == [0]

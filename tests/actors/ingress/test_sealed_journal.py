@@ -80,3 +80,14 @@ def test_size_in_bytes_is_bounded_too(tmp_path, monkeypatch):
         for number in range(3):
             journal.add([record(number)])
     assert load(tmp_path) == [record(1), record(2)]
+
+
+@pytest.mark.parametrize("name", ["a", "b"])
+async def test_damage_in_either_file_calls_for_a_replacement(tmp_path, name):
+    with closing(SealedJournal(tmp_path)) as journal:
+        journal.replace([record(1)])
+        journal.add([record(2)])
+        await journal.sync()
+    (tmp_path / name / JOURNAL_FILE).write_bytes(b"")
+    with closing(SealedJournal(tmp_path)) as journal:
+        assert (len(journal.load()), journal.has_holes) == (1, True)
