@@ -76,7 +76,8 @@ class RewindIndex:
     def explains_regress(self, before: PendingRead, after: PendingRead) -> bool:
         """Return whether a rewind may have discarded the earlier read's block before the later read."""
         rewinds = self.discarding(before, before.number or before.latest)
-        return any(each.at <= after.at + NOTIFY_DELAY_S_MAX for each in rewinds)
+        lead_s = NOTIFY_DELAY_S_MAX if after.rewind_epoch is None else 0.0  # the history has the node's own notice
+        return any(each.at <= after.at + lead_s for each in rewinds)
 
     def explains_invalidation(self, event: PreconfirmationInvalidated) -> bool:
         """Return whether a rewind discarded the block at about that time."""

@@ -18,7 +18,13 @@ from typing import Final
 import msgspec
 
 from flashblocks.chaos.history import write
-from flashblocks.chaos.simulation.cluster import CRASH, SimulatedCluster, SimulationOptions, SimulationRun
+from flashblocks.chaos.simulation.cluster import (
+    CRASH,
+    LIVENESS_RULES,
+    SimulatedCluster,
+    SimulationOptions,
+    SimulationRun,
+)
 from flashblocks.chaos.simulation.mutants import MUTANTS
 from flashblocks.chaos.simulation.schedule import KINDS, UPSTREAM_KINDS
 from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
@@ -60,6 +66,7 @@ class SeedOutcome(msgspec.Struct, frozen=True):
     simulated_s: float
     cpu_s: float
     crash: str = ""
+    expected_failures: tuple[str, ...] = ()
 
 
 class Summary(msgspec.Struct, frozen=True):
@@ -75,6 +82,10 @@ class Summary(msgspec.Struct, frozen=True):
     wall_s: float
     seeds_per_cpu_minute: float
     mutant: str
+    failed_safety: list[int]
+    failed_liveness: list[int]
+    expected_failures: list[int]
+    """The seeds in which a known defect broke a liveness rule. That alone does not make a seed fail."""
 
 
 class Selection(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,6 +96,8 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
 
     def options_for(self, seed: int) -> SimulationOptions:
         """Return the options with which `seed` is simulated."""
+        if self.mutant and MUTANTS[self.mutant].options == SimulationOptions():  # the default seeds must expose it
+            return Selection(kinds=self.kinds).options_for(seed)
         options = self._options_in_one_region(seed)
         if self.mutant or seed % REGIONS_PERIOD != REGIONS_PERIOD - 1:
             return options
@@ -160,7 +173,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--mutant",
         choices=sorted(MUTANTS),
         default="",
-        help="simulate a system with this safety defect, which the checker must catch (default: no defect)",
+        help="simulate a system with this defect, which the checker must catch (default: no defect)",
     )
     parser.add_argument(
         "--execution", choices=EXECUTION_CHOICES, help="no effect; accepted for earlier scripts (default: none)"
@@ -196,6 +209,8 @@ def run_seeds(seeds: Sequence[int], selection: Selection, jobs: int = 1) -> Summ
         outcomes.append(outcome)
         if not outcome.passed:
             _print_progress(f"seed {outcome.seed}: {', '.join(outcome.rules)}{outcome.crash and ': ' + outcome.crash}")
+        for text in outcome.expected_failures[:1]:
+            _print_progress(f"seed {outcome.seed}: {text}")
         if time.monotonic() - reported_at > PROGRESS_S:
             reported_at = time.monotonic()
             _print_progress(
@@ -217,6 +232,9 @@ def _summarize(outcomes: Sequence[SeedOutcome], selection: Selection, wall_s: fl
         wall_s=round(wall_s, 2),
         seeds_per_cpu_minute=round(60 * len(outcomes) / cpu_s) if cpu_s else 0,
         mutant=selection.mutant,
+        failed_safety=sorted(each.seed for each in outcomes if set(each.rules).difference(LIVENESS_RULES)),
+        failed_liveness=sorted(each.seed for each in outcomes if set(each.rules).intersection(LIVENESS_RULES)),
+        expected_failures=sorted(each.seed for each in outcomes if each.expected_failures),
     )
 
 
@@ -241,7 +259,12 @@ def run_seed(seed: int, selection: Selection) -> SeedOutcome:
 
 def _outcome_of(run: SimulationRun) -> SeedOutcome:
     rules = tuple(sorted({violation.rule for violation in run.report.violations}))
-    return SeedOutcome(run.seed, run.passed, rules, run.report.flashblocks, run.leaders, run.simulated_s, run.cpu_s)
+    figures = run.report.flashblocks, run.leaders, run.simulated_s, run.cpu_s
+    return SeedOutcome(run.seed, run.passed, rules, *figures, expected_failures=_expected_failures(run))
+
+
+def _expected_failures(run: SimulationRun) -> tuple[str, ...]:
+    return tuple(f"expected failure: {each.rule}: {each.text}" for each in run.expected_failures)
 
 
 def _replay_seed(seed: int, selection: Selection, history: Path | None, *, as_json: bool) -> int:
@@ -280,6 +303,9 @@ def format_run(run: SimulationRun) -> str:
         f"{'PASS' if run.passed else 'FAIL'}: {report.flashblocks} flashblocks, {report.blocks} blocks, "
         f"{report.transactions} transactions, {run.leaders} epochs; {run.simulated_s:.1f} s in {run.cpu_s:.3f} s",
     ]
+    if run.served_after_s is not None:
+        lines.append(f"  liveness phase: users were served after {run.served_after_s:.1f} s")
+    lines += [f"  {text}" for text in _expected_failures(run)]
     lines += [f"  {violation.rule}: {violation.text}" for violation in report.violations[:SHOWN_VIOLATIONS_MAX]]
     return "\n".join(lines)
 
@@ -293,7 +319,12 @@ def format_summary(summary: Summary, selection: Selection) -> str:
         f"{summary.cpu_s:.1f} s CPU time, {summary.wall_s:.1f} s wall time: "
         f"{summary.seeds_per_cpu_minute:.0f} seeds per CPU minute",
     ]
+    if summary.expected_failures:
+        lines.append(
+            f"seeds with an expected failure of liveness, from a known defect: {len(summary.expected_failures)}"
+        )
     if summary.failed:
+        lines.append(f"failed seeds: safety {len(summary.failed_safety)}, liveness {len(summary.failed_liveness)}")
         lines.append("rules: " + ", ".join(f"{rule} {count}" for rule, count in sorted(summary.rules.items())))
         arguments = f"--seed {summary.failed[0]}{selection.as_arguments()}"
         lines.append(f"to replay a failure: flashblocks drill simulate {arguments}")

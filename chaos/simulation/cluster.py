@@ -31,17 +31,19 @@ from flashblocks.chaos.simulation.components import (
     head_of,
 )
 from flashblocks.chaos.simulation.data_directory import DISK_OVERRIDES, DataDirectory
-from flashblocks.chaos.simulation.evaluation import evaluate
+from flashblocks.chaos.simulation.evaluation import STALLED, evaluate
 from flashblocks.chaos.simulation.execution import GENESIS_TIME_S, L1_BLOCK_S, ExecutionLayer, l1_view
-from flashblocks.chaos.simulation.fault_injector import FaultInjector
+from flashblocks.chaos.simulation.fault_budget import is_rejoining
+from flashblocks.chaos.simulation.fault_injector import POISON_BLOCK_HASH, FaultInjector
 from flashblocks.chaos.simulation.kernel import Override, Process, VirtualClock
+from flashblocks.chaos.simulation.known_failures import KnownFailures
 from flashblocks.chaos.simulation.limits import KEEP_BLOCKS, small_limits
+from flashblocks.chaos.simulation.liveness import NOT_SERVED, SERVICE_S_MAX, ServiceCheck, lasting_faults
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.observer import EDGE, StreamObserver
-from flashblocks.chaos.simulation.operations import is_rejoining
 from flashblocks.chaos.simulation.proxy import PUBLIC_PORT
 from flashblocks.chaos.simulation.raft_node import raft_overrides
-from flashblocks.chaos.simulation.raft_rules import RaftRules
+from flashblocks.chaos.simulation.raft_rules import LEADERSHIP_SPIN, RaftRules
 from flashblocks.chaos.simulation.resets import ResetAllowance
 from flashblocks.chaos.simulation.schedule import FaultPlan, random_schedule
 from flashblocks.chaos.simulation.upstream_boost import UpstreamRollupBoost
@@ -58,6 +60,8 @@ UPSTREAM_OP_NODE_SHARES: Final = (0.0, 0.5, 1.0)
 CRASH: Final = "crash"
 """The rule that a run breaks by ending with an exception, of a component or of the simulator."""
 NO_RECOVERY: Final = "no recovery"
+LIVENESS_RULES: Final = (NOT_SERVED, STALLED, NO_RECOVERY, LEADERSHIP_SPIN)
+"""Every other rule counts as a safety rule."""
 EARLY_BLOCK_S_MAX: Final = 4.1
 """How long before its slot a block may begin, as the manual states it, and the error of reading a peer's clock."""
 FORKS_SHARE: Final = 1 / 3
@@ -69,6 +73,7 @@ SENDING_AFTER_HEALING_S_MAX: Final = 5.0
 SETTLED_BLOCKS: Final = 2
 RUNS_PER_GC: Final = 32
 CHECK_PERIOD_S: Final = 0.5
+POLL_S: Final = 0.1
 
 
 _runs = itertools.count(1)
@@ -90,6 +95,8 @@ SHAPES: Final = (
     ClusterShape(3, 1, 200, -110, 6.0, 7),
     ClusterShape(3, 2, 200, -110, 5.0, 5),
     ClusterShape(5, 1, 250, -70, 4.0, 6),
+    ClusterShape(2, 1, 250, -70, 4.0, 5),
+    ClusterShape(4, 1, 250, -70, 4.0, 6),
 )
 
 
@@ -109,6 +116,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     kinds: tuple[str, ...] = faults.COMMON_KINDS
     shape: ClusterShape | None = None
     schedule: tuple[FaultPlan, ...] | None = None
+    """The faults in place of random ones. The run then has no liveness phase, and no failure is expected."""
     lasts_s: float | None = None
     """Duration of every fault, in seconds."""
     fork_s: int | None = None
@@ -145,6 +153,10 @@ class SimulationRun(msgspec.Struct, frozen=True, kw_only=True):
     events: int
     leaders: int
     options: SimulationOptions
+    expected_failures: tuple[Violation, ...] = ()
+    """The violations of liveness that a known defect explains. They are not in `report`."""
+    served_after_s: float | None = None
+    """How long the liveness phase took, if users were served."""
 
     @property
     def passed(self) -> bool:
@@ -178,6 +190,8 @@ class SimulatedCluster:
         reset_s = 0.0 if options.upstream is None else L1_BLOCK_S + options.upstream.reset_s + self.shape.block_s
         self._resets = ResetAllowance(reset_s, self.shape.block_s)
         self._rewind_epoch = 0
+        self._known_failures = KnownFailures(self.network, self.injector.in_progress.values())
+        self._served_after_s: float | None = None
         begin_s = STEADY_S + reset_s
         end_s = self.end_s = begin_s + self.shape.chaos_s
         """When `run` heals the cluster, unless a scheduled fault lasts longer."""
@@ -225,6 +239,7 @@ class SimulatedCluster:
         network = self.network
         parts = self._parts
         execution = self.execution
+        joining = [plan.group for plan in self.schedule if plan.kind == faults.GROW]
         fleet = Random(f"op-nodes {self.seed}")
         upstreams_share = fleet.choice(UPSTREAM_OP_NODE_SHARES)
         for name, dialect in zip(self.groups, itertools.cycle(self._options.upstream_boosts)):
@@ -244,6 +259,7 @@ class SimulatedCluster:
                 dialect,
                 self._options.rewindable,
                 execution.secret_path,
+                tuple(each for each in self.groups if each not in joining),
             )
             execution.add_clients(group)
             network.add(
@@ -264,6 +280,7 @@ class SimulatedCluster:
             self._raft_rules.forget(group.name)
         self._raft_rules.watch(conductor, partial(self.injector.on_voted, group.name))
         self.execution.commit_log.watch_conductor(conductor)
+        self.injector.override.watch(conductor)
         return conductor
 
     def _patched_factory(self, kind: str, make: Callable[[Process, Any], Any]) -> Callable[[Process, Any], Any]:
@@ -307,18 +324,27 @@ class SimulatedCluster:
     # Execution
 
     def run(self) -> SimulationRun:
-        """Run through steady state, faults and healing, then evaluate the history."""
+        """Run through steady state, faults, the liveness phase and healing, then evaluate the history."""
         started_at = time.process_time()
         with _gc_disabled(), closing(self), self.clock.as_running_loop():
             end_s = max([self.end_s, *(plan.at + plan.lasts_s for plan in self.schedule)]) + 0.2
             self._run_to(end_s)
+            violations = self._settle(lambda: not self.injector.override.is_running, "the override has not ended")
             self.injector.heal()
-            violations = [*self._wait_for_recovery(end_s), *self.execution.violations(), *self._raft_rules.violations]
+            if self._options.schedule is None and not violations:
+                violations = self._run_liveness_phase()
+            violations += self._wait_for_recovery(self.clock.now)
+            violations += [*self.execution.violations(), *self._raft_rules.violations]
             self.history += self.execution.observe_blocks()
             simulated_s = self.clock.now
         shape, is_dev_chain = self.shape, self._options.rewindable
         report = evaluate(
-            self.history, shape.groups, shape.block_s, self._resets.for_silence, is_dev_chain=is_dev_chain
+            self.history,
+            shape.groups,
+            shape.block_s,
+            self._resets.for_silence,
+            is_dev_chain=is_dev_chain,
+            report_outage=self._known_failures.unless_expected,
         )
         report = msgspec.structs.replace(report, violations=(*report.violations, *violations))
         return SimulationRun(
@@ -329,6 +355,8 @@ class SimulatedCluster:
             report=report,
             simulated_s=simulated_s,
             options=self._options,
+            expected_failures=tuple(self._known_failures.expected),
+            served_after_s=self._served_after_s,
             cpu_s=time.process_time() - started_at,
             events=self.clock.events,
             leaders=len({event.epoch for event in self.history if isinstance(event, FlashblockSeen) and event.epoch}),
@@ -343,6 +371,52 @@ class SimulatedCluster:
         while self.clock.now < end_s:
             self.clock.run(min(end_s, self.clock.now + CHECK_PERIOD_S))
             self.check()
+            if self._options.schedule is None:
+                self._known_failures.observe()
+
+    def _run_until(
+        self, is_done: Callable[[], bool], limit_s: float, allowance_s: Callable[[float, float], float]
+    ) -> bool:
+        since_s = self.clock.now
+        while not is_done():
+            if self.clock.now >= since_s + limit_s + allowance_s(since_s, self.clock.now):
+                return False
+            self._run_to(self.clock.now + POLL_S)
+        return True
+
+    def _settle(self, is_done: Callable[[], bool], problem: str) -> list[Violation]:
+        if self._run_until(is_done, SETTLE_S_MAX, self._resets.for_recovery):
+            return []
+        return [Violation(NO_RECOVERY, f"at {self.clock.now:.1f} s {problem}")]
+
+    def _run_liveness_phase(self) -> list[Violation]:
+        """Break the leader's group and all that the quorum can spare, without waiting for any group to catch up."""
+        operator = self.injector.operator
+
+        def needs_no_repair() -> bool:
+            is_repairing = not operator.is_idle or self._committed_state().head_hash == POISON_BLOCK_HASH
+            return operator.has_leader() and not is_repairing and not operator.budget.rejoining()
+
+        if violations := self._settle(needs_no_repair, "there is no leader, or an operation or a rejoin has not ended"):
+            return violations
+        random = Random(f"liveness {self.seed}")
+        plans = lasting_faults(random, self._options.kinds, self.groups, operator.leader(), self.clock.now)
+        violations = self.demand_service(plans)
+        self.injector.heal()
+        return violations
+
+    def demand_service(self, plans: list[FaultPlan]) -> list[Violation]:
+        """Inject faults now, and run until a subscriber and a sender have been served or the bound has passed."""
+        since_s = self.clock.now
+        for plan in plans:
+            self.clock.after(0.0, None, self.injector.inject, len(self.schedule), plan)
+            self.schedule.append(plan)
+        service = ServiceCheck(self.history, self.execution.request_receipt)
+        if self._run_until(lambda: not service.poll(), SERVICE_S_MAX, self._resets.for_silence):
+            self._served_after_s = self.clock.now - since_s
+            return []
+        text = f"{service.poll()} for {self.clock.now - since_s:.1f} s from {since_s:.1f} s, with a healthy quorum"
+        return self._known_failures.unless_expected(Violation(NOT_SERVED, text), self.clock.now, self.clock.now)
 
     def check(self) -> None:
         """Assert the invariants of every running component."""

@@ -82,6 +82,10 @@ class CommitLog:
         """Return the epoch of the newest rewind that an rpc-node's process has received, or 0."""
         return self._received.get(process, 0)
 
+    def last_rewind_at(self, epoch: int) -> float:
+        """Return when the last rewind up to this epoch was committed, or 0."""
+        return max((each.at for each in self.rewinds if each.epoch <= epoch), default=0.0)
+
     def _on_rewind(self, name: str, handle: Callable[..., Any], now: float, rewind: RewindFrame) -> Any:
         process = self._network.slots[name].process
         if rewind.epoch > self.epoch_received_by(process):

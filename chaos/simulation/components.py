@@ -59,6 +59,8 @@ class GroupConfig(NamedTuple):
     rewindable: bool
     secret_path: str
     """The file with `JWT_SECRET`, which is the Raft password too."""
+    founders: tuple[str, ...]
+    """The members at the first start. A conductor's Raft peers are these and itself, until it gets a new disk."""
 
     @property
     def has_op_rbuilder(self) -> bool:
@@ -77,13 +79,14 @@ class GroupConfig(NamedTuple):
 def create_conductor(network: Network, group: GroupConfig, process: Process, disk: DataDirectory) -> Conductor:
     """Create a production conductor with its Raft node. Among upstream's programs, it has the how-to's settings."""
     boost_url = group.address("rollup-boost", RPC_PORT)
+    peers = [name for name in group.groups if name in (*group.founders, group.name) or disk.is_replaced]
     settings = ConductorSettings(
         name=group.name,
         data_dir=str(disk.path),
         genesis_hash=data(group.config.genesis_hash),
         rpc_port=RPC_PORT,
         ws_port=STREAM_PORT,
-        raft_peers={name: group.address("conductor", RAFT_PORT, name) for name in group.groups},
+        raft_peers={name: group.address("conductor", RAFT_PORT, name) for name in peers},
         raft_password_path=group.secret_path,
         peer_urls={name: group.address("conductor", RPC_PORT, name) for name in group.groups},
         op_node_url=group.address("op-node", RPC_PORT),

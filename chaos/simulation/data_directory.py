@@ -108,6 +108,7 @@ class DataDirectory:
         self._names: dict[int, dict[str, int]] = {}  # by a directory's inode
         self._earlier_contents: dict[int, bytes] = {}  # before the last sync that changed them
         self._never_written: dict[int, bytes] = {}  # the contents at a failed sync
+        self.is_replaced = False
         self.is_full = False
         self.fails_to_sync = False
         self.sync_s = 0.0
@@ -242,6 +243,7 @@ class DataDirectory:
 
     def erase(self) -> None:
         """Replace the disk with an empty one."""
+        self.is_replaced = True
         self.close()
         shutil.rmtree(self.path, ignore_errors=True)
 

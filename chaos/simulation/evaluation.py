@@ -33,17 +33,19 @@ def evaluate(
     allowance_s: Callable[[float, float], float] = lambda since, until: 0.0,
     *,
     is_dev_chain: bool = False,
+    report_outage: Callable[[Violation, float, float], list[Violation]] = lambda stall, since, until: [stall],
 ) -> CheckReport:
     """Check a simulated history against every checker rule, and for stalls.
 
     A silence may last for SILENCE_S_MAX, one block time, and what `allowance_s` returns for its start and end.
+    `report_outage` returns the violations to report for a longer one.
     """
     report = check(history)
-    stalls = (
-        Violation(STALLED, f"no flashblock for {length:.1f} s from {since:.1f} s, with a majority of groups healthy")
-        for since, length in silences(history, groups, is_dev_chain=is_dev_chain)
-        if length > SILENCE_S_MAX + block_s and length > SILENCE_S_MAX + block_s + allowance_s(since, since + length)
-    )
+    stalls = []
+    for since, length in silences(history, groups, is_dev_chain=is_dev_chain):
+        if length > SILENCE_S_MAX + block_s and length > SILENCE_S_MAX + block_s + allowance_s(since, since + length):
+            text = f"no flashblock for {length:.1f} s from {since:.1f} s, with a majority of groups healthy"
+            stalls += report_outage(Violation(STALLED, text), since, since + length)
     doubts = (Violation(NOTHING_SEEN, text) for text in report.doubts)  # every run is built to be conclusive
     return msgspec.structs.replace(report, violations=(*report.violations, *stalls, *doubts))
 
@@ -52,32 +54,42 @@ def silences(
     history: Sequence[HistoryEvent], groups: int, *, is_dev_chain: bool = False
 ) -> Iterator[tuple[float, float]]:
     """Yield (start, length) in seconds for each stream pause, excluding time without a healthy majority or a proxy."""
-    targets: dict[int, str] = {}  # of the faults in progress
+    in_progress: dict[int, FaultInjected] = {}
     since = 0.0
     newest = (-1, -1)
     rewound_in = 0
     for event in history:
         if isinstance(event, FaultInjected):
-            targets[event.run] = event.group
+            could_stream = _can_stream(in_progress, groups)
+            in_progress[event.run] = event
+            if could_stream and not _can_stream(in_progress, groups):
+                yield since, event.at - since
         elif isinstance(event, ActorRestored):
-            if not _can_stream(targets, groups):
+            if not _can_stream(in_progress, groups):
                 since = event.at  # measure from the time at which the stream could resume
-            targets.pop(event.run, None)
+            in_progress.pop(event.run, None)
         elif isinstance(event, RewindAnnounced):
             newest = min(newest, (event.number + 1, -1))
             if is_dev_chain and event.epoch > rewound_in:  # it pauses for a snapshot, and again after the revert
-                if _can_stream(targets, groups):
+                if _can_stream(in_progress, groups):
                     yield since, event.at - since
                 since, rewound_in = event.at, event.epoch
         elif isinstance(event, FlashblockSeen) and event.edge and (event.number, event.index) > newest:
             newest = (event.number, event.index)
-            if _can_stream(targets, groups):
+            if _can_stream(in_progress, groups):
                 yield since, event.at - since
             since = event.at
 
 
-def _can_stream(targets: dict[int, str], groups: int) -> bool:
-    affected = set(targets.values())
+def _can_stream(in_progress: dict[int, FaultInjected], groups: int) -> bool:
+    """Return whether there is a proxy, and a group without a fault that has a quorum or leads under an override."""
+    affected = {each.group for each in in_progress.values() if each.kind != faults.OVERRIDE}
     if ALL_GROUPS in affected or affected.issuperset(faults.PROXIES):
         return False
-    return len(affected.difference(faults.EDGE_COMPONENTS, [""])) <= (groups - 1) // 2
+    if standalone := {each.group for each in in_progress.values() if each.kind == faults.OVERRIDE}:
+        return affected.isdisjoint(standalone)
+    affected.difference_update(faults.EDGE_COMPONENTS, [""])
+    without_vote = affected & {
+        each.group for each in in_progress.values() if faults.costs_a_vote(each.kind, each.actor)
+    }
+    return len(affected) < groups and len(without_vote) <= (groups - 1) // 2

@@ -190,7 +190,9 @@ class ExecutionLayer:
         return not network.impairments and any(
             tx_hash in slot.component.client.live.pool
             for slot in map(network.slots.__getitem__, self._clients)
-            if slot.process is not None and slot.process.has_run_since(since) and network.reachable(EDGE, slot.host)
+            if slot.process is not None
+            and slot.process.has_run_since(since)
+            and network.reachable(EDGE, slot.host, f"{slot.name}:{ETH_RPC_PORT}")
         )
 
     def _add(
@@ -261,6 +263,12 @@ class ExecutionLayer:
             block_hash = block.parent_hash
         return blocks[::-1]
 
+    def request_receipt(self, tx_hash: str) -> None:
+        """Make a wallet ask the rpc-nodes for a receipt. The history records it if there is one."""
+        process = self._network.slots[CLIENTS].process
+        assert process is not None
+        process.spawn(self._wallets.request_receipts(tx_hash))
+
     def drain(self) -> bool:
         """Stop the wallets, and return whether every transaction that was accepted is sealed or reported."""
         self._wallets.sending = False
@@ -276,7 +284,10 @@ class ExecutionLayer:
         return wallets
 
     def _sealed_hashes(self) -> set[str]:
-        chain = max(self.chains().values(), key=lambda each: each.head.number)
+        return self.transactions_of(max(self.chains().values(), key=lambda each: each.head.number))
+
+    def transactions_of(self, chain: Chain) -> set[str]:
+        """Return the hashes of the transactions in a chain's blocks."""
         return {tx_hash for block in self._branch(chain) for tx_hash in block.transactions}
 
     def close(self) -> None:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import math
+from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -13,12 +16,15 @@ from flashblocks.actors.component.fault_points import FAULT_POINTS
 from flashblocks.actors.conductor.actor import RAFT_DIRECTORY, Conductor
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
 from flashblocks.chaos.simulation import schedule as faults
+from flashblocks.chaos.simulation.components import ETH_RPC_PORT, STREAM_PORT
 from flashblocks.chaos.simulation.evaluation import ALL_GROUPS
 from flashblocks.chaos.simulation.host_faults import HostFaults, Undo
 from flashblocks.chaos.simulation.kernel import Killed
 from flashblocks.chaos.simulation.network import ComponentSlot, Network, PathImpairment
 from flashblocks.chaos.simulation.observer import EDGE
-from flashblocks.chaos.simulation.operations import Operator, replace_disks
+from flashblocks.chaos.simulation.operations import RETRY_S, Operator, replace_disks
+from flashblocks.chaos.simulation.override import OverrideRunbook
+from flashblocks.chaos.simulation.raft_node import is_for_event_loop
 from flashblocks.chaos.simulation.schedule import FaultPlan
 from flashblocks.chaos.simulation.upstream_op_node import L1_CONFIRMATIONS, ReorganisingL1
 from flashblocks.conductor.catch_up import envelope_of
@@ -47,7 +53,11 @@ class FaultInjector:
         self._wall_clock_s = skews[groups[0]][0]
         self.operator = Operator(network, groups)
         self.l1_views: list[ReorganisingL1] = []
-        self._in_progress: dict[int, str] = {}  # the kinds of the groups' faults
+        self.in_progress: dict[int, FaultPlan] = {}
+        """By number. Each plan names the group that its fault has hit."""
+        self.override = OverrideRunbook(network, groups, self.operator, self.in_progress.values(), self._cut)
+        self._lasting: list[Undo] = []
+        self._cuts: Counter[tuple[str, str]] = Counter()
         self._bouncing = 0
         self._poisoning = False
         self._kinds: dict[str, Callable[[FaultPlan, str], Undo]] = {
@@ -71,32 +81,40 @@ class FaultInjector:
             faults.STAGE: self._crash_at_stage,
             faults.BOUNCE_VOTERS: self._bounce_voters,
             faults.L1_REORG: self._reorganise_l1,
-            **HostFaults(network, self.operator, skews).kinds,
+            faults.BLOCKED_LOOP: self._block_event_loop,
+            faults.EDGE_CUT: self._cut_off_from_edge,
+            **HostFaults(network, self.operator.budget, skews).kinds,
         }
 
     def inject(self, number: int, plan: FaultPlan) -> None:
         """Inject a fault now and schedule its removal, recording both in the history.
 
-        Without a quorum, nothing is guaranteed after a further fault of a group. So an override is skipped while there
-        is one, and so is such a fault during an override.
+        A fault that would cause a documented loss of an override's blocks hits another group, or is skipped.
         """
-        if plan.group not in faults.EDGE_COMPONENTS:
-            is_unsafe = plan.kind == faults.OVERRIDE and (self._in_progress or not self.operator.may_override())
-            if is_unsafe or faults.OVERRIDE in self._in_progress.values():
-                return
-            self._in_progress[number] = plan.kind
         group = self.operator.leader() if plan.group == faults.LEADER else plan.group
+        if plan.kind == faults.COMPETING_CHANGES:
+            group = self.operator.leader()
+        candidates = (msgspec.structs.replace(plan, group=each) for each in (group, *self._groups))
+        if (allowed := next(filter(self.override.allows, candidates), None)) is None:
+            return
+        plan = self.in_progress[number] = allowed
+        group = plan.group
         affected = ALL_GROUPS if plan.stops_the_stream else "" if plan.kind in faults.GROUPLESS_KINDS else group
         self._history.append(
             FaultInjected(self._network.clock.now, number, plan.kind, plan.component or plan.kind, affected, 0)
         )
 
         def restore(undo: Undo = lambda: None) -> None:
+            if self.override.prolongs(plan):
+                self._network.clock.after(RETRY_S, None, restore, undo)
+                return
             undo()
-            self._in_progress.pop(number, None)
+            del self.in_progress[number]
             self._history.append(ActorRestored(self._network.clock.now, number, 0))
 
-        if plan.kind in self._kinds:
+        if plan.lasts_s == math.inf:
+            self._lasting.append(partial(restore, self._kinds[plan.kind](plan, group)))
+        elif plan.kind in self._kinds:
             self._network.clock.after(plan.lasts_s, None, restore, self._kinds[plan.kind](plan, group))
         else:
             self.operator.start(self._operation(plan, group), restore)
@@ -108,7 +126,12 @@ class FaultInjector:
             case faults.REWIND:
                 return self.operator.rewind(plan.draw)
             case faults.OVERRIDE:
-                return self.operator.override_leader(plan.lasts_s)
+                return self.override.begin(plan)
+            case faults.GROW:
+                return self.operator.grow(group, plan.lasts_s)
+            case faults.COMPETING_CHANGES:
+                reconnect = self._cut(_paths_between([group], [each for each in self._groups if each != group]))
+                return self.operator.remove_competing(group, plan.lasts_s, reconnect)
             case faults.PAUSE:
                 return self.operator.pause(group, plan.lasts_s)
             case faults.WRONG_VOTER:
@@ -146,6 +169,11 @@ class FaultInjector:
 
         return undo
 
+    def _block_event_loop(self, plan: FaultPlan, group: str) -> Undo:
+        slot = self._network.slots[f"{group}/conductor"]
+        slot.pause(is_for_event_loop)
+        return slot.wake
+
     def _slow(self, plan: FaultPlan, group: str) -> Undo:
         processes = [self._network.slots[name].process for name in plan.slot_names(group)]
         running = [process for process in processes if process is not None]
@@ -166,24 +194,33 @@ class FaultInjector:
         return lambda: None
 
     def _cut(self, paths: list[tuple[str, str]]) -> Undo:
+        self._cuts.update(paths)
         for path in paths:
             self._network.cut_path(*path)
 
         def undo() -> None:
+            self._cuts.subtract(paths)
             for path in paths:
-                self._network.restore_path(*path)
+                if not self._cuts[path]:
+                    self._network.restore_path(*path)
 
         return undo
+
+    def _cut_off_from_edge(self, plan: FaultPlan, group: str) -> Undo:
+        port = STREAM_PORT if plan.component == "conductor" else ETH_RPC_PORT
+        target = f"{group}/{plan.component}:{port}" if plan.component in faults.COMPONENTS else group
+        return self._cut(_paths_between([EDGE], [target]))
 
     def _partition(self, plan: FaultPlan, group: str) -> Undo:
         others = [other for other in self._groups if other != group]
         first = int(plan.draw * len(others))
-        size = 1 + int(plan.draw * 97) % max(1, (len(self._groups) - 1) // 2)
+        size_max = 1 if plan.lasts_s == math.inf else max(1, (len(self._groups) - 1) // 2)
+        size = 1 + int(plan.draw * 97) % size_max
         inside = [group, *(others[first:] + others[:first])[: size - 1]]
         outside = [other for other in self._groups if other not in inside]
         if int(plan.draw * 1009) % 3 == 0:
             outside.append(EDGE)
-        return self._cut([path for one in inside for two in outside for path in ((one, two), (two, one))])
+        return self._cut(_paths_between(inside, outside))
 
     def _drop_inbound(self, plan: FaultPlan, group: str) -> Undo:
         return self._cut([(other, group) for other in self._groups if other != group])
@@ -196,7 +233,7 @@ class FaultInjector:
         rest = self._groups[bridge + 1 :] + self._groups[:bridge]
         left = rest[: len(rest) // 2]
         right = rest[len(rest) // 2 :]
-        return [path for one in left for two in right for path in ((one, two), (two, one))]
+        return _paths_between(left, right)
 
     def _bridge(self, plan: FaultPlan, group: str) -> Undo:
         return self._cut(self._paths_between_halves(plan))
@@ -304,7 +341,7 @@ class FaultInjector:
         slot = self._network.slots[f"{group}/conductor"]
         undo = self._kill([slot])
         segments = sorted((slot.disk.path / RAFT_DIRECTORY).glob("log-*.segment"))
-        if segments and self.operator.may_lose_journal(group):
+        if segments and self.operator.budget.allows(lost_journal=group):
             segments[0].write_bytes(b"damaged")
         return undo
 
@@ -321,7 +358,7 @@ class FaultInjector:
     def _replace_disk(self, plan: FaultPlan, group: str) -> Undo:
         slots = [self._network.slots[name] for name in plan.slot_names(group)]
         undo = self._kill(slots)
-        if group not in self._groups or self.operator.may_lose_journal(group):
+        if group not in self._groups or self.operator.budget.allows(lost_journal=group):
             replace_disks(slots)
         return undo
 
@@ -335,6 +372,8 @@ class FaultInjector:
 
     def heal(self) -> None:
         """Remove all faults: restore the network and clocks, and resume or restart every process."""
+        while self._lasting:
+            self._lasting.pop()()
         self._network.restore_all()
         for skew in self._skews.values():
             skew[0] = self._wall_clock_s
@@ -343,6 +382,10 @@ class FaultInjector:
             if slot.process is not None:
                 slot.process.slow_s = 0.0
             slot.start()
+
+
+def _paths_between(left: Sequence[str], right: Sequence[str]) -> list[tuple[str, str]]:
+    return [path for one in left for two in right for path in ((one, two), (two, one))]
 
 
 async def _outdated_rollup_config() -> dict[str, Any]:

@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.data_directory import DataDirectory
+from flashblocks.chaos.simulation.fault_budget import FaultBudget
 from flashblocks.chaos.simulation.kernel import Killed
 from flashblocks.chaos.simulation.network import ComponentSlot, Network
-from flashblocks.chaos.simulation.operations import Operator
 from flashblocks.chaos.simulation.schedule import FaultPlan
 
 DURABLE_FILES: Final = (
-    *("raft/log-*.segment", "raft/vote", "raft/synced", "raft/snapshot"),
+    *("raft/log-*.segment", "raft/vote", "raft/members", "raft/synced", "raft/snapshot"),
     *("chain/blocks-*.log", "chain/SYNCED", "outbox/outbox.log", "outbox/outbox.synced"),
     *("sealed/*/outbox.log", "lineage.json"),
 )
@@ -32,12 +31,11 @@ Undo = Callable[[], None]
 class HostFaults:
     """Injects the faults of disks and clocks. It never harms more journals or clocks than the quorum can lose."""
 
-    def __init__(self, network: Network, operator: Operator, skews: dict[str, list[float]]) -> None:
+    def __init__(self, network: Network, budget: FaultBudget, skews: dict[str, list[float]]) -> None:
         self._network = network
         self._clock = network.clock
-        self._operator = operator
+        self._budget = budget
         self._skews = skews
-        self._wrong_clocks: Counter[str] = Counter()  # the faults in progress, by group
         self.kinds: dict[str, Callable[[FaultPlan, str], Undo]] = {
             faults.POWER_LOSS: self._lose_power_of_groups,
             faults.POWER_LOSS_IN_SYNC: self._lose_power_in_sync,
@@ -47,8 +45,8 @@ class HostFaults:
             faults.FAILED_SYNC: partial(self._set_on_disks, "fails_to_sync", lambda draw: True),
             faults.SLOW_DISK: partial(self._set_on_disks, "sync_s", lambda draw: SYNC_S_MAX * draw),
             faults.CLOCK: self._jump_clock,
-            faults.WRONG_CLOCK: self._step_clock,
-            faults.CLOCK_DRIFT: self._drift_clock,
+            faults.WRONG_CLOCK: self._make_clock_wrong,
+            faults.CLOCK_DRIFT: self._make_clock_wrong,
         }
 
     def _slots_of(self, groups: Sequence[str]) -> list[ComponentSlot]:
@@ -103,7 +101,7 @@ class HostFaults:
         was_running = slot.process is not None  # otherwise a power loss may have taken the sync mark
         slot.kill()
         paths = [path for pattern in DURABLE_FILES for path in sorted(slot.disk.path.glob(pattern))]
-        if was_running and paths and (plan.component != "conductor" or self._operator.may_lose_journal(group)):
+        if was_running and paths and (plan.component != "conductor" or self._budget.allows(lost_journal=group)):
             slot.disk.damage_sector(self._clock.random.choice(paths), self._clock.random)
         return slot.start
 
@@ -128,18 +126,11 @@ class HostFaults:
     def _shift(self, group: str, seconds: float) -> None:
         self._skews[group][0] += seconds
 
-    def _step_clock(self, plan: FaultPlan, group: str) -> Undo:
-        steps_s = [sign * step_s for sign in (1, -1) for step_s in CLOCK_STEPS_S]
-        return self._make_clock_wrong(group, steps_s[int(plan.draw * len(steps_s))], 0.0)
-
-    def _drift_clock(self, plan: FaultPlan, group: str) -> Undo:
-        # A clock that loses more than a second in each second would run backwards.
-        return self._make_clock_wrong(group, 0.0, (DRIFT_RATE_MAX + 1) * plan.draw - 1)
-
-    def _make_clock_wrong(self, group: str, step_s: float, rate: float) -> Undo:
-        if len({group, *+self._wrong_clocks}) > (len(self._skews) - 1) // 2:
+    def _make_clock_wrong(self, plan: FaultPlan, group: str) -> Undo:
+        step_s, rate = clock_error(plan)
+        if not self._budget.allows(wrong_clock=group):
             return lambda: None
-        self._wrong_clocks[group] += 1
+        self._budget.wrong_clocks[group] += 1
         error_s: float | None = 0.0
 
         def shift(seconds: float) -> None:
@@ -153,10 +144,18 @@ class HostFaults:
             nonlocal error_s
             self._shift(group, -(error_s or 0.0))
             error_s = None
-            self._wrong_clocks[group] -= 1
+            self._budget.wrong_clocks[group] -= 1
 
         shift(step_s)
         return undo
+
+
+def clock_error(plan: FaultPlan) -> tuple[float, float]:
+    """Return the seconds that a wrong or drifting clock gains at once, and those that it gains in each second."""
+    if plan.kind == faults.CLOCK_DRIFT:  # a clock that loses more than a second in each second would run backwards
+        return 0.0, (DRIFT_RATE_MAX + 1) * plan.draw - 1
+    steps_s = [sign * step_s for sign in (1, -1) for step_s in CLOCK_STEPS_S]
+    return steps_s[int(plan.draw * len(steps_s))], 0.0
 
 
 def _start(slots: Sequence[ComponentSlot]) -> None:

@@ -29,6 +29,12 @@ EPHEMERAL_PORT_FIRST = 32_768
 
 Override = tuple[object, str, Any]
 """A module or a class, the name of one of its attributes, and the value that it has while the simulation runs."""
+EventFilter = Callable[[Callable[..., Any]], bool]
+
+
+def every_event(function: Callable[..., Any]) -> bool:
+    """Select the events of all threads."""
+    return True
 
 
 class NullLogger:
@@ -159,7 +165,7 @@ class VirtualClock(asyncio.AbstractEventLoop):
             if process is not None:
                 if not process.alive:
                     continue
-                if process.paused:
+                if process.paused and process.defers(function):
                     process.deferred.append((function, arguments))
                     continue
                 if process.slow_s:
@@ -326,6 +332,8 @@ class Process:
         self.alive = True
         self.paused = False
         self.paused_at = 0.0
+        self.defers: EventFilter = every_event
+        """Selects the events that wait while the process is paused."""
         self.running_since = clock.now
         """When it started, or last resumed after a pause."""
         self.killed_at = math.inf
@@ -402,9 +410,10 @@ class Process:
         if self.on_fault_point is not None:
             self.on_fault_point(fault_point)
 
-    def pause(self) -> None:
-        """Stop the process, like SIGSTOP."""
+    def pause(self, defers: EventFilter = every_event) -> None:
+        """Stop the process, like SIGSTOP, or only the thread whose events `defers` selects."""
         self.paused, self.paused_at = True, self.clock.now
+        self.defers = defers
 
     def has_run_since(self, time_s: float) -> bool:
         """Return whether the process has been running without a pause since then."""

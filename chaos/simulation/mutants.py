@@ -1,4 +1,4 @@
-"""Mutants: systems with one safety mechanism removed. A checker that passes a mutant is itself broken.
+"""Mutants: systems with one mechanism removed. A checker that passes a mutant is itself broken.
 
 The mechanisms overlap: the state machine rejects what a publisher would let through, for example. Each mutant therefore
 lacks every defence against one mistake, like a system designed without that idea.
@@ -32,6 +32,7 @@ from flashblocks.chaos.simulation import network, raft_node
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import CRASH, NO_RECOVERY, SHAPES, ClusterParts, SimulationOptions
 from flashblocks.chaos.simulation.evaluation import STALLED
+from flashblocks.chaos.simulation.liveness import NOT_SERVED
 from flashblocks.chaos.simulation.raft_rules import (
     FORGOTTEN_ENTRY,
     FORGOTTEN_VOTE,
@@ -44,6 +45,7 @@ from flashblocks.conductor.actions import PublishAction
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.proposals import COMMIT_S_MAX, NOT_LEADER, seal_with_payload_command
 from flashblocks.conductor.publishing import Publisher
+from flashblocks.conductor.successors import SuccessorSelector
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
@@ -494,5 +496,11 @@ MUTANTS: Final[dict[str, Mutant]] = {
         (UNFIT_VOTER,),
         _HeightOnly,
         SimulationOptions(kinds=(faults.REMOVE, faults.REWIND), lasts_s=2.0),
+    ),
+    "no-handover": Mutant(
+        "a leader never transfers leadership by itself, whatever fails in its group",
+        (NOT_SERVED,),
+        ClusterParts(overrides=((SuccessorSelector, "choose", lambda *_: None),)),
+        SimulationOptions(),
     ),
 }

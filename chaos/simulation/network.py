@@ -2,7 +2,8 @@
 
 The hosts are the groups and the edge (proxies, rpc-node, clients). Nothing is lost within a host. Between hosts, a
 call may be lost or get a late response. A link preserves order like TCP, retransmits what is lost, stalls while its
-path is cut, and breaks after LINK_SILENCE_S without contact.
+path is cut, and breaks after LINK_SILENCE_S without contact. One end of a cut path may be an address, `slot:port`,
+in place of its host.
 """
 
 from __future__ import annotations
@@ -18,7 +19,15 @@ from typing import Any, NamedTuple
 
 from flashblocks.actors.conductor.raft_supervisor import RaftStopped
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.simulation.kernel import Process, VirtualClock, fail_future, resolve_future, running_process
+from flashblocks.chaos.simulation.kernel import (
+    EventFilter,
+    Process,
+    VirtualClock,
+    every_event,
+    fail_future,
+    resolve_future,
+    running_process,
+)
 from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
 from flashblocks.execution.chain.store import StoreCorrupt, StoreError
 from flashblocks.raft.journal import StorageError
@@ -67,12 +76,13 @@ class ComponentSlot:
         self._factory = factory
         self.process: Process | None = None
         self.component: Any = None
+        self.is_kept_down = False
         self.exits = 0
         """How often the component has exited because of its store."""
 
     def start(self) -> None:
-        """Start the component from its disk, unless it is already running."""
-        if self.process is not None:
+        """Start the component from its disk, unless it is already running or is kept down."""
+        if self.process is not None or self.is_kept_down:
             return
         self.process = Process(self._network.clock, self.name, self.host)
         self.process.is_expected = partial(self._is_store_failure, self.process)
@@ -124,10 +134,10 @@ class ComponentSlot:
             self._network.on_death(self, process)
             self.component = None
 
-    def pause(self) -> None:
-        """Stop the component's process, like SIGSTOP."""
-        if self.process is not None and not self.process.paused:
-            self.process.pause()
+    def pause(self, defers: EventFilter = every_event) -> None:
+        """Stop the component's process, like SIGSTOP, or only the thread whose events `defers` selects."""
+        if self.process is not None and not (self.process.paused and self.process.defers in (every_event, defers)):
+            self.process.pause(defers)
             self._network.on_pause(self.process)
 
     def wake(self) -> None:
@@ -172,21 +182,20 @@ class Network:
         """Return the one-way delay between the regions of two hosts."""
         return 0.0 if self.regions.get(source, 0) == self.regions.get(target, 0) else self.round_trip_s / 2
 
-    def is_cut(self, source: str, target: str) -> bool:
-        """Return whether the path from `source` to `target` is cut."""
-        return (source, target) in self.cut
-
-    def has_been_cut_for(self, one: str, other: str, seconds: float) -> bool:
-        """Return whether the path between two hosts has been cut, in either direction, for at least `seconds`."""
+    def is_cut(self, source: str, target: str, address: str = "", for_s: float = 0.0) -> bool:
+        """Return whether the path between two hosts, or only that of a server's `address`, has been cut for `for_s`."""
         if not self.cut:
             return False
-        now = self.clock.now
-        paths = ((one, other), (other, one))
-        return any(path in self.cut and now - self.cut[path] >= seconds for path in paths)
+        paths = ((source, target), (source, address), (address, target))
+        return any(path in self.cut and self.clock.now - self.cut[path] >= for_s for path in paths)
 
-    def reachable(self, source: str, target: str) -> bool:
+    def has_been_cut_for(self, one: str, other: str, seconds: float, address: str = "") -> bool:
+        """Return whether the path between two hosts has been cut, in either direction, for at least `seconds`."""
+        return self.is_cut(one, other, address, seconds) or self.is_cut(other, one, address, seconds)
+
+    def reachable(self, source: str, target: str, address: str = "") -> bool:
         """Return whether the path between two hosts is open in both directions."""
-        return (source, target) not in self.cut and (target, source) not in self.cut
+        return not self.has_been_cut_for(source, target, 0.0, address)
 
     def cut_path(self, source: str, target: str) -> None:
         """Cut the path from `source` to `target`. The reverse direction is unaffected."""
@@ -216,7 +225,7 @@ class Network:
         future = self.clock.create_future()
         self.clock.after(timeout_s, caller, _time_out, future)
         path = (caller.host, target.host)
-        if path in self.cut or not caller.alive or self.is_lost(path):
+        if self.is_cut(*path, f"{slot}:{port}") or not caller.alive or self.is_lost(path):
             return future
         call = _Call(self, caller, target, port, arguments, future)
         self.clock.after(self.delay_s(*path), None, call.arrive)
@@ -227,11 +236,11 @@ class Network:
         impairment = self.impairments.get(path) if self.impairments else None
         return impairment is not None and self.clock.draw() < impairment.loss_share
 
-    def reply(self, target: ComponentSlot, caller: Process, function: Callable[..., Any], *arguments: Any) -> None:
+    def reply(self, call: _Call, function: Callable[..., Any], outcome: Any) -> None:
         """Deliver a response to the caller, unless the return path is cut or drops it."""
-        path = (target.host, caller.host)
-        if path not in self.cut and not self.is_lost(path):
-            self.clock.after(self.delay_s(*path), caller, function, *arguments)
+        path = (call.target.host, call.caller.host)
+        if not self.is_cut(*path, f"{call.target.name}:{call.port}") and not self.is_lost(path):
+            self.clock.after(self.delay_s(*path), call.caller, function, call.future, outcome)
 
     def serving(self, process: Process) -> dict[_Call, None]:
         """Return the calls that a process is currently handling."""
@@ -270,7 +279,7 @@ class Network:
                 known[0] = False
                 watcher.after(DEATH_NOTICE_S, on_change, False)
         for call in self._serving.pop(process, {}):
-            self.reply(slot, call.caller, fail_future, call.future, RpcNoResponse("connection closed"))
+            self.reply(call, fail_future, RpcNoResponse("connection closed"))
         for connection in list(self.connections):
             if process in (connection.client, connection.server):
                 connection.on_process_death(process)
@@ -290,8 +299,9 @@ class Network:
         now = self.clock.now
         for connection in list(self.connections):
             ends = (connection.client, connection.server)
-            hung = any(end.paused and now - end.paused_at >= LINK_SILENCE_S for end in ends)
-            if hung or self.has_been_cut_for(ends[0].host, ends[1].host, LINK_SILENCE_S):
+            silent = (end for end in ends if end.paused and end.defers(connection.send))
+            hung = any(now - end.paused_at >= LINK_SILENCE_S for end in silent)
+            if hung or self.has_been_cut_for(ends[0].host, ends[1].host, LINK_SILENCE_S, connection.address):
                 connection.break_now()
 
 
@@ -357,7 +367,7 @@ class _Call:
 
     def _respond(self, function: Callable[..., Any], outcome: Any) -> None:
         if self.caller.alive and not self.future.done():
-            self.network.reply(self.target, self.caller, function, self.future, outcome)
+            self.network.reply(self, function, outcome)
 
 
 class Connection:
@@ -367,7 +377,10 @@ class Connection:
     """Every simulated peer uses the binary frame protocol."""
     protocol = PROTOCOL.highest
 
-    def __init__(self, network: Network, client: Process, server: Process, endpoint: Any, link: Any) -> None:
+    def __init__(
+        self, network: Network, client: Process, server: Process, endpoint: Any, link: Any, address: str = ""
+    ) -> None:
+        self.address = address
         self.network = network
         self.client = client
         self.server = server
@@ -396,7 +409,7 @@ class Connection:
         if self.broken:
             return
         source, target = (self.server, self.client) if to_client else (self.client, self.server)
-        if self._stalled[to_client] or (source.host, target.host) in self.network.cut:
+        if self._stalled[to_client] or self.network.is_cut(source.host, target.host, self.address):
             self._stalled[to_client].append(message)
         elif to_client:
             self._link.deliver(message)
@@ -411,7 +424,7 @@ class Connection:
         """Resend the messages that stalled on a path that has been restored."""
         for to_client, stalled in self._stalled.items():
             source, target = (self.server, self.client) if to_client else (self.client, self.server)
-            if stalled and (source.host, target.host) not in self.network.cut:
+            if stalled and not self.network.is_cut(source.host, target.host, self.address):
                 messages = list(stalled)
                 stalled.clear()
                 for message in messages:
@@ -420,7 +433,7 @@ class Connection:
     def on_process_death(self, dead: Process) -> None:
         """Break the connection because one end died: immediately, or after LINK_SILENCE_S if the path is cut."""
         other = self.server if dead is self.client else self.client
-        if self.network.is_cut(dead.host, other.host):
+        if self.network.is_cut(dead.host, other.host, self.address):
             self.network.clock.after(LINK_SILENCE_S, None, self.break_now)
         elif distance_s := self.network.distance_s(dead.host, other.host):
             self.network.clock.at(max(self.network.clock.now + distance_s, *self._due.values()), None, self.break_now)
@@ -450,6 +463,7 @@ class ReconnectingLink:
         start: Callable[[], Any] = lambda: None,
     ) -> None:
         name, _, self._port = slot.partition(":")
+        self._address = ":".join(split_url(slot))
         self.slot = network.slots[name]
         self.connection: Connection | None = None
         self._network = network
@@ -485,7 +499,7 @@ class ReconnectingLink:
         if self._closed or self.connection is not None:
             return
         server = self.slot.process
-        if self._endpoint_of(server) is None or not self._network.reachable(self._process.host, self.slot.host):
+        if self._endpoint_of(server) is None:
             self._process.after(self._retry_s * (0.5 + 0.5 * self._network.clock.draw()), self._try_connect)
             self._retry_s = min(2 * self._retry_s, LINK_RETRY_S_MAX)
             return
@@ -496,11 +510,11 @@ class ReconnectingLink:
         if self._closed:
             return
         endpoint = self._endpoint_of(server)
-        if endpoint is None or not self._network.reachable(self._process.host, self.slot.host):
+        if endpoint is None:
             self._try_connect()
             return
         self._retry_s = LINK_RETRY_S_FIRST
-        self.connection = Connection(self._network, self._process, server, endpoint, self)
+        self.connection = Connection(self._network, self._process, server, endpoint, self, self._address)
         if self._on_change is not None:
             self._on_change(True)
         server.run_inside(endpoint.on_peer, self.connection, self._start())
@@ -508,7 +522,8 @@ class ReconnectingLink:
     def _endpoint_of(self, server: Process | None) -> Any:
         if server is None or not server.alive or server.paused:
             return None
-        return server.ports.get(self._port)
+        is_reachable = self._network.reachable(self._process.host, self.slot.host, self._address)
+        return server.ports.get(self._port) if is_reachable else None
 
     def on_connection_lost(self, connection: Connection) -> None:
         """Handle a broken connection and schedule a reconnect."""

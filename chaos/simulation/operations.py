@@ -8,21 +8,18 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from flashblocks.actors.conductor.actor import RAFT_DIRECTORY, Conductor
+from flashblocks.actors.conductor.actor import Conductor
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.simulation.components import DEBUG_PORT, JWT_SECRET, RAFT_PORT, RPC_PORT
-from flashblocks.chaos.simulation.data_directory import DataDirectory
+from flashblocks.chaos.simulation.fault_budget import FaultBudget
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import ComponentSlot, Network
 from flashblocks.chaos.simulation.observer import EDGE
 from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.chaos.simulation.schedule import COMPONENTS
-from flashblocks.raft.journal import REJOINING_FILE, VOTE_FILE
-from flashblocks.raft.records import SEGMENT_HEADER_BYTES
 from flashblocks.wire.hexadecimal import quantity
 
 RETRY_S: Final = 0.1
-NOTICE_S: Final = 0.1
 SLOW_RETURN_S: Final = 0.5
 CALL_S_MAX: Final = 3.0
 MEMBERSHIP_ATTEMPTS_MAX: Final = 10
@@ -41,7 +38,7 @@ class Operator:
         self._client = partial(platform.rpc_client, jwt_secret=JWT_SECRET, timeout_s=CALL_S_MAX)
         self._conductors = {group: self._client(f"{group}/conductor:{RPC_PORT}") for group in groups}
         self._tasks: list[asyncio.Task[None]] = []
-        self._is_changing_members = False
+        self.budget = FaultBudget(network, groups)
 
     @property
     def is_idle(self) -> bool:
@@ -66,14 +63,22 @@ class Operator:
         }
         return max(epochs, key=epochs.__getitem__, default=self._groups[0])
 
+    def has_leader(self) -> bool:
+        """Return whether any group leads."""
+        conductor = self._conductor(self.leader())
+        return conductor is not None and conductor.control.core.epoch is not None
+
     def _conductor(self, group: str) -> Conductor | None:
         conductor: Conductor | None = self._network.slots[f"{group}/conductor"].component
         return conductor
 
     async def _call(self, method: str, *params: Any) -> bool:
-        """Call the leader, and return whether the call is known to have succeeded."""
+        return await self.call(self.leader(), method, *params)
+
+    async def call(self, group: str, method: str, *params: Any) -> bool:
+        """Call a group's conductor, and return whether the call is known to have succeeded."""
         try:
-            await self._conductors[self.leader()].call(method, *params)
+            await self._conductors[group].call(method, *params)
         except (RpcRejected, RpcNoResponse):
             return False
         return True
@@ -123,40 +128,11 @@ class Operator:
         with suppress(RpcRejected, RpcNoResponse):
             await self._conductors[group].call("conductor_pause")
         await asyncio.sleep(lasts_s)
-        await _repeat_until_done(partial(self._conductors[group].call, "conductor_resume"))
+        await self.call_until_done(group, "conductor_resume")
 
-    def may_override(self) -> bool:
-        """Return whether a leader has all that was published, and the others could return with their votes."""
-        leader = self._conductor(self.leader())
-        is_sequencing = (
-            leader is not None and leader.control.core.epoch is not None and leader.control.core.control.active
-        )
-        return is_sequencing and not any(map(self._is_rejoining, self._groups))
-
-    async def override_leader(self, lasts_s: float) -> None:
-        """Kill the followers' conductors, and follow the runbook for running without a quorum until they are back."""
-        leader = self.leader()
-        call = partial(self._conductors[leader].call, "conductor_overrideLeader")
-        slots = [self._network.slots[f"{group}/conductor"] for group in self._groups if group != leader]
-        for slot in slots:
-            self._network.clock.after(0.0, None, slot.kill)
-        await asyncio.sleep(NOTICE_S)
-        await _repeat_until_done(partial(call, True))
-        await asyncio.sleep(lasts_s)
-        for slot in slots:
-            self._network.clock.after(0.0, None, slot.start)
-        conductor = self._conductor(leader)
-        while conductor is not None and conductor.state_selector.standalone is not None:  # noqa: ASYNC110
-            await asyncio.sleep(RETRY_S)
-        await _repeat_until_done(partial(call, False))
-
-    def may_lose_journal(self, group: str) -> bool:
-        """Return whether a quorum's journals would remain intact without that of this group."""
-        lost = {group, *(each for each in self._groups if self._is_rejoining(each))}
-        return not self._is_changing_members and len(lost) <= (len(self._groups) - 1) // 2
-
-    def _is_rejoining(self, group: str) -> bool:
-        return is_rejoining(self._network.slots[f"{group}/conductor"].disk)
+    async def call_until_done(self, group: str, method: str, *params: Any) -> None:
+        """Call a group's conductor until the call succeeds."""
+        await _repeat_until_done(partial(self._conductors[group].call, method, *params))
 
     async def change_member(self, method: str, group: str, away_s: float, *, is_replaced: bool = False) -> None:
         """Demote or remove a member with `method`, and make it a voter again after `away_s`.
@@ -164,17 +140,52 @@ class Operator:
         Args:
             is_replaced: Whether a new group with empty disks takes the place of the removed one.
         """
-        if self._is_changing_members or any(map(self._is_rejoining, self._groups)):
+        if not self.budget.allows(absent=group):
             return
-        self._is_changing_members = True
+        self.budget.absences[group] += 1
         if group == self.leader():
             await self.transfer(group)
-        if await self._try(method, group, 0) and is_replaced:
+        if await self._try(method, group, 0) and is_replaced and self.budget.allows(lost_journal=group):
             slots = [self._network.slots[f"{group}/{component}"] for component in COMPONENTS]
             self._network.clock.after(0.0, None, replace_disks, slots)
             for slot in slots:
                 self._network.clock.after(away_s, None, slot.start)
+        await self._add_voter(group, away_s)
+
+    async def grow(self, group: str, after_s: float) -> None:
+        """Make a voter of a group that has never been a member."""
+        self.budget.absences[group] += 1
+        await self._add_voter(group, after_s)
+
+    async def remove_competing(self, isolated: str, away_s: float, reconnect: Callable[[], None]) -> None:
+        """Have a leader that was just isolated remove one member, and its successor another. Then add both again."""
+        choose = self._network.clock.random.choice
+        removed: list[str] = []
+
+        async def remove(leader: str) -> None:
+            group = choose([each for each in self._groups if each != leader and each not in removed] or [leader])
+            if self.budget.allows(absent=group):
+                self.budget.absences[group] += 1
+                removed.append(group)
+                await self.call(leader, "conductor_removeServer", group, 0)
+
+        self.start(remove(isolated), lambda: None)  # it may get no response
+        for _ in range(round(CALL_S_MAX / RETRY_S)):
+            await asyncio.sleep(RETRY_S)
+            if self.leader() != isolated and self.has_leader():
+                await remove(self.leader())
+                break
         await asyncio.sleep(away_s)
+        reconnect()
+        await wait_while(partial(self._is_locked_out, isolated))  # a further change would hide that
+        await asyncio.gather(*(self._add_voter(group, 0.0) for group in removed))
+
+    def _is_locked_out(self, group: str) -> bool:
+        leader = self._conductor(self.leader())
+        return leader is None or any(each.id == group and not each.caught_up for each in leader.raft.members())
+
+    async def _add_voter(self, group: str, after_s: float) -> None:
+        await asyncio.sleep(after_s)
         address = f"{group}/conductor:{RAFT_PORT}"
         if self._network.clock.draw() < 0.5:  # it takes the member a while to follow what it has missed
             client = self._network.slots[f"{group}/fallback-el"]
@@ -187,7 +198,7 @@ class Operator:
             is_voter = await self._try("conductor_addServerAsVoter", group, address, 0)
             await asyncio.sleep(RETRY_S)
             is_voter = is_voter and self._votes(group)
-        self._is_changing_members = False
+        self.budget.absences[group] -= 1
 
     async def _try(self, method: str, *params: Any) -> bool:
         for _ in range(MEMBERSHIP_ATTEMPTS_MAX):
@@ -209,21 +220,18 @@ class Operator:
         await self._call("conductor_addServerAsVoter", "sequencer-9", f"{group}/conductor:{RAFT_PORT + 1}", 0)
 
 
+async def wait_while(condition: Callable[[], bool]) -> None:
+    """Wait until the condition is false. The end of the run is the limit."""
+    while condition():  # noqa: ASYNC110
+        await asyncio.sleep(RETRY_S)
+
+
 async def _repeat_until_done(call: Callable[[], Awaitable[object]]) -> None:
     while True:  # the end of the run is the limit
         with suppress(RpcRejected, RpcNoResponse):
             await call()
             return
         await asyncio.sleep(RETRY_S)
-
-
-def is_rejoining(disk: DataDirectory) -> bool:
-    """Return whether a conductor's journal is damaged or missing, or has not been refilled since it was."""
-    directory = disk.path / RAFT_DIRECTORY
-    is_damaged = any(path.stat().st_size < SEGMENT_HEADER_BYTES for path in directory.glob("log-*.segment"))
-    return (
-        is_damaged or disk.is_damaged or (directory / REJOINING_FILE).exists() or not (directory / VOTE_FILE).exists()
-    )
 
 
 def replace_disks(slots: list[ComponentSlot]) -> None:

@@ -14,7 +14,7 @@ import msgspec
 from flashblocks.chaos.simulation import raft_links
 from flashblocks.chaos.simulation.kernel import NULL_LOGGER, Override, Process, VirtualClock, running_process
 from flashblocks.chaos.simulation.network import Network
-from flashblocks.chaos.simulation.raft_links import SimulatedTransport, find_listener
+from flashblocks.chaos.simulation.raft_links import SimulatedLink, SimulatedTransport, find_listener
 from flashblocks.raft import consensus, elections, journal, node, rejections, rejoin, snapshots, syncobj
 from flashblocks.raft.consensus import Consensus
 from flashblocks.raft.journal import Journal
@@ -51,6 +51,12 @@ def raft_overrides(clock: VirtualClock) -> list[Override]:
         (syncobj, "Waker", lambda poller: poller),
         (snapshots, "threading", SimpleNamespace(Thread=_SnapshotThread)),
     ]
+
+
+def is_for_event_loop(function: Callable[..., Any]) -> bool:
+    """Return whether an event belongs to a conductor's event loop, and not to Raft's threads or their sockets."""
+    owner = getattr(function, "__self__", None)
+    return not isinstance(getattr(owner, "endpoint", owner), _Poller | _SnapshotThread | SimulatedLink)
 
 
 class SimulatedRaftNode(RaftNode):

@@ -70,7 +70,7 @@ class RaftRules:
         async def counted_transfer(*arguments: Any) -> Any:
             outcome = await transfer_leadership(*arguments)
             if isinstance(outcome, LeadershipTransferred) and conductor.control.core.control.in_progress is not None:
-                self._check_spin(len(conductor.settings.raft_peers))
+                self._check_spin(len(conductor.settings.peer_urls))
             return outcome
 
         async def checked_change(change: MemberChange, timeout_s: float) -> Any:

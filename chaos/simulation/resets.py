@@ -37,12 +37,14 @@ class ResetAllowance:
     def for_silence(self, since: float, until: float) -> float:
         """Return the seconds allowed in a silence of the stream.
 
-        That is one reset if any op-node had one, another for a rewind during it, and another if a sequencer was started
-        on an orphaned L1 origin. A conductor has no L1 client, and learns of that reorg only from the reset.
+        That is one reset if any op-node had one, another for a rewind during it, and another if a sequencer was then
+        started on an orphaned L1 origin. A conductor has no L1 client, and learns of that reorg only from the reset.
         """
         resets = [each for own in self._resets_between(since, until) for each in own]
         has_late_rewind = any(since <= at <= until for at in self._late_rewinds)
-        return self.reset_s * (bool(resets) + has_late_rewind + any(each.is_for_orphaned_head for each in resets))
+        first_end = min((each.ended_at for each in resets), default=until)
+        has_late_orphan = any(each.is_for_orphaned_head and each.began_at >= first_end for each in resets)
+        return self.reset_s * (bool(resets) + has_late_rewind + has_late_orphan)
 
     def for_recovery(self, since: float, until: float) -> float:
         """Return the seconds allowed in the recovery after the last fault: for the resets of the slowest op-node."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from random import Random
 from typing import Final
@@ -59,6 +60,10 @@ WRONG_CLOCK = "wrong-clock"
 CLOCK_DRIFT = "clock-drift"
 OVERRIDE = "override"
 PAUSE = "pause"
+BLOCKED_LOOP = "blocked-loop"
+EDGE_CUT = "edge-cut"
+GROW = "grow"
+COMPETING_CHANGES = "competing-changes"
 
 CLOCK_JUMP_S_MAX: Final = 2.0
 
@@ -105,8 +110,12 @@ KINDS: Final = {
     EDGE_POWER_LOSS: "the proxies, the rpc-nodes and the ingress lose power",
     WRONG_CLOCK: "the wall clock of one group is set ahead or back by four seconds to a day",
     CLOCK_DRIFT: "the wall clock of one group runs too fast or too slow",
-    OVERRIDE: "the other conductors are killed, and an operator makes the leader lead alone until they restart",
+    OVERRIDE: "the other conductors are killed or cut off, and an operator makes one group lead alone meanwhile",
     PAUSE: "an operator pauses a conductor, and later resumes it",
+    BLOCKED_LOOP: "a conductor's event loop is blocked, while its Raft thread runs",
+    EDGE_CUT: "the edge cannot reach one port of a group, or any of them",
+    GROW: "the cluster starts with fewer members, or with one, and an operator adds the others",
+    COMPETING_CHANGES: "an isolated leader and its successor each remove another member, and both are added again",
 }
 """The description of every fault kind."""
 UPSTREAM_KINDS: Final = (L1_REORG, RESET, EXECUTION_MODE, RECOVER_MODE)
@@ -114,8 +123,12 @@ UPSTREAM_KINDS: Final = (L1_REORG, RESET, EXECUTION_MODE, RECOVER_MODE)
 COMMON_KINDS: Final = tuple(kind for kind in KINDS if kind not in UPSTREAM_KINDS)
 STOPPING_KINDS: Final = (MAJORITY, KILL_ALL, BOUNCE_VOTERS, POISON, EDGE_POWER_LOSS, RECOVER_MODE)
 """The kinds that leave no quorum, no proxy, or nothing to stream."""
-GROUPLESS_KINDS: Final = (LOSSY_NETWORK, REWIND, WRONG_VOTER, L1_REORG, EXECUTION_MODE, OVERRIDE)
-"""The kinds that take no group out of service, or after which one leads alone."""
+GROUPLESS_KINDS: Final = (LOSSY_NETWORK, REWIND, WRONG_VOTER, L1_REORG, EXECUTION_MODE)
+"""The kinds that take no group out of service."""
+VOTING_KINDS: Final = (SLOW, BREAK_CONNECTIONS, TRANSFER, CLOCK, NO_BUILDERS, WRONG_ROOTS, OUTDATED, RESET, EDGE_CUT)
+"""The kinds with which a group still counts toward the quorum, whichever component they hit."""
+LASTING_KINDS: Final = (CRASH, HANG, PARTITION, DEAF, MUTE, FULL_DISK, WRONG_CLOCK, BLOCKED_LOOP, EDGE_CUT)
+"""The kinds that can keep one group broken in the liveness phase."""
 
 WEIGHTS: Final = {
     CRASH: 20,
@@ -159,6 +172,10 @@ WEIGHTS: Final = {
     CLOCK_DRIFT: 2,
     OVERRIDE: 8,
     PAUSE: 3,
+    BLOCKED_LOOP: 2,
+    EDGE_CUT: 3,
+    GROW: 4,
+    COMPETING_CHANGES: 3,
 }
 
 LEADER: Final = "leader"
@@ -170,6 +187,8 @@ EDGE_TARGETS: Final = (*PROXIES, *RPC_NODES, *RPC_NODES, INGRESS, INGRESS, INGRE
 DISK_TARGETS: Final = ("conductor", "builder", "fallback-el", GROUP, GROUP, ANY_EDGE)
 SECTOR_TARGETS: Final = ("conductor", "conductor", "builder", "fallback-el", ANY_EDGE, ANY_EDGE)
 STORING_EDGE_TARGETS: Final = (*RPC_NODES, INGRESS, INGRESS)
+EDGE_CUT_TARGETS: Final = ("conductor", "builder", "fallback-el", GROUP, GROUP)
+LASTING_TARGETS: Final = (*COMPONENTS, "op-node", "rollup-boost", "fallback-el", GROUP)
 
 
 class FaultPlan(msgspec.Struct, frozen=True):
@@ -201,7 +220,13 @@ class FaultPlan(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         where = f"{self.group}/{self.component}" if self.component else self.group
-        return f"{self.at:6.3f} s  {self.kind} {where} for {self.lasts_s:.2f} s"
+        duration = "the liveness phase" if self.lasts_s == math.inf else f"{self.lasts_s:.2f} s"
+        return f"{self.at:6.3f} s  {self.kind} {where} for {duration}"
+
+
+def costs_a_vote(kind: str, component: str) -> bool:
+    """Return whether a fault may keep its group's Raft member from counting toward the quorum."""
+    return kind not in VOTING_KINDS and (component == "conductor" or component not in COMPONENTS)
 
 
 def random_schedule(
@@ -212,13 +237,33 @@ def random_schedule(
     end_s: float,
     count: int,
 ) -> list[FaultPlan]:
-    """Return `count` random faults that start between `begin_s` and `end_s`, sorted by time."""
+    """Return `count` random faults that start between `begin_s` and `end_s`, sorted by time.
+
+    Growth comes first, with one plan for each group that joins, so that the other faults can meet it or follow it.
+    """
     weights = [WEIGHTS[kind] for kind in kinds]
     moments = sorted(begin_s + (end_s - begin_s) * random.random() for _ in range(count))
-    return [
+    plans = [
         _random_fault(random, groups, kind, at)
         for at, kind in zip(moments, random.choices(kinds, weights, k=count), strict=True)
     ]
+    others = [plan for plan in plans if plan.kind != GROW]
+    joining = () if others == plans else groups[random.choice((1, random.randrange(1, len(groups)))) :]
+    return [*(FaultPlan(begin_s, GROW, group, "", _random_duration_s(random), 0.0) for group in joining), *others]
+
+
+def lasting_fault(random: Random, kinds: Sequence[str], group: str, at: float, *, must_vote: bool) -> FaultPlan | None:
+    """Return a random fault of one group that has no end, or None if none of `kinds` is suitable."""
+    targets = {CRASH: LASTING_TARGETS, HANG: LASTING_TARGETS, EDGE_CUT: EDGE_CUT_TARGETS, BLOCKED_LOOP: ("conductor",)}
+    plans = []
+    weights = []
+    for kind in LASTING_KINDS:
+        components = targets.get(kind, (GROUP,))
+        for component in components:
+            if kind in kinds and not (must_vote and costs_a_vote(kind, component)):
+                plans.append(FaultPlan(round(at, 4), kind, group, component, math.inf, round(random.random(), 6)))
+                weights.append(WEIGHTS[kind] / len(components))
+    return random.choices(plans, weights)[0] if plans else None
 
 
 def _random_fault(random: Random, groups: Sequence[str], kind: str, at: float) -> FaultPlan:
@@ -234,5 +279,10 @@ def _random_fault(random: Random, groups: Sequence[str], kind: str, at: float) -
         if component == ANY_EDGE:
             group = random.choice(STORING_EDGE_TARGETS)
             component = ""
-    lasts_s = round(random.choice((0.02, 0.1, 0.3, 0.6, 1.2, 2.5)) * (0.5 + random.random()), 3)
-    return FaultPlan(round(at, 4), kind, group, component, lasts_s, round(random.random(), 6))
+    elif kind == EDGE_CUT:
+        component = random.choice(EDGE_CUT_TARGETS)
+    return FaultPlan(round(at, 4), kind, group, component, _random_duration_s(random), round(random.random(), 6))
+
+
+def _random_duration_s(random: Random) -> float:
+    return round(random.choice((0.02, 0.1, 0.3, 0.6, 1.2, 2.5)) * (0.5 + random.random()), 3)

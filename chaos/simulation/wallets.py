@@ -10,7 +10,7 @@ import asyncio
 import math
 from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import count, cycle
 from typing import Final, Protocol
 
@@ -24,6 +24,7 @@ from flashblocks.chaos.simulation.network import Network, split_url
 from flashblocks.chaos.simulation.observer import EventRecorder
 from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
 from flashblocks.execution.block.genesis import DEFAULT_CHAIN_ID
+from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data, to_int
 from flashblocks.wire.keccak import keccak256
@@ -49,10 +50,13 @@ FINAL_REJECTIONS: Final = (NONCE_TOO_LOW, "underpriced")
 
 
 class Pools(Protocol):
-    """What the wallets' rules need to know about the execution clients' pools."""
+    """What the wallets' rules need to know about the execution clients' pools and chains."""
 
     def builder_processes(self) -> list[object]:
         """Return a value that changes when a builder stops or starts."""
+
+    def transactions_of(self, chain: Chain) -> set[str]:
+        """Return the hashes of the transactions in a chain's blocks."""
 
     def is_in_reachable_pool(self, tx_hash: bytes, since: float) -> bool:
         """Return whether a pool that the edge could query at any time since then has the transaction."""
@@ -65,7 +69,6 @@ class _Sent:
     raw: bytes
     hash: str
     nonce: tuple[bytes, int]  # with its account
-    sent_at: float
     rewind_epoch: int  # of the newest rewind that the node which offered the nonce had received
     ingress: object
     builders: list[object]
@@ -74,6 +77,13 @@ class _Sent:
     description: str = ""
     is_in_flight: bool = False
     """Whether a call that got no response may still deliver it."""
+    refills: dict[float, float] = field(default_factory=dict)
+    """The start and the end of each revert to a snapshot at which it was waiting. Such a revert queues it again."""
+
+    def last_queued_at(self, now: float) -> float:
+        """Return the latest time at which a call that began before `now` may have queued the transaction."""
+        ends = (end for start, end in self.refills.items() if start < now)
+        return math.inf if self.is_in_flight else max([self.accepted_at, *ends])
 
 
 class Wallets:
@@ -113,7 +123,6 @@ class Wallets:
         self._reuses: list[tuple[str, str]] = []  # (hash of the transaction that has the nonce, description)
         self._skips: list[str] = []
         self._used_nonces: list[tuple[_Sent, float, int]] = []  # each rejection, with its time and rewind epoch
-        self._reverts: list[tuple[float, float]] = []  # when the snapshot was returned, and when the revert was sent
         self._nonces_ahead = {(node, each.address): "" for node in self._nodes for each in ACCOUNTS if rewindable}
         """The pairs whose `pending` nonce has yet to be seen at the sealed one, each with the last reading."""
 
@@ -164,12 +173,9 @@ class Wallets:
     def _dropped_transactions_mined(self) -> Iterator[Violation]:
         mined: dict[str, str] = {}
         for commit in self._commit_log.commits():
-            rewinds = (each for each in self._commit_log.rewinds if each.epoch <= commit.epoch)
-            rewound_at = max((each.at for each in rewinds), default=0.0)
-            # A revert queues again what was waiting at its snapshot.
-            refilled_until = max((taken_at for taken_at, at in self._reverts if at < commit.at), default=0.0)
+            rewound_at = self._commit_log.last_rewind_at(commit.epoch)
             for sent in filter(None, map(self._sent.get, commit.transactions)):
-                if refilled_until < sent.sent_at and sent.accepted_at < rewound_at and not sent.is_in_flight:
+                if sent.last_queued_at(commit.at) < rewound_at:
                     text = f"is in block {commit.number}, although the rewind at {rewound_at:.3f} s dropped it"
                     mined.setdefault(sent.hash, f"{sent.description} {text}")
         return (Violation(DROPPED_TRANSACTION_MINED, text) for text in mined.values())
@@ -205,7 +211,7 @@ class Wallets:
             tx_hash = data(keccak256(raw))
             self._record(history.TransactionSent(now(), tx_hash))
             cluster = self._ingress.process, self._pools.builder_processes(), len(self._commit_log.rewinds)
-            sent = self._sent[tx_hash] = _Sent(raw, tx_hash, (account.address, nonce), now(), rewind_epoch, *cluster)
+            sent = self._sent[tx_hash] = _Sent(raw, tx_hash, (account.address, nonce), rewind_epoch, *cluster)
             accepted_by = await self._send(sent, node)
             if accepted_by is None:
                 continue
@@ -270,6 +276,10 @@ class Wallets:
             await asyncio.sleep(RETRY_S)
             node = self._nodes[(self._nodes.index(node) + 1) % len(self._nodes)]
 
+    async def request_receipts(self, tx_hash: str) -> None:
+        """Ask every rpc-node for a transaction's receipt."""
+        await asyncio.gather(*(self._request_receipt(node, tx_hash) for node in self._nodes))
+
     async def _request_receipt(self, node: RpcClient, tx_hash: str) -> None:
         with suppress(RpcNoResponse, RpcRejected):
             before = self._rewind_epoch(node)
@@ -283,12 +293,24 @@ class Wallets:
         for node in self._nodes if self._rewindable else ():
             with suppress(RpcNoResponse, RpcRejected):
                 await asyncio.sleep(REVERT_STEP_S_MAX * self._platform.random_float())
+                gone = self._sealed_or_dropped(node)
                 snapshot = await node.call("evm_snapshot", timeout_s=REVERT_S_MAX)
-                taken_at = now()
+                waiting = [each for each in self._sent.values() if each.hash not in gone]
                 await asyncio.sleep(REVERT_STEP_S_MAX * self._platform.random_float())
                 if self.sending:
-                    self._reverts.append((taken_at, now()))
+                    began_at = now()
+                    for each in waiting:
+                        each.refills[began_at] = math.inf
                     await node.call("evm_revert", snapshot, timeout_s=REVERT_S_MAX)
+                    for each in waiting:
+                        each.refills[began_at] = now()
+
+    def _sealed_or_dropped(self, node: RpcClient) -> set[str]:
+        """Return the transactions that are in the node's chain, or that a rewind which it has received has dropped."""
+        component = self._network.slots[_name_of(node)].component
+        rewound_at = self._commit_log.last_rewind_at(self._rewind_epoch(node))
+        dropped = {each.hash for each in self._sent.values() if each.last_queued_at(math.inf) < rewound_at}
+        return dropped if component is None else dropped | self._pools.transactions_of(component.driver.chain)
 
     async def _read_pending(self, node: RpcClient) -> None:
         name = _name_of(node)

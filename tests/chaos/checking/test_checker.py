@@ -357,7 +357,9 @@ def test_pending_may_regress_once_for_a_rewind_but_not_for_its_repetition():
         return PendingRead(at, "rpc-0", 1, number, (), rewind_epoch=rewind_epoch)
 
     assert violated_rules(rewound_history(read(34.0, 3, 0), read(36.0, 2, 2))) == set()
-    assert violated_rules(rewound_history(read(20.0, 3, 0), read(21.0, 2, 0))) == {STALE_PENDING}
+    assert violated_rules(rewound_history(read(34.0, 3, 0), read(34.9, 2, 0))) == {STALE_PENDING}
+    assert violated_rules(rewound_history(read(34.0, 3, None), read(34.9, 2, None))) == set()
+    assert violated_rules(rewound_history(read(20.0, 3, None), read(21.0, 2, None))) == {STALE_PENDING}
     assert violated_rules(rewound_history(read(36.0, 3, 2), rewound_at(36.5), read(37.0, 2, 2))) == {STALE_PENDING}
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from flashblocks.chaos.cli import app
 from flashblocks.chaos.history import read
-from flashblocks.chaos.simulation.cli import Selection, Summary, run_seeds
+from flashblocks.chaos.simulation.cli import SeedOutcome, Selection, Summary, run_seeds
 
 
 @pytest.mark.extended
@@ -71,3 +71,17 @@ def test_rejects_unknown_fault_kind(capsys):
     with pytest.raises(SystemExit):
         app(["simulate", "--faults", "crash,earthquake"])
     assert "unknown fault kind: earthquake" in capsys.readouterr().err
+
+
+def test_summary_tells_safety_from_liveness_and_from_expected_failures(monkeypatch, capsys):
+    outcomes = [
+        SeedOutcome(0, True, (), 1, 1, 1.0, 1.0, expected_failures=("expected failure: not served",)),
+        SeedOutcome(1, False, ("not served",), 1, 1, 1.0, 1.0),
+        SeedOutcome(2, False, ("fork",), 1, 1, 1.0, 1.0),
+    ]
+    monkeypatch.setattr("flashblocks.chaos.simulation.cli.run_seed", lambda seed, selection: outcomes[seed])
+    summary = run_seeds(range(3), Selection())
+    assert (summary.expected_failures, summary.failed_liveness, summary.failed_safety) == ([0], [1], [2])
+    assert "seed 0: expected failure: not served" in capsys.readouterr().err
+    assert app(["simulate", "--seeds", "1"]) == 0
+    assert "expected failure" in capsys.readouterr().out

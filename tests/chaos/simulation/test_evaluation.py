@@ -65,3 +65,26 @@ def test_resets_extend_only_the_silences_that_they_touch_and_do_not_add_up_by_gr
         allowance.watch(op_node, SimpleNamespace(alive=True, killed_at=math.inf))
     assert [allowance.for_silence(*each) for each in ((0.0, 9.0), (9.0, 19.0), (19.0, 45.0))] == [10.0, 0.0, 20.0]
     assert [allowance.for_recovery(*each) for each in ((9.0, 19.0), (19.0, 45.0))] == [0.0, 10.0]
+
+
+def test_reset_for_an_orphaned_origin_counts_extra_only_after_another_reset():
+    allowance = ResetAllowance(10.0, 1.0)
+    op_node = SimpleNamespace(head=None, resets=[Reset(0.0, False, 7.0), Reset(1.0, True, 8.0)])
+    allowance.watch(op_node, SimpleNamespace(alive=True, killed_at=math.inf))
+    assert allowance.for_silence(0.0, 15.0) == 10.0
+
+
+def test_group_with_a_faulty_builder_counts_toward_the_quorum_but_need_not_lead():
+    builders = [FaultInjected(0.1, run, faults.HANG, "builder", f"g{run}", 0) for run in (1, 2)]
+    assert stalled(fault(0.1, faults.CRASH, "g0"), builders[0], seen(LONG_S, 2), groups=3)
+    assert not stalled(fault(0.1, faults.CRASH, "g0"), *builders, seen(LONG_S, 2), groups=3)
+
+
+def test_loss_of_the_quorum_does_not_excuse_the_silence_before_it():
+    assert stalled(fault(LONG_S, faults.MAJORITY, ALL_GROUPS), ActorRestored(LONG_S, 0, 0), seen(LONG_S + 1, 2))
+
+
+def test_only_a_fault_of_the_standalone_group_excuses_a_silence_under_an_override():
+    outage = [fault(0.1, faults.OVERRIDE, "g0"), fault(0.1, faults.CRASH, "g1", run=1)]
+    assert stalled(*outage, seen(LONG_S, 2), groups=2)
+    assert not stalled(*outage, fault(0.1, faults.HANG, "g0", run=2), seen(LONG_S, 2), groups=2)

@@ -114,6 +114,18 @@ def test_dead_server_fails_calls_immediately_and_partition_by_timeout(harness):
     assert harness.slot.disk == {"starts": 2}, "what is on the disk outlives the process"
 
 
+@pytest.mark.parametrize("port", ["double", "link"])
+def test_cut_of_one_port_spares_the_others(harness, port):
+    link = harness.link()
+    harness.clock.run(1.0)
+    harness.network.cut_path("near", f"echo:{port}")
+    harness.call("double", 2, timeout_s=1.0)
+    link.send("frame")
+    harness.clock.run(6.0)
+    assert (harness.outcomes == [(1.0, 4)]) == (port != "double")
+    assert link.connected == (harness.echo.received == ["frame"]) == (port != "link")
+
+
 def test_lost_response_times_out_although_call_executed(harness):
     harness.network.cut_path("far", "near")
     harness.call("double", 2, timeout_s=1.0)

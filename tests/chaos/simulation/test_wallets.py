@@ -1,13 +1,21 @@
 """What the wallets see under chosen faults, and that their rules catch a defective rpc-node."""
 
+from contextlib import closing
+
 import pytest
 
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.chaos.history import ObservedBlock, RewindAnnounced, TransactionAcknowledged
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import NO_RECOVERY, ClusterShape, SimulatedCluster, SimulationOptions
+from flashblocks.chaos.simulation.commit_log import Commit
 from flashblocks.chaos.simulation.schedule import INGRESS, LEADER, FaultPlan
-from flashblocks.chaos.simulation.wallets import NONCE_REUSED, NONCE_SKIPPED, VANISHED_TRANSACTION
+from flashblocks.chaos.simulation.wallets import (
+    DROPPED_TRANSACTION_MINED,
+    NONCE_REUSED,
+    NONCE_SKIPPED,
+    VANISHED_TRANSACTION,
+)
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.keccak import keccak256
@@ -110,3 +118,14 @@ def test_catches_an_rpc_node_that_does_not_return_to_the_head():
     slot.wake = lambda: None
     (violation,) = cluster.run().report.violations
     assert violation.rule == NO_RECOVERY and "rpc-1" in violation.text
+
+
+def test_revert_may_queue_again_only_what_was_waiting_at_its_snapshot():
+    with closing(cluster_with(rewindable=True)) as cluster:
+        cluster.clock.run(8.0)
+        wallets = cluster.execution._wallets
+        log = cluster.execution.commit_log
+        assert len(log.rewinds) == 2 and not list(wallets._dropped_transactions_mined())
+        sealed_early = next(iter(wallets._sent))
+        log._commits[0, 0, 0] = Commit(cluster.clock.now, log.rewinds[-1].epoch, 9, (sealed_early,))
+        assert [each.rule for each in wallets._dropped_transactions_mined()] == [DROPPED_TRANSACTION_MINED]
