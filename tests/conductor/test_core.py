@@ -130,7 +130,7 @@ class CoreHarness:
         return {type(action) for action in self.actions}
 
     def report_op_node_status(
-        self, request: QueryOpNodeAction, head: tuple[int, bytes] | None = None, active: bool = False
+        self, request: QueryOpNodeAction, head: tuple[int, bytes] | None = None, active: bool = False, **more: Any
     ) -> None:
         number, block_hash = head or self.chain.state_machine.head
         status = OpNodeStatus(
@@ -141,8 +141,13 @@ class CoreHarness:
             peers=4,
             active=active,
             fork_schedule=self.fork_schedule,
+            **more,
         )
         self.dispatch(OpNodeStatusEvent(request, status))
+
+    def poll_op_node(self, head: tuple[int, bytes] | None = None, **status: Any) -> None:
+        """Report a status that no sync pass has asked for."""
+        self.report_op_node_status(QueryOpNodeAction(self.core.control.operation_count), head, **status)
 
     def elect(self) -> None:
         self.elected = True

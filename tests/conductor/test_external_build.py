@@ -109,3 +109,13 @@ def test_last_flashblock_supplies_the_hashes_and_the_tail_of_a_payload(machine, 
 def test_rpc_node_accepts_the_flashblock_of_a_block_that_was_never_streamed(machine):
     frame = next_frame(machine.state, from_payload(assemble(build([DEPOSIT, b"a"]))))
     assert payload_id_matches_attributes(decode_body(frame.body))
+
+
+def test_block_on_another_parent_is_not_proposed(machine):
+    assert stream(machine, build([DEPOSIT], base=replace(BASE, parent_hash=ROOT))) == []
+
+
+@pytest.mark.parametrize("order", ["abd", "acb", "ab", "bac"])
+def test_every_committed_transaction_must_keep_its_position(machine, order):
+    stream(machine, build([DEPOSIT], [b"a"], [b"b", b"c"]))
+    assert stream(machine, build([DEPOSIT, *map(str.encode, order), b"new"])) == []

@@ -1,6 +1,7 @@
 """An op-node's head moves back: the chain is rewound after an L1 reorg, and in no other case."""
 
 import pytest
+from msgspec.structs import replace
 
 from flashblocks.conductor.actions import ProposeAction, PushBlockAction, QueryEngineHeadAction, QueryOpNodeAction
 from flashblocks.conductor.events import EngineHeadEvent, OpNodeStatus, OpNodeStatusEvent, RollupBoostHealthEvent
@@ -123,3 +124,30 @@ def test_follower_waits_for_the_leaders_rewind_but_not_for_ever():
     assert not harness.has_pushed
     harness.run(3, 3)
     assert harness.has_pushed and not harness.rewinds
+
+
+@pytest.mark.parametrize("uncommitted", [3, 5])
+def test_retreat_from_or_to_an_uncommitted_block_causes_no_rewind(uncommitted):
+    harness = Harness()
+    status = harness.status
+    harness.status = lambda head: replace(status(head), head_hash=b"\x99" * 32) if head == uncommitted else status(head)
+    harness.run(5, 0.1)
+    harness.run(3, 1.0)
+    assert not harness.rewinds
+
+
+def test_retreat_causes_no_rewind_before_the_engine_has_confirmed_it():
+    harness = Harness()
+    for _ in range(2):
+        harness.dispatch(OpNodeStatusEvent(QueryOpNodeAction(0), harness.status(3)))
+        harness.now += CONFIRMATION_S + 0.1
+    assert not harness.rewinds
+
+
+def test_two_resets_that_end_on_different_blocks_cause_no_rewind():
+    harness = Harness()
+    harness.run(3, 0.7, engine_head=3)
+    for head in (3, 4):
+        harness.run(None, 0.1)
+        harness.run(head, 0.8)
+    assert not harness.rewinds

@@ -140,3 +140,21 @@ def test_empty_200_ms_block_without_a_flashblock_is_a_gap() -> None:
     chain.add_fallback_block(b"\x7e L1 attributes", encode_base_time(3, 200))
     chain.add_flashblocks(1)
     assert [frame.previous for frame in open_block_frames(chain.state_machine.state)] == [None]
+
+
+def test_new_leader_republishes_every_recent_block_of_a_single_flashblock() -> None:
+    chain = ChainBuilder()
+    chain.add_blocks(3, flashblocks=1)
+    frames = frames_to_republish(chain.state_machine.state, 2)
+    assert [frame.key for frame in frames] == [(1, 0), (2, 0), (3, 0)]
+    recent = RecentCommits()
+    for frame in frames:
+        recent.on_appended(5.0, *frame.key)
+    assert all(map(recent.may_be_unpublished, frames))
+
+
+def test_chain_that_begins_with_a_block_of_deposits_names_no_predecessor() -> None:
+    chain = ChainBuilder()
+    chain.add_fallback_block(b"\x7e\x01")
+    chain.add_flashblocks(1)
+    assert [frame.previous for frame in frames_from(chain.state_machine.state, 0, 0)] == [None]

@@ -14,6 +14,7 @@ from flashblocks.conductor.core import ConductorCore
 from flashblocks.conductor.events import (
     BlockFetchedEvent,
     CommonAncestorResultEvent,
+    LeadershipChangedEvent,
     OpNodeStatus,
     OpNodeStatusEvent,
     ProposalResultEvent,
@@ -141,3 +142,24 @@ def test_standalone_blocks_do_not_trigger_reorg_recovery() -> None:
     assert request is not None
     harness.report_safe_head(request, 9, DERIVED_HASH, head=9)
     assert FindCommonAncestorAction not in harness.action_types()
+
+
+@pytest.mark.parametrize("obstacle", [None, "no ancestor", "deposed"])
+def test_one_search_runs_at_a_time_and_only_a_leader_rewinds_to_its_result(obstacle) -> None:
+    harness = CoreHarness(blocks=5, follows_reorgs=True)
+    hash_at = harness.chain.state_machine.state.hash_at
+
+    def searches(safe_hash: bytes) -> list[FindCommonAncestorAction]:
+        harness.poll_op_node(safe_number=4, safe_hash=safe_hash, active=harness.elected)
+        return [each for each in harness.actions if isinstance(each, FindCommonAncestorAction)]
+
+    assert searches(DERIVED_HASH) == []
+    harness.become_leader()
+    assert searches(hash_at(4)) == searches(b"") == []
+    (search,) = searches(DERIVED_HASH)
+    assert searches(DERIVED_HASH) == []
+    if obstacle == "deposed":
+        harness.elected = False
+        harness.dispatch(LeadershipChangedEvent(False))
+    harness.dispatch(CommonAncestorResultEvent(search, 3, None if obstacle == "no ancestor" else hash_at(3)))
+    assert (ProposeAction in harness.action_types()) is (obstacle is None)

@@ -18,6 +18,7 @@ from flashblocks.conductor.actions import (
 )
 from flashblocks.conductor.events import (
     CommitRequestedEvent,
+    ConductorPausedEvent,
     EngineFailure,
     ExecutionModeEvent,
     FailureKind,
@@ -32,14 +33,24 @@ from flashblocks.conductor.events import (
     TickEvent,
     ValidatePayloadResultEvent,
 )
-from flashblocks.conductor.proposals import NOT_LEADER, to_payload
+from flashblocks.conductor.proposals import NOT_LEADER, append_command, to_payload
 from flashblocks.conductor.sealing import JOBS_MAX, SEALING_S, STREAM_WAIT_S_MAX, TOO_MANY_REQUESTS, WITHDRAWAL_REASON
 from flashblocks.conductor.sealing_strategies import HEALTH_CHECK_INTERVAL_S, WAITING_FLASHBLOCKS_MAX
-from flashblocks.replicated_state.commands import Append, Rewind, Seal, SealWithPayload, UnknownOutcome
+from flashblocks.replicated_state.commands import (
+    Append,
+    Claim,
+    Rejected,
+    RejectionReason,
+    Rewind,
+    Seal,
+    SealWithPayload,
+    UnknownOutcome,
+)
 from flashblocks.wire.assembly import assemble
+from flashblocks.wire.dialects import OMITTED_HASH
 from flashblocks.wire.flashblock import decode_body, encode_body
 from flashblocks.wire.frames import build_frame
-from tests.conductor.chain_builder import flashblock
+from tests.conductor.chain_builder import NODE, flashblock
 from tests.conductor.test_core import CoreHarness
 
 INVALID = EngineFailure(FailureKind.INVALID, "invalid")
@@ -63,9 +74,10 @@ class Harness(CoreHarness):
     def envelope(self, flashblocks: int):
         return assemble([flashblock(2, index, self.parent_hash) for index in range(flashblocks)])
 
-    def stream(self, index: int) -> None:
+    def stream(self, index: int, **changes) -> None:
         built = flashblock(2, index, self.parent_hash)
-        self.dispatch(FlashblockSubmittedEvent(build_frame(built, encode_body(built), self.parent_hash)))
+        frame = build_frame(built, encode_body(built), self.parent_hash)
+        self.dispatch(FlashblockSubmittedEvent(replace(frame, **changes)))
 
     def commit_stream(self, count: int) -> None:
         for index in range(count):
@@ -307,3 +319,172 @@ def test_upstream_flashblock_that_cannot_be_decoded_ends_the_stream_of_its_block
     harness.dispatch(FlashblockSubmittedEvent(build_frame(flashblock(2, 1, harness.parent_hash), b"", b"")))
     harness.stream(2)
     assert ProposeAction not in harness.action_types()
+
+
+def test_built_in_payload_is_not_sealed_once_another_flashblock_has_been_committed():
+    harness = Harness(is_upstream=False)
+    harness.commit_stream(1)
+    payload = to_payload(harness.envelope(1), harness.state.open_block)
+    harness.stream(1)
+    harness.commit()
+    harness.dispatch(CommitRequestedEvent(1, payload))
+    assert harness.error.startswith("prefix mismatch")
+
+
+def test_built_in_payload_is_validated_if_an_earlier_leader_opened_its_block():
+    harness = Harness(is_upstream=False, leads=False)
+    harness.chain.add_flashblocks(1)
+    harness.become_leader()
+    harness.stream(1)
+    harness.commit()
+    harness.submit(harness.envelope(1))
+    assert harness.error.startswith("prefix mismatch")
+    harness.submit(harness.envelope(2))
+    assert harness.action_types() == {ValidatePayloadAction}
+
+
+def test_open_block_without_hashes_is_rebuilt_and_validated_before_our_sequencer_starts():
+    harness = Harness(is_upstream=False, leads=False)
+    first = flashblock(2, 0, harness.parent_hash)
+    first = replace(first, diff=replace(first.diff, block_hash=OMITTED_HASH))
+    harness.chain.state_machine.apply(
+        append_command(3, NODE, build_frame(first, encode_body(first), harness.parent_hash))
+    )
+    harness.elect()
+    harness.commit_claim()
+    assert harness.start_build().no_tx_pool
+    harness.return_payload(harness.envelope(1))
+    harness.validate()
+    assert [type(harness.commit()) for _ in range(2)] == [Append, Seal]
+
+
+@pytest.mark.parametrize("is_single_flashblock", [False, True])
+def test_seal_records_the_finalized_block(is_single_flashblock):
+    harness = Harness(is_upstream=False)
+    harness.poll_op_node(finalized_number=1, active=True)
+    if is_single_flashblock:
+        harness.stream(0, single_flashblock=True)
+    else:
+        harness.commit_stream(1)
+        harness.submit(harness.envelope(1))
+    assert harness.commit().final == 1
+    assert harness.state.head_number == 2
+
+
+@pytest.mark.parametrize(
+    ("outcome", "error"),
+    [
+        (Rejected(RejectionReason.PREFIX_MISMATCH, "why"), "prefix mismatch: why"),
+        (Rejected(RejectionReason.FLASHBLOCKS_COMMITTED, "why"), "prefix mismatch: why"),
+        (Rejected(RejectionReason.OTHER_PAYLOAD, "why"), "prefix mismatch: why"),
+        (Rejected(RejectionReason.STALE_EPOCH, "why"), NOT_LEADER),
+        (Rejected(RejectionReason.QUEUE_FULL, "why"), f"{RejectionReason.QUEUE_FULL.value}: why"),
+        (UnknownOutcome("timeout"), "timed out enqueuing operation"),
+    ],
+)
+def test_payload_is_not_sealed_unless_its_last_flashblock_is_committed(outcome, error):
+    harness = Harness(is_upstream=True)
+    harness.submit(harness.envelope(1))
+    harness.wait(STREAM_WAIT_S_MAX)
+    harness.validate()
+    harness.dispatch(ProposalResultEvent(harness.last_action(ProposeAction), outcome))
+    assert harness.error == error and ProposeAction not in harness.action_types()
+
+
+def test_validation_from_an_earlier_epoch_counts_neither_for_its_payload_nor_for_the_next():
+    harness = Harness(is_upstream=False)
+    harness.submit(harness.envelope(1))
+    validation = harness.last_action(ValidatePayloadAction)
+    harness.commit(ProposeAction(Claim(5, NODE), 1.0))
+    assert harness.error == NOT_LEADER
+    harness.submit(harness.envelope(2), token=2)
+    assert harness.dispatch(ValidatePayloadResultEvent(validation, None)) == []
+
+
+def test_upstream_flashblocks_of_a_build_from_an_earlier_epoch_are_not_proposed():
+    harness = Harness(is_upstream=True)
+    harness.stream(0)
+    first = harness.last_action(ProposeAction)
+    harness.stream(1)
+    harness.commit(ProposeAction(Claim(5, NODE), 1.0))
+    harness.commit(first)
+    assert ProposeAction not in harness.action_types()
+    harness.stream(2)
+    assert ProposeAction not in harness.action_types()
+
+
+def test_upstream_build_that_starts_again_drops_its_waiting_flashblocks_and_repeats_none():
+    harness = Harness(is_upstream=True)
+    harness.stream(0)
+    first = harness.last_action(ProposeAction)
+    harness.stream(1)
+    harness.stream(0)
+    harness.commit(first)
+    assert ProposeAction not in harness.action_types()
+
+
+def test_upstream_payload_follows_the_flashblock_in_flight_and_then_closes_the_stream():
+    harness = Harness(is_upstream=True)
+    harness.stream(0)
+    first = harness.last_action(ProposeAction)
+    harness.submit(harness.envelope(2))
+    harness.wait(STREAM_WAIT_S_MAX)
+    harness.validate()
+    assert ProposeAction not in harness.action_types()
+    harness.commit(first)
+    rest = harness.last_action(ProposeAction)
+    harness.stream(1)
+    harness.stream(2)
+    harness.commit(rest)
+    assert isinstance(harness.commit(), Seal) and harness.error is None
+
+
+def test_invalid_payload_on_another_parent_leaves_the_open_block_alone():
+    harness = Harness(is_upstream=True)
+    harness.commit_stream(1)
+    harness.submit(assemble([flashblock(2, 0, b"\x99" * 32)]))
+    harness.wait(STREAM_WAIT_S_MAX)
+    harness.validate(INVALID)
+    assert harness.error == "payload validation failed: invalid"
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_open_block_that_grows_while_the_engine_refuses_it_is_not_withdrawn(is_committed):
+    harness = Harness(is_upstream=True)
+    harness.commit_stream(1)
+    harness.submit(harness.envelope(1))
+    harness.validate(INVALID)
+    harness.dispatch(StartBuildResultEvent(harness.last_action(StartBuildAction), INVALID))
+    build = harness.last_action(StartBuildAction)
+    harness.stream(1)
+    if is_committed:
+        harness.commit()
+    harness.dispatch(StartBuildResultEvent(build, INVALID))
+    assert harness.error is not None and ProposeAction not in harness.action_types()
+
+
+def test_published_flashblocks_are_sealed_when_an_operator_stops_upstreams_sequencer():
+    harness = Harness(is_upstream=True)
+    harness.commit_stream(1)
+    harness.dispatch(ConductorPausedEvent())
+    harness.stream(1)
+    last = harness.last_action(ProposeAction)
+    harness.stream(2)
+    harness.poll_op_node(active=False)
+    assert StartBuildAction not in harness.action_types()
+    harness.commit(last)
+    assert ProposeAction not in harness.action_types()
+    assert harness.start_build().no_tx_pool
+    harness.return_payload(harness.envelope(2))
+    harness.validate()
+    assert isinstance(harness.commit(), Seal)
+
+
+@pytest.mark.parametrize(("status", "withholds"), [(200, True), (206, False)])
+def test_flashblocks_are_withheld_once_upstream_passes_over_a_working_builder(status, withholds):
+    harness = Harness(is_upstream=True)
+    harness.commit_stream(2)
+    harness.submit(with_transactions(harness.envelope(2), harness.envelope(1).payload.transactions[0], b"other"))
+    harness.dispatch(RollupBoostHealthEvent(status, harness.last_action(QueryRollupBoostAction)))
+    harness.stream(2)
+    assert (ProposeAction not in harness.action_types()) is withholds

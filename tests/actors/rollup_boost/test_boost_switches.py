@@ -6,6 +6,7 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.rollup_boost.selection import ExecutionMode
 from tests.actors.rollup_boost.boost_harness import BoostHarness, running_harness
+from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
 
 
@@ -21,14 +22,17 @@ async def test_the_execution_mode_survives_a_restart(tmp_path: Path) -> None:
     async with running_harness(tmp_path, data_dir=str(tmp_path / "boost")) as harness:
         for mode, shown in (("disabled", {"execution_mode": "disabled"}), ("enabled", {})):
             await debug_call(harness, "debug_setExecutionMode", mode)
+            assert harness.boost.core.mode is ExecutionMode(mode)
             await harness.restart_boost()
             assert harness.boost.core.mode is ExecutionMode(mode)
             assert harness.boost.status()["switches"] == shown
 
 
-@pytest.mark.extended
-async def test_miner_settings_reach_a_builder_that_was_down_even_after_rollup_boost_restarted(tmp_path: Path) -> None:
-    async with running_harness(tmp_path, data_dir=str(tmp_path / "boost")) as harness:
+@on_virtual_clock
+async def test_miner_settings_reach_a_builder_that_was_down_even_after_rollup_boost_restarted(
+    world: World, tmp_path: Path
+) -> None:
+    async with running_harness(tmp_path, platform=world.platform, data_dir=str(tmp_path / "boost")) as harness:
 
         def builder_limits() -> tuple[Any, ...]:
             limits = harness.builder.client.live.miner.switches.current

@@ -9,6 +9,7 @@ import pytest
 import structlog
 from websockets.asyncio.client import connect
 
+from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.settings import Settings
 from flashblocks.chaos.simulation.kernel import running_process
@@ -158,3 +159,53 @@ async def test_rebuilt_block_that_is_shorter_than_the_discarded_one_is_named_as_
         while (metadata := orjson.loads(await subscriber.recv())["metadata"])["block_number"] < 9:
             pass
     assert metadata["prev_flashblock_id"] == f"8-{last_index}"
+
+
+@on_virtual_clock
+async def test_flashblock_that_fills_a_gap_is_sent_in_the_current_epoch(world):
+    upstream = await start_proxy(world)
+    live = await subscribe(world)
+    first, _, last = blocks(7, epoch=2)
+    await publish(upstream, first)
+    await publish(upstream, last, wait_s=DELIVERY_S)
+    await publish(upstream, flashblock_frame(7, 1, epoch=1), link=1)
+    assert live == blocks(7, epoch=2)
+
+
+@on_virtual_clock
+async def test_subscriber_that_knows_only_the_first_of_two_rewinds_resumes_after_the_second(world):
+    upstream = await start_proxy(world)
+    second = RewindFrame(3, 8, block_hash(8, last_index), 2, "test")
+    await publish(upstream, REWIND, *blocks(8, 9, epoch=2), second, *blocks(9, epoch=3))
+    received = await subscribe(world, Query("/ws", (9, 2), {}, rewind_epoch=REWIND.epoch))
+    assert without_lineage(received) == blocks(9, epoch=3)
+
+
+@on_virtual_clock
+async def test_stream_resumes_at_an_upstream_that_has_restarted(world):
+    upstream = await start_proxy(world)
+    live = await subscribe(world)
+    await publish(upstream, flashblock_frame(7, 0))
+    await upstream.close()
+
+    def replay(query):
+        return [frame for frame in blocks(7) if frame.key >= query.start]
+
+    await world.start(world.platform.frame_server("127.0.0.1", upstream.port, greet=replay))
+    await asyncio.sleep(TIMEOUTS_S)
+    assert live == blocks(7)
+
+
+@on_virtual_clock
+async def test_stream_continues_from_the_upstreams_that_replace_the_old_one(world):
+    old = await start_proxy(world)
+    live = await subscribe(world)
+    new = [await world.start(world.platform.frame_server("127.0.0.1", 0)) for _ in range(2)]
+    slot = world.network.slots["proxy"]
+    slot.process.spawn(
+        slot.component.update_addresses(Settings(upstream_ws=[f"ws://127.0.0.1:{each.port}" for each in new]))
+    )
+    await asyncio.sleep(1)
+    for number, upstream in enumerate(new, 7):
+        await publish(upstream, *blocks(number))
+    assert (live, old.peers) == (blocks(7, 8), [])

@@ -1,0 +1,64 @@
+"""Each kind of frame from the conductor takes effect at rollup-boost."""
+
+import asyncio
+
+import pytest
+
+from flashblocks.rollup_boost.get_payload import COMMIT_WAIT_S_MAX
+from flashblocks.wire.frames import LeadershipFrame, RejectedFrame, RewindFrame, SealedFrame, frame_for_protocol
+from tests.actors.rollup_boost.boost_harness import running_harness
+from tests.virtual_clock import on_virtual_clock
+from tests.waiting import until
+from tests.wire.additions import frame_with_additions
+
+
+@pytest.mark.parametrize("kind", ["none", "rejection", "seal", "rewind", "deposition"])
+@on_virtual_clock
+async def test_submissions_stop_after_a_frame_that_ends_them(world, tmp_path, kind):
+    async with running_harness(tmp_path, platform=world.platform) as harness:
+        conductor = harness.conductor
+        conductor.auto_commit = False
+        payload_id = await harness.open_block()
+        (first,) = await until(lambda: conductor.submissions, "a flashblock is submitted")
+        frames = {
+            "none": SealedFrame(0, first.parent_hash, 1),
+            "rejection": RejectedFrame(1, 0, payload_id, "not_leader"),
+            "seal": SealedFrame(1, first.block_hash, 1),
+            "rewind": RewindFrame(2, 0, first.parent_hash, 1, "why"),
+            "deposition": LeadershipFrame(2, False),
+        }
+        conductor.link.send(frames[kind])
+        await asyncio.sleep(0.5)
+        assert (len(conductor.submissions) > 1) is (kind == "none")
+
+
+@on_virtual_clock
+async def test_rollup_boost_stops_leading_when_its_conductor_disconnects(world, tmp_path):
+    async with running_harness(tmp_path, platform=world.platform) as harness:
+        await until(lambda: harness.boost.core.leading, "it leads")
+        await harness.conductor.link.close()
+        await asyncio.sleep(0.1)
+        assert not harness.boost.core.leading
+
+
+@on_virtual_clock
+async def test_get_payload_waits_for_a_silent_conductor_only_until_the_deadline(world, tmp_path):
+    async with running_harness(tmp_path, platform=world.platform, scripted=True, health_check_interval_s=60) as harness:
+        harness.conductor.auto_commit = False
+        payload_id = await harness.open_block()
+        await asyncio.sleep(0.1)
+        first = harness.conductor.submissions[0]
+        harness.conductor.commit(first)
+        async with asyncio.timeout(COMMIT_WAIT_S_MAX + 0.1):
+            assert (await harness.engine.get_payload(payload_id)).payload.block_hash == first.block_hash
+
+
+@on_virtual_clock
+async def test_submissions_use_the_protocol_that_the_conductor_names(world, tmp_path):
+    async with running_harness(tmp_path, platform=world.platform, scripted=True) as harness:
+        await until(lambda: harness.boost.core.leading, "it leads")
+        harness.conductor.link.send(LeadershipFrame(1, True, 1))
+        harness.builder.source.script = lambda built: [frame_with_additions(built[0])]
+        await harness.open_block()
+        (submitted,) = await until(lambda: harness.conductor.submissions, "a flashblock is submitted")
+        assert submitted.body == frame_for_protocol(harness.builder.source.built[0], 1).body
