@@ -1,8 +1,11 @@
 """rollup-boost submits only for the block that can still be sealed, across seals, rewinds and leader changes."""
 
 import pytest
+from msgspec.structs import replace
 
 from flashblocks.rollup_boost import actions, events
+from flashblocks.rollup_boost.block_registry import BLOCKS_KEPT_MAX
+from flashblocks.rollup_boost.core import EARLY_FRAMES_MAX
 from flashblocks.rollup_boost.events import ApplyStatus
 from tests.rollup_boost.core_harness import BUILDER, EL, counted_reasons, of_type, positions
 
@@ -159,3 +162,59 @@ def test_client_that_rejects_a_committed_flashblock_gets_it_again_only_after_it_
     assert (100, 0) in positions(
         harness.dispatch(events.ClientConnectionEvent(EL, True)), actions.ApplyFlashblockAction
     )
+
+
+def test_unrequested_and_unreadable_input_is_bounded_and_counted(harness):
+    assert counted_reasons(harness.dispatch(events.MalformedMessageEvent("?"))) == [
+        ("extend_payload_errors", "garbage")
+    ]
+    harness.open_block()
+    flashblock = harness.samples.flashblock(0, identifier=b"unknown!")
+    early = events.FlashblockReceivedEvent(harness.samples.frame(flashblock), flashblock)
+    harness.dispatch(*[early] * EARLY_FRAMES_MAX)
+    assert counted_reasons(harness.dispatch(early)) == [("current_payload_id_mismatch", "payload_id")]
+
+
+def test_eviction_spares_the_current_block_and_its_ids(harness):
+    evicted = harness.open_block(gas_limit=1)
+    current = harness.open_block()
+    aliases = {BUILDER: b"builders", EL: b"fallback"}
+    harness.dispatch(*(events.PayloadIdReceivedEvent(target, current, alias) for target, alias in aliases.items()))
+    for number in range(1, BLOCKS_KEPT_MAX + 1):
+        harness.commit_other(number)
+    harness.dispatch(events.PayloadIdReceivedEvent(EL, evicted, evicted))
+    assert harness.core.block(evicted) is None
+    assert [harness.core.block(alias).payload_id for alias in aliases.values()] == [current, current]
+
+
+def test_committed_flashblock_without_hashes_is_neither_resumed_nor_returned(harness):
+    harness.commit(0)
+    harness.dispatch(events.FlashblockCommittedEvent(replace(harness.frame(1, epoch=1), block_hash=bytes(32))))
+    own = harness.open_block(gas_limit=2)
+    assert of_type(harness.actions, actions.ForwardForkchoiceAction)[-1].payload_id == own
+    harness.dispatch(events.FlashblockCommittedEvent(replace(harness.frame(2, epoch=1), block_hash=bytes(32))))
+    assert not of_type(harness.dispatch(events.GetPayloadEvent(9, own)), actions.ReturnEnvelopeAction)
+
+
+@pytest.mark.parametrize("obstacle", [None, "builder is down", "builder fails", "not executed", "rewound"])
+def test_block_on_demand_is_reported_as_sealed_only_if_no_client_needs_its_payload(harness, obstacle):
+    identifier = harness.open_block(is_on_demand=True)
+    frame = harness.samples.frame(harness.samples.flashblock(0, identifier=identifier), epoch=1)
+    pending = harness.dispatch(events.FlashblockCommittedEvent(replace(frame, single_flashblock=True)))
+    if obstacle != "not executed":
+        pending = harness.respond(pending)
+    if obstacle == "builder is down":
+        harness.dispatch(events.ClientConnectionEvent(BUILDER, False))
+    elif obstacle == "builder fails":
+        harness.respond(pending, ApplyStatus.UNKNOWN_PARENT)
+    elif obstacle == "rewound":
+        harness.respond(pending)
+        harness.dispatch(events.RewindEvent(2, 99, 1))
+    (response,) = of_type(harness.dispatch(events.GetPayloadEvent(9, identifier)), actions.ReturnEnvelopeAction)
+    assert response.envelope.is_sealed is (obstacle is None)
+
+
+def test_builder_that_reconnects_resumes_the_newest_block(harness):
+    harness.commit_other(99)
+    identifier = harness.open_block()
+    assert actions.ResumeBuilderAction(identifier) in harness.dispatch(events.ClientConnectionEvent(BUILDER, True))

@@ -75,3 +75,12 @@ def test_builder_that_restarts_inside_its_own_block_resumes_it(harness, samples)
     resume = actions.ResumeBuilderAction(identifier, samples.attributes(transactions=built))
     assert resume in harness.respond(harness.dispatch(connected))
     assert stream(harness, 0, (*built, NEW[1])) == [(1, NEW[1:])]
+
+
+def test_build_is_compared_with_another_leaders_flashblock_that_was_committed_meanwhile(harness):
+    harness.dispatch(events.ClientConnectionEvent(BUILDER, True, is_external=True))
+    harness.dispatch(events.PayloadIdReceivedEvent(BUILDER, harness.open_block(), BUILD))
+    stream(harness, 0, [harness.samples.deposit])
+    harness.commit(0, "external")
+    harness.respond(harness.commit(1))
+    assert stream(harness, 1, NEW[:1]) == stream(harness, 2, NEW[1:]) == []

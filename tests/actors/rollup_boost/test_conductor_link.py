@@ -61,4 +61,5 @@ async def test_submissions_use_the_protocol_that_the_conductor_names(world, tmp_
         harness.builder.source.script = lambda built: [frame_with_additions(built[0])]
         await harness.open_block()
         (submitted,) = await until(lambda: harness.conductor.submissions, "a flashblock is submitted")
-        assert submitted.body == frame_for_protocol(harness.builder.source.built[0], 1).body
+        streamed = frame_with_additions(harness.builder.source.built[0])
+        assert submitted.body == frame_for_protocol(streamed, 1).body != streamed.body
