@@ -86,7 +86,7 @@ class PeerReports:
 
     def __init__(self, nodes: Iterable[str]) -> None:
         self.unqueried = set(nodes)
-        """Peers whose first query, since the start or since an outage, has neither succeeded nor failed yet."""
+        """Peers whose first query, since the start or an election that needs it, has neither succeeded nor failed yet."""
         self._member_count = len(self.unqueried) + 1
         self.standalone_node: str | None = None
         """A peer that has been leading without a quorum under an operator override, or None."""
@@ -140,6 +140,8 @@ class PeerReports:
         self._elected_at = now
         if after_outage:
             self.unqueried.update(self._queried_at)
+        elif self.standalone_node is not None and self.is_outdated(self.standalone_node):
+            self.unqueried.add(self.standalone_node)
 
     def is_outdated(self, node: str) -> bool:
         """Return whether what is known of a peer predates this leadership, and so the fault that may have caused it."""

@@ -91,3 +91,13 @@ def test_paused_leader_awaits_a_silent_peer_without_a_deadline(standalone, kind)
     health = {"readiness": Readiness.READY, "head_number": 0, "paused": False}
     leader.peers.on_report("peer", PeerReport(node="peer", received_at=100.0, standalone=standalone, **health), 100.0)
     assert isinstance(leader.action_at(100.1, is_paused=True), kind)
+
+
+def test_leadership_is_not_returned_to_a_peer_that_has_rejoined_since_its_last_report():
+    leader = NewLeader(after_outage=False)
+    fields = {"node": "peer", "readiness": Readiness.READY, "head_number": 0, "paused": False}
+    leader.peers.on_report("peer", PeerReport(received_at=-0.5, standalone=True, **fields), -0.5)
+    leader.peers.on_elected(0.0)
+    assert leader.action_at(0.0) is None
+    leader.peers.on_report("peer", PeerReport(received_at=0.01, **fields), 0.01)
+    assert isinstance(leader.action_at(0.01), ProposeAction)
