@@ -119,3 +119,9 @@ def test_block_on_another_parent_is_not_proposed(machine):
 def test_every_committed_transaction_must_keep_its_position(machine, order):
     stream(machine, build([DEPOSIT], [b"a"], [b"b", b"c"]))
     assert stream(machine, build([DEPOSIT, *map(str.encode, order), b"new"])) == []
+
+
+def test_flashblock_of_another_build_does_not_continue_the_stream(machine):
+    first, _ = build([DEPOSIT], [b"a"])
+    _, foreign = build([DEPOSIT], [b"a"], payload_id=b"\x05" * 8)
+    assert stream(machine, [first, foreign]) == [first]

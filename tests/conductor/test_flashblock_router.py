@@ -169,3 +169,24 @@ def test_new_subscriber_gets_every_rewind_then_its_flashblocks_then_the_head(har
     assert initial_frames(state, (3, 1)) == [*state.rewinds, *frames_from(state, 3, 1), head]
     harness.become_leader()
     assert initial_frames(state, None) == [*state.rewinds, *open_block_frames(state), head]
+
+
+def test_rollup_boost_gets_every_rewind_if_the_state_is_ahead_of_its_changes(harness):
+    machine = harness.chain.state_machine
+    _, (first,) = machine.apply(Rewind(6, NODE, *machine.head, "first"))
+    harness.chain.epoch = 6
+    harness.chain.add_blocks(1)
+    machine.apply(Rewind(7, NODE, *machine.head, "second"))
+    harness.dispatch(StateChangedEvent(first, False))
+    assert sent(harness, SendToRollupBoostAction) == [*machine.state.rewinds[-2:], LeadershipFrame(7, False)]
+
+
+def test_live_flashblock_names_its_predecessor_across_a_block_of_deposits():
+    harness = CoreHarness()
+    harness.become_leader()
+    harness.chain.add_fallback_block(b"\x7e\x01")
+    parent_hash = harness.chain.state_machine.state.head_hash
+    for index, previous in enumerate([(1, 2), None]):
+        built = flashblock(3, index, parent_hash)
+        commit(harness, append_command(4, NODE, build_frame(built, encode_body(built), parent_hash)))
+        assert [frame.previous for frame in sent(harness, PublishAction)] == [previous]

@@ -168,14 +168,14 @@ def test_quorum_that_continues_the_chain_ends_the_override(harness, evidence):
 
 
 @pytest.mark.parametrize("seals", [False, True])
-@pytest.mark.parametrize(("diff", "reasons"), [({}, []), ({"block_hash": b"\1" * 32}, [CONFLICT_REASON])])
-def test_old_leaders_last_entry_is_rewound_only_if_it_contradicts_what_was_published(harness, seals, diff, reasons):
+@pytest.mark.parametrize(("diff", "rewinds"), [({}, []), ({"block_hash": b"\1" * 32}, [(2, CONFLICT_REASON)])])
+def test_old_leaders_last_entry_is_rewound_only_if_it_contradicts_what_was_published(harness, seals, diff, rewinds):
     published = harness.lead_alone()
     harness.commit(next_block(harness.committed, seals=seals, **diff))
     harness.set_elected(True)
     assert digests(harness.committed) == published
-    assert [rewind.reason for rewind in harness.frames(actions.AnnounceRewindAction)] == reasons
-    assert (harness.committed.open_block is None) == bool(reasons), "no sequencer continues a block across a rewind"
+    assert [(each.number, each.reason) for each in harness.frames(actions.AnnounceRewindAction)] == rewinds
+    assert (harness.committed.open_block is None) == bool(rewinds), "no sequencer continues a block across a rewind"
 
 
 def test_rewind_that_only_this_nodes_log_has_is_announced_and_committed_again(harness):
@@ -236,3 +236,46 @@ def test_operator_rewind_needs_a_leader_with_a_quorum(harness):
     assert rewind(9, b"\x99" * 32).error not in (None, NOT_LEADER)
     assert rewind(10, target) == actions.CompleteOperatorRequestAction(10, None, 5)
     assert harness.committed.head == (1, target)
+
+
+def test_concurrent_and_repeated_requests_take_effect_in_order_and_get_one_response_each(harness):
+    for token, is_set in enumerate([False, True, True, False, True]):
+        harness.dispatch(events.OverrideRequestedEvent(token, is_set))
+    harness.wait(0.0)
+    assert harness.is_sequencing and harness.core.override.is_set
+    assert harness.history.count(actions.OpenStandaloneAction()) == 2
+    harness.dispatch(events.OverrideRequestedEvent(5, False))
+    harness.commit(Claim(4, OTHER))
+    harness.wait(0.0)
+    responses = [each for each in harness.history if isinstance(each, actions.CompleteOperatorRequestAction)]
+    assert [each.token for each in responses] == list(range(6))
+
+
+def test_cleared_override_returns_neither_when_the_quorum_is_lost_again_nor_while_it_exists(harness):
+    harness.lead_alone()
+    harness.run(events.OverrideRequestedEvent(2, False))
+    harness.refusals = [UnknownOutcome("timeout")] * 2
+    harness.set_elected(True)
+    harness.set_elected(False)
+    harness.wait(RETRY_S)
+    assert not harness.override_active
+    harness.dispatch(events.OverrideRequestedEvent(3, True))
+    harness.dispatch(events.StandaloneOpenedEvent(harness.last_action(actions.OpenStandaloneAction), False))
+    assert not harness.override_active
+
+
+def test_conflict_of_an_outvoted_override_does_not_make_the_next_one_rewind(harness):
+    harness.lead_alone()
+    harness.commit(next_block(harness.committed, seals=True, block_hash=b"\1" * 32))
+    harness.commit(Claim(4, OTHER))
+    harness.wait(0.0)
+    published = harness.lead_alone()
+    harness.set_elected(True)
+    assert (digests(harness.committed), harness.committed.rewinds) == (published, ())
+
+
+def test_late_commit_of_the_old_leaders_claim_does_not_interrupt_the_override(harness):
+    harness.log = [Claim(4, OTHER)]
+    harness.lead_alone()
+    harness.commit(Claim(4, OTHER))
+    assert actions.StopSequencerAction() not in harness.history

@@ -9,6 +9,7 @@ from flashblocks.conductor.actions import (
     ProposeAction,
     QueryOpNodeAction,
     RewindOpNodeAction,
+    SendToRollupBoostAction,
 )
 from flashblocks.conductor.core import ConductorCore
 from flashblocks.conductor.events import (
@@ -27,8 +28,10 @@ from flashblocks.conductor.reorgs import FORCED_REORG_REASON
 from flashblocks.replicated_state.commands import Accepted, Rewind
 from flashblocks.replicated_state.standalone import StandaloneChain
 from flashblocks.wire.engine import envelope_to_bytes
+from flashblocks.wire.frames import LeadershipFrame
 from tests.conductor.chain_builder import NODE, ChainBuilder
 from tests.conductor.test_core import OTHER, CoreHarness
+from tests.conductor.test_rewind import rewind
 
 
 def derived_chain() -> ChainBuilder:
@@ -163,3 +166,17 @@ def test_one_search_runs_at_a_time_and_only_a_leader_rewinds_to_its_result(obsta
         harness.dispatch(LeadershipChangedEvent(False))
     harness.dispatch(CommonAncestorResultEvent(search, 3, None if obstacle == "no ancestor" else hash_at(3)))
     assert (ProposeAction in harness.action_types()) is (obstacle is None)
+
+
+def test_recovery_ends_once_the_op_node_is_in_sync_so_that_the_next_reorg_is_noticed() -> None:
+    harness = CoreHarness(blocks=5, follows_reorgs=True)
+    harness.become_leader()
+    rewind(harness, 2, FORCED_REORG_REASON)
+    query = harness.last_action(QueryOpNodeAction)
+    ahead = {"head": (4, DERIVED_HASH), "safe_number": 4, "safe_hash": DERIVED_HASH, "active": True}
+    harness.poll_op_node(**ahead)
+    assert FindCommonAncestorAction not in harness.action_types()
+    harness.report_op_node_status(query, active=True, is_upstream=True)
+    assert SendToRollupBoostAction(LeadershipFrame(5, True)) in harness.actions
+    harness.poll_op_node(**ahead)
+    assert FindCommonAncestorAction in harness.action_types()

@@ -488,3 +488,33 @@ def test_flashblocks_are_withheld_once_upstream_passes_over_a_working_builder(st
     harness.dispatch(RollupBoostHealthEvent(status, harness.last_action(QueryRollupBoostAction)))
     harness.stream(2)
     assert (ProposeAction not in harness.action_types()) is withholds
+
+
+def test_open_block_is_not_withdrawn_under_an_override(monkeypatch):
+    harness = Harness(is_upstream=True)
+    harness.commit_stream(1)
+    monkeypatch.setattr(Harness, "raft_status", replace(harness.raft_status, overridden=True))
+    harness.submit(harness.envelope(1))
+    harness.validate(INVALID)
+    for _ in range(2):
+        harness.dispatch(StartBuildResultEvent(harness.last_action(StartBuildAction), INVALID))
+    assert harness.error is not None and ProposeAction not in harness.action_types()
+
+
+def test_upstream_stream_leaves_room_for_the_flashblock_that_completes_the_block(monkeypatch):
+    monkeypatch.setattr("flashblocks.conductor.sealing_strategies.STREAMED_FLASHBLOCKS_MAX", 2)
+    harness = Harness(is_upstream=True)
+    harness.commit_stream(2)
+    harness.stream(2)
+    assert ProposeAction not in harness.action_types()
+
+
+def test_new_upstream_leader_syncs_an_engine_that_lacks_the_parent_and_builds_again():
+    harness = Harness(is_upstream=True, leads=False)
+    harness.chain.add_flashblocks(1)
+    harness.elect()
+    harness.commit_claim()
+    syncing = EngineFailure(FailureKind.SYNCING, "syncing")
+    harness.dispatch(StartBuildResultEvent(harness.last_action(StartBuildAction), syncing))
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction))
+    assert StartBuildAction in harness.action_types()

@@ -133,3 +133,13 @@ def test_rewind_shows_that_the_current_chain_is_alive(merger: StreamMerger) -> N
     feed(merger, (0.0, arrival(1, 0, epoch=1)), (3.0, arrival(2, 0, epoch=1)))
     merger.on_rewind(RewindFrame(58, 100, b"", 1, "why"), 4.0)
     assert feed(merger, (6.0, arrival(3, 0, epoch=1))) == []
+
+
+@pytest.mark.parametrize("epoch", [1, None])
+def test_restarted_chain_is_followed_even_after_a_rewind_that_discarded_every_delivery(
+    merger: StreamMerger, epoch
+) -> None:
+    merger.on_rewind(RewindFrame(58, 50, b"", 1, "why"), 0.0)
+    feed(merger, (0.0, arrival(51, 0, epoch=58)))
+    restarted = [(3.0 * number, arrival(number, 0, epoch=epoch, chain="new")) for number in (1, 2, 3)]
+    assert feed(merger, *restarted) == [("restart", 3, 0, epoch or 0), ("deliver", 3, 0, epoch)]
