@@ -369,10 +369,11 @@ class SimulatedCluster:
 
     def _run_to(self, end_s: float) -> None:
         while self.clock.now < end_s:
-            self.clock.run(min(end_s, self.clock.now + CHECK_PERIOD_S))
+            since_s = self.clock.now
+            self.clock.run(min(end_s, since_s + CHECK_PERIOD_S))
             self.check()
             if self._options.schedule is None:
-                self._known_failures.observe()
+                self._known_failures.observe(self.clock.now - since_s)
 
     def _run_until(
         self, is_done: Callable[[], bool], limit_s: float, allowance_s: Callable[[float, float], float]
@@ -416,7 +417,8 @@ class SimulatedCluster:
             self._served_after_s = self.clock.now - since_s
             return []
         text = f"{service.poll()} for {self.clock.now - since_s:.1f} s from {since_s:.1f} s, with a healthy quorum"
-        return self._known_failures.unless_expected(Violation(NOT_SERVED, text), self.clock.now, self.clock.now)
+        excess_s = SERVICE_S_MAX / 2  # the real one is unknown, because the phase ends here
+        return self._known_failures.unless_expected(Violation(NOT_SERVED, text), since_s, self.clock.now, excess_s)
 
     def check(self) -> None:
         """Assert the invariants of every running component."""

@@ -19,8 +19,6 @@ from flashblocks.chaos.simulation.operations import RETRY_S, Operator, wait_whil
 from flashblocks.chaos.simulation.schedule import FaultPlan
 
 NETWORK_OUTAGE_SHARE: Final = 0.5
-NETWORK_OUTAGE_S_MIN: Final = 2.0
-"""A conductor takes a shorter one for an ordinary failover, and does not look for an override."""
 OVERRIDE_ATTEMPTS_MAX: Final = 20
 EXCLUDED_KINDS: Final = (
     *(faults.MAJORITY, faults.KILL_ALL, faults.BOUNCE_VOTERS, faults.POISON, faults.OVERRIDE),
@@ -113,7 +111,7 @@ class OverrideRunbook:
                 break
             await operator.call(plan.group, "conductor_overrideLeader", True)
             if conductor.state_selector.override_active:
-                await asyncio.sleep(max(plan.lasts_s, NETWORK_OUTAGE_S_MIN if to_pause else 0.0))
+                await asyncio.sleep(plan.lasts_s)
                 break
         self._is_quorum_returning = True
         await wait_while(lambda: any(_isolates(each, plan.group) for each in self._in_progress))

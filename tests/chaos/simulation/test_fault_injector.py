@@ -68,12 +68,3 @@ def test_follower_leads_under_an_override_beside_faults_of_links_disks_and_clock
         assert inject(s, faults.PARTITION, other, lasts_s=2.0) == other
         assert inject(s, faults.LOSE_JOURNAL, standalone) != standalone
         assert s.finish() == {}
-
-
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="peers look for an override only after a longer outage")
-def test_override_in_a_brief_network_outage_loses_nothing(monkeypatch):
-    monkeypatch.setattr("flashblocks.chaos.simulation.override.NETWORK_OUTAGE_S_MIN", 0.0)
-    for seed in range(8):
-        with Scenario(3, seed) as s:
-            inject(s, faults.OVERRIDE, s.leader, lasts_s=0.2, draw=0.9)
-            assert s.finish() == {}
