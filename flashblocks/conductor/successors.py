@@ -86,7 +86,7 @@ class PeerReports:
 
     def __init__(self, nodes: Iterable[str]) -> None:
         self.unqueried = set(nodes)
-        """Peers whose first query, since the start or an election that needs it, has neither succeeded nor failed yet."""
+        """Peers whose first query, since the start or an election that needs it, has not finished yet."""
         self._member_count = len(self.unqueried) + 1
         self.standalone_node: str | None = None
         """A peer that has been leading without a quorum under an operator override, or None."""
