@@ -67,10 +67,10 @@ test-all: test test-extended test-install stalls pythons web3-7  ## also event l
 stalls: tools  ## the unit and component tests with random event loop stalls; choose others with SEED=2
 	$(BIN)/pytest $(PARALLEL) --stalls $(SEED) -m "$(UNIT_AND_COMPONENT)"
 
-mutants: tools  ## list the mutants of Raft and its state machine that no test catches (an hour); narrow with ONLY='*.rejoin.*'
+mutants: tools  ## list the mutants of the high-availability code that no quick test catches (hours); narrow with ONLY='*.rejoin.*'
 	@$(PIP) mutmut==3.10.0
-	PYTHONHASHSEED=0 $(BIN)/mutmut run --max-children $(shell expr 2 \* $$(nproc)) $(if $(ONLY),'$(ONLY)')
-	@$(BIN)/mutmut results
+	PYTHONHASHSEED=0 $(BIN)/python -P tests/mutation.py run --max-children $(shell expr 2 \* $$(nproc)) $(if $(ONLY),'$(ONLY)')
+	@$(BIN)/mutmut results | sed '/: not checked$$/d'
 
 pythons: tools  ## the core tests on every other installed Python from 3.11 to 3.14
 	@PATH="$$(printf '%s:' $$HOME/.pyenv/versions/3.*/bin)$$PATH"; for version in $(filter-out $(shell $(BIN)/python -c "import sys; print('%d.%d' % sys.version_info[:2])"),3.11 3.12 3.13 3.14); do \
