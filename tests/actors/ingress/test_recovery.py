@@ -240,3 +240,15 @@ async def test_clients_on_a_discarded_block_neither_seal_a_transaction_nor_use_u
     with pytest.raises(RpcRejected, match=EARLIER_ERA_MESSAGE):
         await harness.send(1)
     assert await harness.queued() == [0]
+
+
+@on_virtual_clock
+async def test_batch_whose_transactions_are_sealed_before_it_is_sent_does_not_block_the_next(world, tmp_path):
+    harness = await IngressHarness.start(world, tmp_path)
+    await harness.send(0)
+    await harness.seal(0)
+    slot = harness.ingress
+    slot.process.run_inside(slot.component.on_reorg, 0)
+    slot.process.run_inside(slot.component.on_sealed, 1, [hash_of(0)])
+    await harness.send(1)
+    assert harness.pooled() == [[0, 1], [0, 1]]

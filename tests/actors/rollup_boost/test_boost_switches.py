@@ -1,9 +1,14 @@
+import asyncio
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
+from flashblocks.actors.component.switches import SwitchStore
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.rollup_boost.switches import RETRY_S, MinerSettings, RollupBoostSwitches
+from flashblocks.rollup_boost.events import EngineTarget
 from flashblocks.rollup_boost.selection import ExecutionMode
 from tests.actors.rollup_boost.boost_harness import BoostHarness, running_harness
 from tests.virtual_clock import World, on_virtual_clock
@@ -57,3 +62,15 @@ async def test_miner_settings_reach_a_builder_that_was_down_even_after_rollup_bo
         await harness.rpc.close()
         await harness.rpc.call("miner_setGasLimit", "0x0")
         assert harness.boost.status()["switches"] == {"miner_setMaxDASize": ["0x12c", "0x3e8"]}
+
+
+@on_virtual_clock
+async def test_miner_setting_is_repeated_until_the_builder_responds(world: World) -> None:
+    send = AsyncMock(side_effect=[RpcNoResponse("timeout"), True])
+    clients = {EngineTarget.FALLBACK_EL: Mock(), EngineTarget.BUILDER: Mock(rpc=Mock(call=send))}
+    settings = MinerSettings(SwitchStore(RollupBoostSwitches, "", "rollup-boost", Mock()), clients, Mock())
+    await settings.set("miner_setGasLimit", ["0x1"], AsyncMock())
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(3 * RETRY_S):
+            await settings.run(EngineTarget.BUILDER)
+    assert [each.args for each in send.mock_calls] == [("miner_setGasLimit", "0x1")] * 2

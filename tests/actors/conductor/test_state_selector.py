@@ -1,0 +1,54 @@
+"""Reads and proposals reach the standalone state only during an override, and Raft only past the clock's check."""
+
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+from msgspec.structs import replace
+
+from flashblocks.actors.conductor.state_selector import StateSelector
+from flashblocks.conductor.proposals import append_command
+from flashblocks.replicated_state.commands import (
+    BlockSealed,
+    Claim,
+    FlashblockAppended,
+    Rejected,
+    RejectionReason,
+    Rewind,
+)
+from flashblocks.replicated_state.standalone import StandaloneStateMachine
+from flashblocks.wire.flashblock import encode_body
+from flashblocks.wire.frames import build_frame
+from tests.conductor.chain_builder import GENESIS, NODE, ChainBuilder, flashblock
+
+FIRST = flashblock(1, 0, GENESIS)
+BLOCK = append_command(1, NODE, replace(build_frame(FIRST, encode_body(FIRST), GENESIS), single_flashblock=True))
+
+
+def new_selector(rejection=None):
+    state = ChainBuilder().state_machine.state
+    raft = Mock(replicated_state=state, propose=AsyncMock(), is_leader=False, disk_slow=False, stall_s=0.0)
+    clock = Mock(check=Mock(return_value=rejection), is_wrong=Mock(return_value=rejection is not None))
+    return StateSelector(raft, clock, Mock(), genesis=(0, GENESIS))
+
+
+async def test_wrong_clock_is_reported_and_keeps_a_block_from_raft():
+    rejection = Rejected(RejectionReason.WRONG_CLOCK, "")
+    selector = new_selector(rejection)
+    assert selector.raft_status().clock_wrong
+    assert await selector.propose(BLOCK, 1.0) == rejection
+    selector.raft.propose.assert_not_called()
+
+
+@pytest.mark.parametrize("is_active", [False, True])
+@pytest.mark.parametrize("command", [BLOCK, Claim(6, NODE), Rewind(6, NODE, 0, GENESIS, "why")])
+async def test_only_the_blocks_of_an_active_override_bypass_the_quorum(command, is_active):
+    selector = new_selector()
+    selector.standalone = StandaloneStateMachine(selector.replicated_state, [Claim(5, NODE)], NODE)
+    selector.override_active = is_active
+    await selector.propose(command, 1.0)
+    is_local = is_active and command is BLOCK
+    assert selector.raft.propose.called is not is_local
+    changes = [type(each.args[0]) for each in selector.notify.mock_calls]
+    assert changes == ([FlashblockAppended, BlockSealed] if is_local else [])
+    status = selector.raft_status()
+    assert (status.replicated_state.epoch, status.epoch_min, status.standalone) == (5 if is_active else 1, 6, True)
