@@ -1,7 +1,7 @@
 """The conductor's actor sends the frames that its core asks for."""
 
 import asyncio
-from unittest.mock import Mock, call
+from unittest.mock import Mock
 
 import pytest
 
@@ -36,7 +36,7 @@ def test_republished_flashblock_is_sent_once_with_its_duplicate_mark(is_known):
     server, frame = Mock(), Mock()
     output = StreamOutput(server, Mock(), Mock(), Mock(), Mock(), Mock())
     output.publish(PublishAction(frame, republished=True, known_duplicate=is_known))
-    assert server.publish.mock_calls == [call(frame, known=is_known)]
+    server.publish.assert_called_once_with(frame, known=is_known)
 
 
 def test_rollup_boost_learns_once_that_the_members_protocol_has_changed():
@@ -47,4 +47,5 @@ def test_rollup_boost_learns_once_that_the_members_protocol_has_changed():
     heads = [SealedFrame(number, bytes(32), 4) for number in (7, 8)]
     for head in heads:
         output.send_to_rollup_boost(head)
-    assert link.send.mock_calls == [*map(call, (LeadershipFrame(4, True, 2), LeadershipFrame(4, True, 1), *heads))]
+    sent = [each.args[0] for each in link.send.mock_calls]
+    assert sent == [LeadershipFrame(4, True, 2), LeadershipFrame(4, True, 1), *heads]
