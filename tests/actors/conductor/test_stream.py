@@ -28,7 +28,8 @@ async def test_every_conductor_announces_heads_and_rewinds_but_only_the_leader_p
         for group, frames in received.items():
             assert SealedFrame(*state.head, state.epoch) in frames
             assert RewindFrame(state.epoch + 1, *state.head, 1, "why") in frames
-            assert any(isinstance(frame, FlashblockFrame) for frame in frames) is (group is leader)
+            published = {frame.key for frame in frames if isinstance(frame, FlashblockFrame)}
+            assert ((number, 1) in published) is (group is leader)
 
 
 @pytest.mark.parametrize("is_known", [False, True])
