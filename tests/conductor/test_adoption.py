@@ -7,7 +7,7 @@ from flashblocks.conductor.actions import AdoptBlocksAction, FetchBlockAction
 from flashblocks.conductor.adoption import ADOPTED_WITH_FLASHBLOCKS_MAX, BlockAdopter
 from flashblocks.conductor.context import StepContext
 from flashblocks.conductor.events import BlockFetchedEvent, ProposalResultEvent, RaftStatus
-from flashblocks.conductor.proposals import append_command, appended_frame, seal_command
+from flashblocks.conductor.proposals import append_command, appended_frame, new_block_timestamp, seal_command
 from flashblocks.conductor.publishing import open_block_frames
 from flashblocks.conductor.successors import PeerReports
 from flashblocks.replicated_state.commands import (
@@ -146,3 +146,16 @@ def test_blocks_built_under_override_are_adopted_in_order(missing: int | None, a
     envelopes = {number: envelope for number, envelope in source.envelopes.items() if number != missing}
     assert adopt(quorum, source.state_machine.head, envelopes) is adopted
     assert quorum.state_machine.head[0] == head
+
+
+def test_both_commands_that_begin_a_block_expose_its_timestamp_to_the_clock_check() -> None:
+    chain = ChainBuilder()
+    chain.add_blocks(1, flashblocks=2)
+    chain.add_fallback_block()
+    streamed, fallback = chain.state_machine.state.sealed_blocks
+    commands = [
+        *append_commands_for(streamed, 1, NODE),
+        seal_command_for(streamed, 1, NODE),
+        payload_seal_for(fallback),
+    ]
+    assert [new_block_timestamp(each) for each in commands] == [1002, None, None, 1004]

@@ -78,3 +78,27 @@ def test_rewind_candidates_are_the_rewind_targets_and_blocks_at_doubling_distanc
     state = harness.chain.state_machine.state
     assert rewind_targets(206, state) == [(number, state.hash_at(number)) for number in (20, 19, 17, 13, 5, 2)]
     assert [number for number, _ in rewind_targets(2, state)] == [1, 0]
+
+
+@pytest.mark.parametrize("outcome", ["committed head", "nothing", "overtaken by a rewind"])
+def test_follower_is_rewound_only_to_a_current_result_of_the_search(outcome):
+    harness = CoreHarness(blocks=4)
+    target = rewind(harness, 2)
+    actions = run(harness, (206, FOREIGN), LAG_S_MAX + 1)
+    (search,) = (each for each in actions if isinstance(each, FindRewindTargetAction))
+    if outcome == "overtaken by a rewind":
+        rewind(harness, 1)
+    harness.dispatch(RewindTargetResultEvent(search, *((0, None) if outcome == "nothing" else target)))
+    assert (RewindOpNodeAction in harness.action_types()) is (outcome == "committed head")
+
+
+@pytest.mark.parametrize(("ancestor", "is_rewound"), [(2, True), (5, False)])
+def test_new_leader_keeps_only_a_branch_that_extends_the_committed_head(ancestor, is_rewound):
+    harness = CoreHarness(blocks=4)
+    rewind(harness, 2)
+    harness.chain.add_blocks(3)
+    actions = run(harness, (206, FOREIGN), LAG_S_MAX + 1)
+    (search,) = (each for each in actions if isinstance(each, FindRewindTargetAction))
+    harness.elect()
+    harness.dispatch(RewindTargetResultEvent(search, ancestor, harness.chain.state_machine.state.hash_at(ancestor)))
+    assert (RewindOpNodeAction in harness.action_types()) is is_rewound

@@ -5,6 +5,7 @@ import pytest
 from flashblocks.conductor import actions, events
 from flashblocks.conductor.catch_up import CATCH_UP_BATCH_BLOCKS
 from flashblocks.conductor.op_node_sync import IMPORT_POLL_S_MIN, STALL_S_MAX, SYNC_RETRY_S_FIRST
+from flashblocks.conductor.reorgs import ORPHANED_ORIGIN_REASON
 from flashblocks.replicated_state.commands import Rewind, SnapshotRestored
 from flashblocks.wire.engine import ENGINE_SYNC_GAP_BLOCKS, envelope_to_bytes
 from tests.conductor.chain_builder import ChainBuilder
@@ -150,3 +151,57 @@ def test_follower_stops_a_sequencer_that_it_did_not_start():
     harness.poll_op_node(active=True)
     harness.dispatch(events.StopSequencerResultEvent(harness.last_action(actions.StopSequencerAction), True))
     assert harness.core.control.is_steady
+
+
+def test_op_node_that_missed_three_rewinds_is_offered_their_targets_from_the_newest():
+    harness = CoreHarness(blocks=9)
+    discarded = block(harness, 9)
+    targets = [rewind(harness, 8)]
+    for _ in range(2):
+        harness.chain.add_blocks(2, flashblocks=2)
+        targets.append(rewind(harness, 1))
+    for target in reversed(targets):
+        respond(harness, discarded)
+        request = harness.last_action(actions.RewindOpNodeAction)
+        assert request == actions.RewindOpNodeAction(*target)
+        harness.dispatch(events.RewindOpNodeResultEvent(request, ok=False))
+
+
+@pytest.mark.parametrize(
+    ("reason", "is_upstream", "is_rewound"),
+    [("why", True, False), ("why", False, True), (ORPHANED_ORIGIN_REASON, True, True)],
+)
+def test_op_node_is_left_on_a_discarded_block_only_if_l1_would_restore_it(reason, is_upstream, is_rewound):
+    harness = CoreHarness(blocks=3)
+    harness.become_leader()
+    discarded = block(harness, 3)
+    rewind(harness, 2, reason)
+    respond(harness, discarded, safe_number=3, safe_hash=discarded[1], is_upstream=is_upstream, active=True)
+    assert (actions.RewindOpNodeAction in harness.action_types()) is is_rewound
+    assert harness.core.sealer.epoch is None
+
+
+def test_rejected_push_of_a_sub_second_block_is_not_taken_for_an_import():
+    harness = CoreHarness()
+    start_pass(harness, block(harness, 1))
+    harness.chain.add_blocks(1, flashblocks=1)
+    harness.now += 1.0
+    harness.poll_op_node(block(harness, 1))
+    assert push(harness, ok=False) == 2
+    assert harness.core.health.head_number == 1
+    respond(harness, block(harness, 1))
+    assert push(harness) == 2
+    assert harness.core.health.head_number == 2
+
+
+def test_only_upstreams_safe_head_limits_an_operators_rewind():
+    harness = CoreHarness(blocks=3)
+    for is_upstream, derived_head in ((True, block(harness, 2)), (False, None)):
+        harness.poll_op_node(safe_number=2, safe_hash=block(harness, 2)[1], is_upstream=is_upstream)
+        assert harness.core.derived_head == derived_head
+
+
+def test_resumed_follower_stops_a_sequencer_that_was_started_during_the_pause():
+    harness = CoreHarness()
+    harness.dispatch(events.ConductorPausedEvent())
+    assert actions.StopSequencerAction() in harness.dispatch(events.ConductorResumedEvent(True))

@@ -2,14 +2,21 @@
 
 import pytest
 
+from flashblocks.conductor import events
 from flashblocks.conductor.actions import ProposeAction, TransferLeadershipAction
 from flashblocks.conductor.context import StepContext
-from flashblocks.conductor.epoch_claim import OUTAGE_REPORTS_WAIT_S_MAX, EpochClaimer
+from flashblocks.conductor.epoch_claim import (
+    CLAIM_RETRY_S,
+    OUTAGE_REPORTS_WAIT_S_MAX,
+    STANDALONE_PRIORITY_S_MAX,
+    EpochClaimer,
+)
 from flashblocks.conductor.events import RaftStatus
 from flashblocks.conductor.health import Readiness
 from flashblocks.conductor.outages import OutageDetector
 from flashblocks.conductor.successors import PeerReport, PeerReports, Voter
 from tests.conductor.chain_builder import NODE, ChainBuilder
+from tests.conductor.test_core import OTHER, CoreHarness
 
 
 @pytest.mark.parametrize(
@@ -101,3 +108,34 @@ def test_leadership_is_not_returned_to_a_peer_that_has_rejoined_since_its_last_r
     assert leader.action_at(0.0) is None
     leader.peers.on_report("peer", PeerReport(received_at=0.01, **fields), 0.01)
     assert isinstance(leader.action_at(0.01), ProposeAction)
+
+
+def elect_after_outage(harness, report):
+    harness.elected = True
+    harness.dispatch(events.LeadershipChangedEvent(True, True))
+    assert ProposeAction not in harness.action_types()
+    harness.dispatch(events.PeerReportEvent(OTHER, report))
+
+
+@pytest.mark.parametrize("event", [events.ConductorPausedEvent(), events.ConductorStoppedEvent()])
+def test_claim_that_could_fence_a_silent_peer_waits_until_the_operator_resumes(event):
+    harness = CoreHarness()
+    harness.dispatch(event)
+    elect_after_outage(harness, None)
+    harness.now += OUTAGE_REPORTS_WAIT_S_MAX
+    harness.dispatch(events.TickEvent())
+    assert ProposeAction not in harness.action_types() and harness.core.may_rewind
+    harness.now += OUTAGE_REPORTS_WAIT_S_MAX
+    harness.dispatch(events.ConductorResumedEvent(False))
+    assert harness.last_action(ProposeAction).command.epoch == 5
+
+
+def test_failed_transfer_to_a_standalone_peer_is_repeated_until_the_deadline():
+    harness = CoreHarness()
+    elect_after_outage(harness, harness.report(Readiness.READY, standalone=True))
+    for wait_s in (CLAIM_RETRY_S, STANDALONE_PRIORITY_S_MAX):
+        harness.dispatch(events.TransferResultEvent(harness.last_action(TransferLeadershipAction), False))
+        harness.now += wait_s
+        harness.dispatch(events.PeerReportEvent(OTHER, harness.report(Readiness.READY, standalone=True)))
+        harness.dispatch(events.TickEvent())
+    assert harness.last_action(ProposeAction).command.epoch == 4

@@ -279,3 +279,35 @@ def test_late_commit_of_the_old_leaders_claim_does_not_interrupt_the_override(ha
     harness.lead_alone()
     harness.commit(Claim(4, OTHER))
     assert actions.StopSequencerAction() not in harness.history
+
+
+def test_standalone_leader_claims_at_once_although_its_peer_is_silent(harness):
+    published = harness.lead_alone()
+    harness.run(events.PeerReportEvent(OTHER, None))
+    harness.elected = True
+    harness.run(events.LeadershipChangedEvent(True, True))
+    assert (harness.committed.epoch, digests(harness.committed)) == (4, published)
+
+
+def test_override_keeps_publishing_after_an_election_whose_claim_is_never_committed(harness):
+    harness.lead_alone()
+    for leading in (True, False):
+        harness.elected = leading
+        harness.dispatch(events.LeadershipChangedEvent(leading))
+    assert harness.core.epoch == 3 and actions.StopSequencerAction() not in harness.history
+
+
+def test_rewind_from_before_the_override_does_not_seal_its_open_block(harness):
+    harness.commit(Rewind(4, OTHER, 1, harness.committed.hash_at(1), "why"))
+    harness.lead_alone()
+    harness.set_elected(True)
+    assert harness.committed.open_block.number == 4
+
+
+def test_rejected_flashblock_of_a_retained_block_is_retried_without_a_rewind(harness):
+    published = harness.lead_alone()
+    harness.commit(next_block(harness.committed, seals=False))
+    harness.refusals = [Rejected(RejectionReason.OTHER_PAYLOAD, "")]
+    harness.set_elected(True)
+    harness.wait(RETRY_S)
+    assert (digests(harness.committed), harness.committed.rewinds) == (published, ())

@@ -180,3 +180,26 @@ def test_recovery_ends_once_the_op_node_is_in_sync_so_that_the_next_reorg_is_not
     assert SendToRollupBoostAction(LeadershipFrame(5, True)) in harness.actions
     harness.poll_op_node(**ahead)
     assert FindCommonAncestorAction in harness.action_types()
+
+
+def test_safe_head_that_a_rewind_has_just_discarded_is_no_reorg() -> None:
+    harness = CoreHarness(blocks=5, follows_reorgs=True)
+    harness.become_leader()
+    discarded = harness.chain.state_machine.head
+    rewind(harness, 2)
+    for head, is_reorg in ((discarded, False), (harness.chain.state_machine.head, False), ((5, DERIVED_HASH), True)):
+        harness.poll_op_node(head, safe_number=head[0], safe_hash=head[1], active=True)
+        assert (FindCommonAncestorAction in harness.action_types()) is is_reorg
+
+
+def test_discarded_blocks_that_l1_would_restore_are_adopted_again() -> None:
+    harness = CoreHarness(blocks=5, follows_reorgs=True)
+    harness.become_leader()
+    head = harness.chain.state_machine.head
+    derived = {"head": head, "safe_number": 5, "safe_hash": head[1], "is_upstream": True, "active": True}
+    rewind(harness, 2)
+    harness.poll_op_node(**derived)
+    assert FindCommonAncestorAction in harness.action_types()
+    rewind(harness, 0, FORCED_REORG_REASON)
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), **derived)
+    assert FetchBlockAction(4) in harness.actions

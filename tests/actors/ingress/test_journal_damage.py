@@ -9,6 +9,7 @@ import pytest
 
 from flashblocks.actors.ingress.actor import SYNC_INTERVAL_S
 from flashblocks.actors.ingress.journal import DAMAGED_FILE, JOURNAL_FILE, OutboxJournal
+from flashblocks.actors.ingress.sealed_journal import SealedJournal
 from flashblocks.wire.hexadecimal import data
 from tests.actors.execution.fake_client import signed_transfer_hex
 from tests.actors.ingress.simulated import CONNECT_S, client_of, spawn_ingress, spawn_pools
@@ -125,3 +126,15 @@ async def test_journal_that_has_lost_its_synced_tail_is_usable_again_after_a_com
         assert journal.damage is not None and journal.needs_compaction()
         journal.compact(found)
         assert not journal.needs_compaction()
+
+
+@on_virtual_clock
+async def test_ingress_replaces_a_damaged_journal_of_sealed_transactions(world: World, tmp_path):
+    with closing(SealedJournal(tmp_path / "sealed")) as journal:
+        journal.add([(1, b"lost", bytes(20))])
+        await journal.sync()
+    (tmp_path / "sealed" / "b" / JOURNAL_FILE).write_bytes(b"")
+    ingress = await spawn_ingress(world, spawn_pools(world, 1), data_dir=str(tmp_path))
+    ingress.kill()
+    with closing(SealedJournal(tmp_path / "sealed")) as journal:
+        assert (journal.load(), journal.has_holes) == ([], False)

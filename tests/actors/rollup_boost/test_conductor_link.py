@@ -6,7 +6,7 @@ import pytest
 
 from flashblocks.rollup_boost.get_payload import COMMIT_WAIT_S_MAX
 from flashblocks.wire.frames import LeadershipFrame, RejectedFrame, RewindFrame, SealedFrame, frame_for_protocol
-from tests.actors.rollup_boost.boost_harness import running_harness
+from tests.actors.rollup_boost.boost_harness import SimulatedSubscriber, running_harness
 from tests.virtual_clock import on_virtual_clock
 from tests.waiting import until
 from tests.wire.additions import frame_with_additions
@@ -63,3 +63,18 @@ async def test_submissions_use_the_protocol_that_the_conductor_names(world, tmp_
         (submitted,) = await until(lambda: harness.conductor.submissions, "a flashblock is submitted")
         streamed = frame_with_additions(harness.builder.source.built[0])
         assert submitted.body == frame_for_protocol(streamed, 1).body != streamed.body
+
+
+@on_virtual_clock
+async def test_every_direct_subscriber_gets_a_flashblock_only_after_its_commit(world, tmp_path):
+    async with running_harness(tmp_path, platform=world.platform, scripted=True) as harness:
+        second = []
+        harness.boost.stream.peers.append(SimulatedSubscriber(second))
+        harness.conductor.auto_commit = False
+        await harness.open_block()
+        await until(lambda: harness.conductor.submissions, "a flashblock is submitted")
+        assert harness.streamed == second == []
+        harness.conductor.commit(harness.conductor.submissions[0])
+        await asyncio.sleep(0.1)
+        assert [each.index for each in second] == [0]
+        assert harness.streamed == second

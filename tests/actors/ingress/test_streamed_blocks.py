@@ -1,0 +1,164 @@
+"""What the ingress takes from a JSON stream, from the stream of a development chain, and from a rewind."""
+
+import asyncio
+from unittest.mock import Mock
+
+import msgspec
+import pytest
+import structlog
+from msgspec.structs import replace
+
+from flashblocks.actors.ingress.chain_tracker import ChainTracker
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
+from flashblocks.execution.block.state_edits import StateEdit
+from flashblocks.execution.state.journal import EDITOR_ADDRESS
+from flashblocks.ingress.validation import AccountState, BlockParameters
+from flashblocks.op_node.deposits import UserDeposit, encode_deposit
+from flashblocks.wire.flashblock import encode_body
+from flashblocks.wire.flashblock_json import encode_json
+from flashblocks.wire.frames import RewindFrame, SealedFrame, build_frame
+from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.seal_request import ON_DEMAND_PREFIX
+from flashblocks.wire.transactions import UNKNOWN_ERA
+from tests.conductor.chain_builder import GENESIS, flashblock
+from tests.virtual_clock import on_virtual_clock
+
+SENDER = b"\x77" * 20
+OTHER_HASH = b"\x99" * 32
+NONCE_QUERY_S = 0.5
+
+
+class Harness:
+    """A tracker with one stream, and with an execution client that stays at the genesis block."""
+
+    @classmethod
+    async def start(cls, world, *, is_dev_chain=False):
+        self = cls()
+        log = structlog.get_logger()
+        self.listener = Mock(get_queued=lambda tx_hash: None)
+        self.read_blocks = []
+        head = {"number": "0x0", "hash": data(GENESIS), "gasLimit": "0x1", "baseFeePerGas": "0x1"}
+        results = {
+            "eth_chainId": "0x1",
+            "eth_blockNumber": "0x0",
+            "eth_getBalance": "0x9",
+            "eth_getBlockByNumber": head,
+            "eth_getTransactionReceipt": None,
+        }
+        methods = {name: responding(result) for name, result in results.items()}
+        methods["eth_getTransactionCount"] = self._nonce
+        client = await world.start(world.platform.rpc_server("127.0.0.1", 0, methods, name="client", log=log))
+        self._stream = await world.start(world.platform.frame_server("127.0.0.1", 0))
+        self.tracker = await world.start(
+            ChainTracker([], [], self.listener, log, world.platform, is_dev_chain=is_dev_chain)
+        )
+        await self.tracker.set_urls([f"ws://127.0.0.1:{self._stream.port}"], [client.url])
+        await asyncio.sleep(1)
+        return self
+
+    async def _nonce(self, address, block):
+        self.read_blocks.append(block)
+        await asyncio.sleep(NONCE_QUERY_S)
+        return "0x1"
+
+    async def publish(self, *messages):
+        for message in messages:
+            self._stream.peers[0].to_client(message)
+        await asyncio.sleep(0.05)
+
+
+def responding(result):
+    async def method(*params):
+        return result
+
+    return method
+
+
+def frame_of(built):
+    return build_frame(built, encode_body(built), built.base.parent_hash, epoch=1)
+
+
+def on_demand(number, parent_hash):
+    built = flashblock(number, 0, parent_hash)
+    return replace(built, base=replace(built.base, parent_beacon_block_root=ON_DEMAND_PREFIX.ljust(32, b"\0")))
+
+
+@on_virtual_clock
+async def test_json_stream_preconfirms_and_its_newest_block_sets_the_fee_despite_a_malformed_message(world):
+    harness = await Harness.start(world)
+    newest = flashblock(2, 0, OTHER_HASH)
+    late = flashblock(1, 0, GENESIS)
+    late = replace(late, base=replace(late.base, base_fee_per_gas=99))
+    await harness.publish("{", encode_json(newest).decode())
+    harness.listener.on_preconfirmed.assert_called_once_with("", 2, 0, (keccak256(newest.diff.transactions[0]),))
+    await harness.publish(encode_json(late).decode())
+    await asyncio.sleep(1)
+    assert harness.tracker.block_parameters == BlockParameters(1, newest.base.gas_limit, newest.base.base_fee_per_gas)
+
+
+@pytest.mark.parametrize(
+    ("is_dev_chain", "built", "sealed"),
+    [
+        (True, on_demand(1, GENESIS), [0, 1]),
+        (False, on_demand(1, GENESIS), [0]),
+        (True, on_demand(1, OTHER_HASH), [0]),
+        (True, flashblock(1, 0, GENESIS), [0]),
+    ],
+)
+@on_virtual_clock
+async def test_flashblock_seals_only_a_development_chains_next_block_on_demand(world, is_dev_chain, built, sealed):
+    harness = await Harness.start(world, is_dev_chain=is_dev_chain)
+    await harness.publish(frame_of(built), encode_json(built).decode())
+    assert [each.args[0] for each in harness.listener.on_sealed.mock_calls] == sealed
+
+
+@pytest.mark.parametrize(("is_dev_chain", "nonce"), [(False, 1), (True, 5)])
+@on_virtual_clock
+async def test_state_edit_raises_a_nonce_only_on_a_development_chain(world, is_dev_chain, nonce):
+    harness = await Harness.start(world, is_dev_chain=is_dev_chain)
+    edits = map(msgspec.msgpack.encode, [StateEdit(SENDER, code=b"\0"), StateEdit(SENDER, nonce=5)])
+    deposits = tuple(
+        encode_deposit(bytes(32), UserDeposit(sender=EDITOR_ADDRESS, to=SENDER, data=each)) for each in edits
+    )
+    built = flashblock(1, 0, GENESIS)
+    await harness.publish(frame_of(replace(built, diff=replace(built.diff, transactions=deposits))))
+    assert await harness.tracker.fetch_account(SENDER) == AccountState(nonce, 9)
+
+
+@pytest.mark.parametrize("is_dev_chain", [False, True])
+@on_virtual_clock
+async def test_only_a_development_chain_has_an_era_and_only_once_its_head_is_known(world, is_dev_chain):
+    harness = await Harness.start(world, is_dev_chain=is_dev_chain)
+    tracker = harness.tracker
+    await harness.publish(RewindFrame(2, 0, GENESIS, 1, "revert"))
+    assert (tracker.era, tracker.lineage, tracker.dev_chain_position()) == (UNKNOWN_ERA, None, None)
+    await harness.publish(SealedFrame(1, OTHER_HASH, 2))
+    assert tracker.era == (1 if is_dev_chain else UNKNOWN_ERA)
+
+
+@on_virtual_clock
+async def test_revert_discards_the_later_blocks_once_and_accounts_are_read_at_a_committed_block(world):
+    harness = await Harness.start(world, is_dev_chain=True)
+    discarded = on_demand(1, GENESIS)
+    revert = RewindFrame(2, 0, GENESIS, 1, "revert")
+    await harness.publish(frame_of(discarded), revert, SealedFrame(1, OTHER_HASH, 2), revert)
+    position = harness.tracker.dev_chain_position()
+    assert position.is_committed(1, OTHER_HASH) and not position.is_committed(1, discarded.diff.block_hash)
+    assert harness.tracker.stream_number == 0
+    await harness.tracker.fetch_account(SENDER)
+    assert harness.read_blocks == [{"blockHash": data(GENESIS)}]
+
+
+@on_virtual_clock
+async def test_reads_that_a_rewind_overtakes_prove_no_nonce_used(world):
+    harness = await Harness.start(world)
+    transaction = Mock(hash=OTHER_HASH, sender=SENDER, nonce=0)
+    assert await harness.tracker.find_block_number(transaction) is None
+    account = asyncio.create_task(harness.tracker.fetch_account(SENDER))
+    lookup = asyncio.create_task(harness.tracker.find_block_number(transaction))
+    await harness.publish(SealedFrame(1, OTHER_HASH, 1))
+    await harness.publish(RewindFrame(2, 0, GENESIS, 1, "why"))
+    with pytest.raises(RpcNoResponse, match="no sealed block"):
+        await lookup
+    assert await account is None
