@@ -25,7 +25,7 @@
  * Rules. Release 0.4.0 has none of them:
  *   FENCE               a member that reports its status ignores the vote requests that are in flight
  *   STORED_VOTERS       the voters are stored outside the log
- *   REPORTED_VOTERS     a rejoining member also needs a majority of the newest reported log's voters, or all its members
+ *   REPORTED_VOTERS     a rejoining member needs a majority of the newest reported log's voters, or all its members
  *   EARLY_VOTERS        among so many voters, a rejoining member votes for a log that the reports show to be complete
  *   KNOWN_END           a member that lost only its vote or its snapshot knows where its log ended
  */
@@ -83,6 +83,7 @@ hidden byte k;
 /* The entries of one term are numbered in the order of their indices. */
 #define POSITION(e) (term_of[e] * ENTRIES + (e))
 
+/* The conditions of raft/log_statuses.py and raft/rejoin.py, as the node `me` sees them. */
 #define PEERS (GROWN -> BIT(me + 1) - 1 : VOTERS | BIT(me))
 #define LOG_VOTERS (log[me] -> voters[log[me]] : PEERS)
 #define OWN_VOTERS (STORED_VOTERS && stored[me] -> voters[stored[me]] : LOG_VOTERS)
