@@ -8,6 +8,7 @@ import pytest
 
 from flashblocks.chaos.checking.checker import Violation
 from flashblocks.chaos.simulation import schedule as faults
+from flashblocks.chaos.simulation.cli import Selection, run_seed
 from flashblocks.chaos.simulation.cluster import SHAPES, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.components import RAFT_PORT
 from flashblocks.chaos.simulation.known_failures import (
@@ -142,3 +143,9 @@ def test_outage_is_expected_only_while_the_leader_has_a_known_fault():
         assert not is_expected(faults.EDGE_CUT, s.followers[0], s.clock.now)
         assert not is_expected(faults.EDGE_CUT, s.leader, s.clock.now, excess_s=0.6)
         assert not is_expected(faults.CRASH, s.leader, s.clock.now)
+
+
+@pytest.mark.long
+@known("a stuck leader whose op-node has died stays for seconds, although its only peer has caught up")
+def test_stuck_leader_of_two_groups_hands_over_when_its_op_node_dies():
+    assert run_seed(97_000_456, Selection()).rules == ()
