@@ -1,7 +1,5 @@
 """Tests of the conductor's core through its public interface: events in, actions out."""
 
-from typing import Any
-
 import msgspec
 import pytest
 
@@ -23,14 +21,12 @@ from flashblocks.conductor.actions import (
     StopSequencerAction,
     TransferLeadershipAction,
 )
-from flashblocks.conductor.core import ConductorCore
 from flashblocks.conductor.epoch_claim import CLAIM_RETRY_S, PEER_REPORTS_WAIT_S_MAX, STANDALONE_TRANSFER_S_MAX
 from flashblocks.conductor.events import (
     BackfillFinishedEvent,
     BlockFetchedEvent,
     ConductorPausedEvent,
     ConductorResumedEvent,
-    Event,
     FlashblockSubmittedEvent,
     LeadershipChangedEvent,
     OpNodeConnectionEvent,
@@ -57,7 +53,6 @@ from flashblocks.conductor.lag import FOLLOWER_BATCH_INTERVAL_S
 from flashblocks.conductor.op_node_sync import SELF_INSERT_GRACE_S, STALL_S_MAX
 from flashblocks.conductor.operations import ALREADY_RUNNING, STALE_HEAD_ERRORS
 from flashblocks.conductor.publishing import open_block_frames
-from flashblocks.conductor.successors import PeerReport, Voter
 from flashblocks.replicated_state.commands import (
     Accepted,
     BlockSealed,
@@ -70,103 +65,8 @@ from flashblocks.replicated_state.commands import (
 )
 from flashblocks.replicated_state.standalone import StandaloneChain
 from flashblocks.wire.frames import CommittedFrame, LeadershipFrame, RejectedFrame
-from tests.conductor.chain_builder import NODE, ChainBuilder
-
-OTHER = "sequencer-1"
-
-
-class CoreHarness:
-    """A core in a healthy group. `actions` holds the actions returned for the last event."""
-
-    def __init__(self, blocks: int = 1, others: tuple[str, ...] = (OTHER,), **options: bool) -> None:
-        self.chain = ChainBuilder(epoch=3)
-        self.now = 100.0
-        self.elected = False
-        self.disk_slow = False
-        self.had_applied_log = False
-        self.chain.add_blocks(blocks)
-        self.actions: list[Action] = []
-        self.fork_schedule = ""
-        self.core = ConductorCore(
-            NODE, others, self.raft_status, HealthLimits(), (0.2, 2.0), 0.25, lambda: 0.0, **options
-        )
-        self._start()
-
-    def _start(self) -> None:
-        self.dispatch(RunningChangedEvent(True))
-        for other in self.core.context.peers.unqueried.copy():
-            self.dispatch(PeerReportEvent(other, self.report(Readiness.READY)))
-        self.dispatch(OpNodeConnectionEvent(True))
-        self.report_op_node_status(self.last_action(QueryOpNodeAction))
-        self.dispatch(RollupBoostConnectionEvent(True))
-        self.dispatch(RollupBoostHealthEvent(200))
-
-    @property
-    def raft_status(self) -> RaftStatus:
-        state = self.chain.state_machine.state
-        voters = (Voter(node=OTHER, connected=True, lag_entries=0),) if self.elected else ()
-        return RaftStatus(
-            replicated_state=state,
-            is_raft_leader=self.elected,
-            epoch_min=state.epoch + 1,
-            voters=voters,
-            had_applied_log=self.had_applied_log,
-            disk_slow=self.disk_slow,
-        )
-
-    def report(self, readiness: Readiness, **more: Any) -> PeerReport:
-        return PeerReport(node=OTHER, readiness=readiness, head_number=1, paused=False, received_at=self.now, **more)
-
-    def dispatch(self, event: Event) -> list[Action]:
-        self.actions = self.core.step(event, self.raft_status, self.now)
-        self.core.check_invariants()
-        return self.actions
-
-    def last_action(self, kind: type) -> Any:
-        """Return the last action of that type."""
-        return [action for action in self.actions if isinstance(action, kind)][-1]
-
-    def action_types(self) -> set[type]:
-        return {type(action) for action in self.actions}
-
-    def report_op_node_status(
-        self, request: QueryOpNodeAction, head: tuple[int, bytes] | None = None, active: bool = False, **more: Any
-    ) -> None:
-        number, block_hash = head or self.chain.state_machine.head
-        status = OpNodeStatus(
-            head_number=number,
-            head_hash=block_hash,
-            head_timestamp=self.now,
-            safe_timestamp=self.now,
-            peers=4,
-            active=active,
-            fork_schedule=self.fork_schedule,
-            **more,
-        )
-        self.dispatch(OpNodeStatusEvent(request, status))
-
-    def poll_op_node(self, head: tuple[int, bytes] | None = None, **status: Any) -> None:
-        """Report a status that no sync pass has asked for."""
-        self.report_op_node_status(QueryOpNodeAction(self.core.control.operation_count), head, **status)
-
-    def elect(self) -> None:
-        self.elected = True
-        self.dispatch(LeadershipChangedEvent(True))
-
-    def commit_claim(self) -> None:
-        """Commit the claim that the core proposed."""
-        command = self.last_action(ProposeAction).command
-        self.chain.state_machine.apply(command)
-        self.chain.epoch = command.epoch
-        self.dispatch(StateChangedEvent(EpochClaimed(command.epoch, NODE), False))
-
-    def become_leader(self) -> None:
-        self.elect()
-        claim = self.last_action(ProposeAction)
-        self.commit_claim()
-        start = self.last_action(StartSequencerAction)
-        self.dispatch(ProposalResultEvent(claim, Accepted()))
-        self.dispatch(StartSequencerResultEvent(start, None))
+from tests.conductor.chain_builder import NODE
+from tests.conductor.core_harness import OTHER, CoreHarness
 
 
 def test_new_leader_claims_republishes_and_starts_without_timers() -> None:
@@ -584,11 +484,18 @@ def test_new_leader_does_not_wait_for_a_push_to_a_hung_op_node() -> None:
     harness.elect()
     assert PushBlockAction in harness.action_types()
     harness.commit_claim()
-    harness.now += 0.8
-    harness.dispatch(RollupBoostHealthEvent(200))
-    harness.now += 0.1
-    harness.dispatch(TickEvent())
+    harness.op_node_hangs = True
+    harness.run(0.9, until=TransferLeadershipAction)
     assert harness.last_action(TransferLeadershipAction).target == OTHER
+
+
+@pytest.mark.parametrize("fault", ["op_node_hangs", "rollup_boost_hangs"])
+def test_follower_is_unhealthy_only_while_a_component_hangs(fault: str) -> None:
+    harness = CoreHarness()
+    for hangs in (False, True, False):
+        setattr(harness, fault, hangs)
+        harness.run(3.0)
+        assert harness.core.control.health.healthy is not hangs
 
 
 def test_pushes_sealed_block_to_follower_and_retries_on_failure() -> None:
@@ -671,3 +578,14 @@ def test_override_adopts_the_head_of_an_op_node_that_is_still_sequencing() -> No
     harness.dispatch(TickEvent())
     harness.report_op_node_status(harness.last_action(QueryOpNodeAction), ahead, active=True)
     assert harness.last_action(AdoptBlocksAction) == AdoptBlocksAction(3, *ahead)
+
+
+def test_status_that_arrives_after_the_op_node_disconnected_is_ignored() -> None:
+    harness = CoreHarness()
+    harness.dispatch(OpNodeConnectionEvent(False))
+    now = harness.now
+    late = OpNodeStatus(
+        head_number=1, head_hash=bytes(32), head_timestamp=now, safe_timestamp=now, peers=4, active=True
+    )
+    harness.dispatch(OpNodeStatusEvent(QueryOpNodeAction(harness.core.control.operation_count), late))
+    assert harness.core.op_node_head is None and not harness.core.control.active

@@ -14,8 +14,7 @@ from flashblocks.conductor.events import (
 from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.lag import LAG_S_MAX
 from flashblocks.conductor.op_node_sync import SELF_INSERT_GRACE_S
-from tests.conductor.test_core import CoreHarness
-from tests.conductor.test_rewind import rewind
+from tests.conductor.core_harness import CoreHarness, rewind
 
 FOREIGN = b"\xee" * 32
 STEP_S = 0.25

@@ -43,7 +43,7 @@ from flashblocks.wire.frames import (
     build_frame,
 )
 from tests.conductor.chain_builder import NODE, flashblock
-from tests.conductor.test_core import OTHER, CoreHarness
+from tests.conductor.core_harness import OTHER, CoreHarness
 
 TO_SUBSCRIBERS = PublishAction | AnnounceRewindAction | AnnounceHeadAction
 

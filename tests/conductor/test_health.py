@@ -2,23 +2,7 @@ import pytest
 
 from flashblocks.conductor.health import HealthLimits, HealthMonitor, Readiness, UnhealthyReason
 from flashblocks.conductor.lag import LAG_S_MAX
-
-GENESIS_TIME = 1000.0
-LIMITS = HealthLimits()
-
-
-def healthy_monitor(now: float = GENESIS_TIME, limits: HealthLimits = LIMITS) -> HealthMonitor:
-    monitor = HealthMonitor(limits)
-    monitor.on_committed_head(now, 10)
-    monitor.on_op_node_connection(now, True)
-    monitor.on_op_node_status(now, 10, now, 4)
-    monitor.on_rollup_boost_health(now, 200)
-    assert monitor.evaluate(now).healthy
-    return monitor
-
-
-def unhealthy_reason(monitor: HealthMonitor, now: float) -> UnhealthyReason:
-    return monitor.evaluate(now).unhealthy_reason
+from tests.conductor.health_helpers import GENESIS_TIME, LIMITS, healthy_monitor, report_status, unhealthy_reason
 
 
 def test_initial_health_is_starting() -> None:
@@ -110,11 +94,6 @@ def test_tolerated_partial_health_still_lowers_readiness() -> None:
 def test_tolerance_limit_and_interval_must_be_set_together() -> None:
     with pytest.raises(ValueError, match="set both the limit and the interval"):
         HealthLimits(partial_tolerance_limit=3)
-
-
-def report_status(monitor: HealthMonitor, now: float, head: int, head_time: float, peers: int = 4) -> None:
-    monitor.on_op_node_status(now, head, head_time, peers)
-    monitor.on_rollup_boost_health(now, 200)
 
 
 def test_old_head_at_committed_height_means_chain_stalled() -> None:

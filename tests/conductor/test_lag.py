@@ -4,7 +4,7 @@ import pytest
 
 from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.lag import FOLLOWER_BATCH_INTERVAL_S, LAG_S_MAX, HeadHistory, is_in_sync
-from tests.conductor.test_health import GENESIS_TIME, healthy_monitor, report_status, unhealthy_reason
+from tests.conductor.health_helpers import GENESIS_TIME, healthy_monitor, report_status, unhealthy_reason
 
 BLOCK_TIMES_S = (0.2, 0.25, 1.0, 2.0, 12.0)
 STEP_MS = 50

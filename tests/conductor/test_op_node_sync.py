@@ -9,8 +9,7 @@ from flashblocks.conductor.reorgs import ORPHANED_ORIGIN_REASON
 from flashblocks.replicated_state.commands import Rewind, SnapshotRestored
 from flashblocks.wire.engine import ENGINE_SYNC_GAP_BLOCKS, envelope_to_bytes
 from tests.conductor.chain_builder import ChainBuilder
-from tests.conductor.test_core import OTHER, CoreHarness
-from tests.conductor.test_rewind import rewind
+from tests.conductor.core_harness import OTHER, CoreHarness, rewind
 
 UNCOMMITTED = b"\x99" * 32
 

@@ -9,7 +9,7 @@ from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.orphaned_origins import CONFIRMATION_S, HOLD_S_MAX, ORPHANED_ORIGIN_REASON
 from flashblocks.replicated_state.commands import Rewind
 from tests.conductor.chain_builder import NODE
-from tests.conductor.test_core import CoreHarness
+from tests.conductor.core_harness import CoreHarness
 
 
 class Harness(CoreHarness):
@@ -24,7 +24,7 @@ class Harness(CoreHarness):
         if leads:
             self.become_leader()
         self.history.clear()
-        self.run(5, 0.1)
+        self.run_at_head(5, 0.1)
 
     def dispatch(self, event):
         actions = super().dispatch(event)
@@ -32,7 +32,7 @@ class Harness(CoreHarness):
         self.unanswered += [each for each in actions if isinstance(each, QueryOpNodeAction | QueryEngineHeadAction)]
         return actions
 
-    def run(self, head, seconds, engine_head=5):
+    def run_at_head(self, head, seconds, engine_head=5):
         """Answer the core's queries for some time. A `head` of None is that of a resetting op-node."""
         for _ in range(round(seconds / 0.05)):
             self.now += 0.05
@@ -67,10 +67,10 @@ class Harness(CoreHarness):
 
 def test_leader_rewinds_to_its_op_nodes_head_and_keeps_leading():
     harness = Harness()
-    harness.run(None, 1.5)
-    harness.run(3, CONFIRMATION_S - 0.1)
+    harness.run_at_head(None, 1.5)
+    harness.run_at_head(3, CONFIRMATION_S - 0.1)
     assert not harness.rewinds
-    harness.run(3, 0.3)
+    harness.run_at_head(3, 0.3)
     state = harness.chain.state_machine.state
     assert harness.rewinds == [Rewind(state.epoch + 1, NODE, 3, state.hash_at(3), ORPHANED_ORIGIN_REASON)]
     assert not harness.has_pushed and harness.core.control.health.healthy
@@ -83,14 +83,14 @@ def test_leader_rewinds_to_its_op_nodes_head_and_keeps_leading():
 )
 def test_blocks_are_pushed_again_after_any_other_retreat(head, engine_head, is_upstream):
     harness = Harness(is_upstream=is_upstream)
-    harness.run(head, 1.0, engine_head)
+    harness.run_at_head(head, 1.0, engine_head)
     assert harness.has_pushed and not harness.rewinds
 
 
 def test_late_status_causes_no_rewind():
     harness = Harness()
-    harness.run(3, 0.1)
-    harness.run(5, 1.0)
+    harness.run_at_head(3, 0.1)
+    harness.run_at_head(5, 1.0)
     assert not harness.rewinds
 
 
@@ -98,7 +98,7 @@ def test_second_retreat_of_a_sequencer_is_a_reorg_even_if_its_engine_moves_back_
     harness = Harness()
     for head in (3, 5, 3):
         assert not harness.rewinds
-        harness.run(head, 0.7, engine_head=head)
+        harness.run_at_head(head, 0.7, engine_head=head)
     assert [each.number for each in harness.rewinds] == [3]
 
 
@@ -109,20 +109,20 @@ def test_second_retreat_of_a_sequencer_is_a_reorg_even_if_its_engine_moves_back_
 )
 def test_two_resets_that_end_below_the_engines_head_are_a_reorg_even_if_no_retreat_was_seen(engine_heads, targets):
     harness = Harness()
-    harness.run(3, 0.7, engine_head=3)
+    harness.run_at_head(3, 0.7, engine_head=3)
     for engine_head in engine_heads:
         assert not harness.rewinds
-        harness.run(None, 0.1)
-        harness.run(3, 0.8, engine_head)
+        harness.run_at_head(None, 0.1)
+        harness.run_at_head(3, 0.8, engine_head)
     assert [each.number for each in harness.rewinds] == targets
 
 
 def test_follower_waits_for_the_leaders_rewind_but_not_for_ever():
     harness = Harness(leads=False)
-    harness.run(3, HOLD_S_MAX - 1)
+    harness.run_at_head(3, HOLD_S_MAX - 1)
     assert harness.core.control.health.unhealthy_reason is UnhealthyReason.LAGGING
     assert not harness.has_pushed
-    harness.run(3, 3)
+    harness.run_at_head(3, 3)
     assert harness.has_pushed and not harness.rewinds
 
 
@@ -131,8 +131,8 @@ def test_retreat_from_or_to_an_uncommitted_block_causes_no_rewind(uncommitted):
     harness = Harness()
     status = harness.status
     harness.status = lambda head: replace(status(head), head_hash=b"\x99" * 32) if head == uncommitted else status(head)
-    harness.run(5, 0.1)
-    harness.run(3, 1.0)
+    harness.run_at_head(5, 0.1)
+    harness.run_at_head(3, 1.0)
     assert not harness.rewinds
 
 
@@ -146,8 +146,8 @@ def test_retreat_causes_no_rewind_before_the_engine_has_confirmed_it():
 
 def test_two_resets_that_end_on_different_blocks_cause_no_rewind():
     harness = Harness()
-    harness.run(3, 0.7, engine_head=3)
+    harness.run_at_head(3, 0.7, engine_head=3)
     for head in (3, 4):
-        harness.run(None, 0.1)
-        harness.run(head, 0.8)
+        harness.run_at_head(None, 0.1)
+        harness.run_at_head(head, 0.8)
     assert not harness.rewinds

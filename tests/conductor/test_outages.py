@@ -16,7 +16,7 @@ from flashblocks.conductor.health import Readiness
 from flashblocks.conductor.outages import OutageDetector
 from flashblocks.conductor.successors import PeerReport, PeerReports, Voter
 from tests.conductor.chain_builder import NODE, ChainBuilder
-from tests.conductor.test_core import OTHER, CoreHarness
+from tests.conductor.core_harness import OTHER, CoreHarness
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from flashblocks.replicated_state.standalone import StandaloneStateMachine
 from flashblocks.wire.flashblock import encode_body
 from flashblocks.wire.frames import CommittedFrame, build_frame
 from tests.conductor.chain_builder import NODE, flashblock
-from tests.conductor.test_core import OTHER, CoreHarness
+from tests.conductor.core_harness import OTHER, CoreHarness
 
 
 class OverrideHarness(CoreHarness):

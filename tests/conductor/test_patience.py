@@ -7,7 +7,7 @@ from flashblocks.conductor import events
 from flashblocks.conductor.actions import TransferLeadershipAction
 from flashblocks.conductor.health import Readiness, UnhealthyReason
 from flashblocks.conductor.patience import Patience
-from tests.conductor.test_core import OTHER, CoreHarness
+from tests.conductor.core_harness import OTHER, CoreHarness
 
 
 class StarvedLeader(CoreHarness):

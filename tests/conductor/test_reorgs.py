@@ -30,8 +30,7 @@ from flashblocks.replicated_state.standalone import StandaloneChain
 from flashblocks.wire.engine import envelope_to_bytes
 from flashblocks.wire.frames import LeadershipFrame
 from tests.conductor.chain_builder import NODE, ChainBuilder
-from tests.conductor.test_core import OTHER, CoreHarness
-from tests.conductor.test_rewind import rewind
+from tests.conductor.core_harness import OTHER, CoreHarness, rewind
 
 
 def derived_chain() -> ChainBuilder:

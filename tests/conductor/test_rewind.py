@@ -25,24 +25,11 @@ from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.lag import LAG_S_MAX
 from flashblocks.conductor.op_node_sync import SELF_INSERT_GRACE_S
 from flashblocks.conductor.publishing import open_block_frames
-from flashblocks.replicated_state.commands import Accepted, BlockSealed, ChainRewound, Rewind
+from flashblocks.replicated_state.commands import BlockSealed, Rewind
 from flashblocks.wire.frames import CommittedFrame, LeadershipFrame, RejectedFrame, RewindFrame, SealedFrame
 from flashblocks.wire.payload_id import with_payload_era
 from tests.conductor.chain_builder import NODE
-from tests.conductor.test_core import CoreHarness
-
-
-def rewind(harness: CoreHarness, blocks: int, reason: str = "why") -> tuple[int, bytes]:
-    """Rewind the replicated state by that many blocks."""
-    state = harness.chain.state_machine.state
-    target = state.sealed_block(state.head_number - blocks)
-    assert target is not None
-    command = Rewind(state.epoch + 1, NODE, target.number, target.block_hash, reason)
-    result, changes = harness.chain.state_machine.apply(command)
-    assert result == Accepted() and isinstance(changes[0], ChainRewound)
-    harness.chain.epoch = command.epoch
-    harness.dispatch(StateChangedEvent(changes[0], False))
-    return target.number, target.block_hash
+from tests.conductor.core_harness import CoreHarness, rewind
 
 
 def test_leader_announces_rewind_and_rejects_submissions_until_op_node_rewinds() -> None:

@@ -51,7 +51,7 @@ from flashblocks.wire.dialects import OMITTED_HASH
 from flashblocks.wire.flashblock import decode_body, encode_body
 from flashblocks.wire.frames import build_frame
 from tests.conductor.chain_builder import NODE, flashblock
-from tests.conductor.test_core import CoreHarness
+from tests.conductor.core_harness import CoreHarness
 
 INVALID = EngineFailure(FailureKind.INVALID, "invalid")
 
