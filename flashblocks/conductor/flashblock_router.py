@@ -57,13 +57,13 @@ APPEND_S_MAX: Final = 2.0
 class FlashblockRouter:
     """Propose or reject submitted flashblocks, publish committed ones, and keep rollup-boost informed."""
 
-    _pipelined_epoch: int | None = None
-
     def __init__(self, context: StepContext) -> None:
         self.publisher = Publisher(context.node)
         self._context = context
         self._replaying = True
         self._recent_commits = RecentCommits()
+        self._pipelined_epoch: int | None = None
+        """The epoch of this node's uncommitted claim, if flashblocks may already be proposed behind it."""
 
     @property
     def proposal_epoch(self) -> int | None:

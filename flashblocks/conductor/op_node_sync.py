@@ -19,7 +19,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum, auto
-from functools import cached_property
 from typing import Final
 
 from flashblocks.conductor.actions import (
@@ -224,11 +223,8 @@ class OpNodeSync:
         """The last known head of a non-sequencing op-node, which saves a status query."""
         self.pushes_are_queued = False
         """Whether the op-node accepts a block before it has imported it, so that only its status shows its head."""
-
-    @cached_property
-    def adopter(self) -> BlockAdopter:
-        """What commits the op-node's blocks. It is created on first use, because saved incident files may lack it."""
-        return BlockAdopter(self._context)
+        self.adopter = BlockAdopter(context)
+        """Commits the op-node's blocks that the replicated state lacks."""
 
     @property
     def _state(self) -> ReplicatedState:

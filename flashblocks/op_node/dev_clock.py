@@ -40,6 +40,7 @@ class DevClock(SlotClock):
     skips_slots = True
 
     def __init__(self, config: RollupConfig) -> None:
+        super().__init__()
         self._config = config
         self._expiry_by_request: dict[SealRequest, float] = {}
         self._steady = (0, 0)

@@ -82,14 +82,11 @@ class Phase(Enum):
 class SequencerDriver:
     """Builds consecutive blocks while active. `head` is the execution client's current head."""
 
-    clock = SlotClock()
-    deposits_synced_number: int | None = None
-    """The newest L1 block whose deposits are all known, beyond which the origin does not move; None for no limit."""
-
     def __init__(self, config: RollupConfig, l1: SimulatedL1, sealing_duration_s: float = SEALING_DURATION_S) -> None:
         self._config = config
         self._l1 = l1
         self._sealing_duration_s = sealing_duration_s
+        self.clock = SlotClock()
         self.head: L2BlockRef | None = None
         self.active = False
         self.stopping = False
@@ -99,6 +96,8 @@ class SequencerDriver:
         self.recover_mode = False
         self.skip_gap_before = 0
         """Skip missed slots while the next block is due before this Unix time, so that a gap is skipped once."""
+        self.deposits_synced_number: int | None = None
+        """The newest L1 block whose deposits are all known, which the origin does not pass; None for no limit."""
         self.forced = ForcedDeposits(is_forked=config.genesis_number > 0)
         self._era = 0
         self._job = 0

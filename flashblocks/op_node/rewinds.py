@@ -50,11 +50,10 @@ class _Rewind:
 class RewindQueue:
     """The requested rewinds, run one at a time. While there is one, the core sends the engine nothing else."""
 
-    _last_target: L2BlockRef | None = None
-    """A test suite rewinds to the same block again and again, which need not be read each time."""
-
     def __init__(self) -> None:
         self._rewinds: list[_Rewind] = []
+        self._last_target: L2BlockRef | None = None
+        """The previous target. A test suite rewinds to one block repeatedly, which need not be read each time."""
 
     def __bool__(self) -> bool:
         return bool(self._rewinds)

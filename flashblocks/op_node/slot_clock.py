@@ -22,11 +22,13 @@ class Slot(NamedTuple):
 class SlotClock:
     """The wall clock: a block is due at its timestamp, and no request changes that. `era` is the rewind counter."""
 
-    offset_ms = 0
-    """The chain's time minus the wall clock's."""
-    first_block_at = 0.0
-    """The time before which no new block is started."""
     skips_slots = False
+
+    def __init__(self) -> None:
+        self.offset_ms = 0
+        """The chain's time minus the wall clock's."""
+        self.first_block_at = 0.0
+        """The time before which no new block is started."""
 
     def next_slot(self, now: float, era: int, head: L2BlockRef) -> Slot | None:
         """Return the slot of the block after `head`, or None if it has the regular one."""

@@ -37,16 +37,15 @@ TARGETS = tuple(EngineTarget)
 class RollupBoostCore:
     """Sans-I/O state machine of one rollup-boost: validates and submits flashblocks, and serves getPayload."""
 
-    _rewound_to = b""
-    """The hash of the newest rewind's target, if the update that selects it is to carry the era."""
-    _lineage = Lineage()
-
     def __init__(self, config: CoreConfig) -> None:
         self.context = CoreContext(config, config.mode)
         self.health = compute_health(config.mode, self.context.fallback_el, self.context.builder)
         self.last_streamed = (-1, -1)
         self._get_payload = GetPayloadHandler(self.context)
         self._early_flashblocks: list[tuple[FlashblockFrame, Flashblock]] = []
+        self._lineage = Lineage()
+        self._rewound_to = b""
+        """The hash of the newest rewind's target, if the update that selects it is to carry the era."""
         self.story = Story(self, _event_size_bytes)
         """Recent events and actions, recorded for incident reports."""
 

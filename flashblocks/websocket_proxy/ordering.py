@@ -70,9 +70,6 @@ class _Gap(msgspec.Struct):
 class StreamMerger:
     """Merges upstreams into one ordered stream. Deterministic: the same inputs and `now` give the same actions."""
 
-    lineage = Lineage()  # a class-level default, because saved incident files may lack it
-    _rewound_to: int | None = None  # target of the rewinds that discarded every delivered flashblock
-
     def __init__(self, settings: OrderSettings | None = None, start: Key | None = None) -> None:
         """Begin the stream at position `start`, or at the first index 0 if `start` is None."""
         self.settings = settings or OrderSettings()
@@ -80,6 +77,9 @@ class StreamMerger:
         self.counters = OrderCounters()
         self.epoch = 0
         self.last: FlashblockEvent | None = None
+        self.lineage = Lineage()
+        self._rewound_to: int | None = None
+        """The target of the rewinds that discarded every delivered flashblock."""
         self._delivered: dict[Key, FlashblockEvent] = {}
         self._buffered: dict[Key, FlashblockEvent] = {}
         self._live: set[int] = set()
