@@ -2,15 +2,15 @@
 
 A story starts with a copy of the core's state. Its file has one JSON value per line: the core first, then each step.
 Object identity is preserved by numbering objects, because cores match a response to its request by identity.
+
+The steps of a file can be read by every later release. The core is private state, so a replay needs the same commit.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import math
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from enum import Enum
 from importlib import import_module, resources
 from typing import Any, Final, NamedTuple
@@ -52,6 +52,7 @@ ALLOWED_PACKAGES: Final = (*CORE_PACKAGES, "flashblocks.replicated_state.", "fla
 REQUEST_FIELDS: Final = ("request",)
 """Names of the event fields that refer to the request being answered."""
 INT_MAX: Final = 2**63 - 1
+CANNOT_REPLAY: Final = "the saved core does not match this code; replay the file with the commit that wrote it"
 
 
 class Step(NamedTuple):
@@ -139,7 +140,7 @@ def _encode_lines(
 def read_story(lines: Iterable[bytes | str]) -> tuple[Any, list[Step], float]:
     """Decode a story file into the initial core, the steps, and the wall clock offset in seconds.
 
-    The core of a version 1 file is None, because its private state has changed. Its steps can be read but not replayed.
+    The core is None if its types have changed so that it cannot be rebuilt. The steps can be read regardless.
 
     Raises:
         ValueError: If the lines are not a story file of a supported version.
@@ -149,7 +150,7 @@ def read_story(lines: Iterable[bytes | str]) -> tuple[Any, list[Step], float]:
     if header.get("version") not in (1, VERSION):
         raise ValueError(f"not a story file of version 1 to {VERSION}")
     decoder = _Decoder(load_v1_types() if header["version"] == 1 else None)
-    core = decoder.decode(header["core"])
+    core = decoder.decode_core(header["core"])
     return core, [Step(*(decoder.decode(part) for part in step)) for step in decoded[1:]], float(header["ahead_s"])
 
 
@@ -157,7 +158,12 @@ def replay(core: Any, steps: Iterable[Step]) -> Iterator[tuple[Step, list[Any]]]
     """Replay recorded steps on a core, yielding each step with the actions that the core returns now.
 
     The core creates new request objects, so recorded responses are rewritten to refer to those.
+
+    Raises:
+        ValueError: If the core could not be rebuilt, or lacks state that this code needs.
     """
+    if core is None:
+        raise ValueError(CANNOT_REPLAY)
     requests: dict[int, Any] = {}
     for step in steps:
         core.story = NullStory(iter(step.random_values).__next__)
@@ -166,7 +172,10 @@ def replay(core: Any, steps: Iterable[Step]) -> Iterator[tuple[Step, list[Any]]]
             if (request := getattr(event, name, None)) is not None and id(request) in requests:
                 event = msgspec.structs.replace(event, **{name: requests[id(request)]})
         extra_arguments = () if step.context is None else (step.context,)
-        actions = core.step(event, *extra_arguments, step.now)
+        try:
+            actions = core.step(event, *extra_arguments, step.now)
+        except AttributeError as error:
+            raise ValueError(f"{CANNOT_REPLAY} ({error})") from error
         requests |= {id(then): now for then, now in zip(step.actions, actions, strict=False)}
         yield step, actions
 
@@ -272,15 +281,29 @@ class _Encoder:
 class _Decoder:
     """Rebuild values from the output of `_Encoder`.
 
-    A type that no longer exists becomes None; only a core's private state has such types. `v1_types` is for version 1.
+    A value of an unknown type becomes None, and unknown fields are dropped. `v1_types` is for version 1.
     """
 
     def __init__(self, v1_types: Mapping[str, tuple[str, Mapping[str, str]]] | None) -> None:
         self._v1_types = v1_types
         self._known: dict[int, Any] = {}
+        self._core_objects: dict[int, Any] = {}
+        """The encoded objects within the core by number. Steps refer to some, even if the core cannot be rebuilt."""
+        self._has_unknown_types = False
+
+    def decode_core(self, encoded: Any) -> Any:
+        """Return the core, or None if it does not fit the current types."""
+        self._core_objects = dict(_numbered_objects(encoded))
+        try:
+            core = self.decode(encoded)
+        except (AttributeError, KeyError, TypeError):
+            return None
+        return None if self._has_unknown_types else core
 
     def decode(self, encoded: Any) -> Any:
         match encoded:
+            case {"#": number} if number in self._known:
+                return self._known[number]
             case {"#": number, "is": name}:
                 return self._object(number, name, {key: encoded[key] for key in encoded if key not in ("#", "is")})
             case str() if encoded[:2] == "0x":
@@ -305,15 +328,15 @@ class _Decoder:
                 instance = {self.decode(key): self.decode(each) for key, each in pairs}
                 return Counter(instance) if "counter" in encoded else instance
             case {"#": number}:
-                return self._known[number]
+                return self.decode(self._core_objects[number])
         return encoded
 
     def _find(self, type_name: str) -> tuple[Any, Mapping[str, str]]:
         """Return a type, or None, and the current names of its renamed fields or members."""
-        if self._v1_types is None:
-            return resolve_type(type_name), {}
-        name, renamed = self._v1_types.get(type_name, ("", {}))
-        return resolve_type(name) if name else None, renamed
+        name, renamed = (type_name, {}) if self._v1_types is None else self._v1_types.get(type_name, ("", {}))
+        kind = resolve_type(name) if name else None
+        self._has_unknown_types |= kind is None
+        return kind, renamed
 
     def _enum_member(self, type_name: str, member: str) -> Any:
         kind, renamed = self._find(type_name)
@@ -335,14 +358,20 @@ class _Decoder:
             )
             return instance
         instance = self._known[number] = object.__new__(kind)
-        for field in dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ():  # it may lack newer ones
-            if field.default is not dataclasses.MISSING:
-                object.__setattr__(instance, field.name, field.default)
         for name, each in fields.items():
-            value = self.decode(each)
-            with suppress(AttributeError):
-                setattr(instance, name, value)
+            setattr(instance, name, self.decode(each))
         return instance
+
+
+def _numbered_objects(encoded: Any) -> Iterator[tuple[int, Any]]:
+    """Yield the number and the encoded form of each object that is defined within an encoded value."""
+    if isinstance(encoded, dict):
+        if "is" in encoded:
+            yield encoded["#"], encoded
+        encoded = list(encoded.values())
+    if isinstance(encoded, list):
+        for each in encoded:
+            yield from _numbered_objects(each)
 
 
 def load_v1_types() -> Mapping[str, tuple[str, Mapping[str, str]]]:

@@ -1,0 +1,53 @@
+"""The steps of a story stay readable when the core's private state changes, and an impossible replay is explained."""
+
+import json
+
+import pytest
+
+from flashblocks import story
+from flashblocks.conductor.events import OpNodeStatusEvent
+from tests.conductor.core_harness import CoreHarness
+
+OUTDATED_PARTS = {
+    "deleted module": {"#": -1, "is": "flashblocks.conductor.deleted.Part"},
+    "deleted class": {"#": -1, "is": "flashblocks.conductor.core.Deleted"},
+    "deleted enum member": {"enum": "flashblocks.conductor.op_node_sync.SyncPhase", "name": "DELETED"},
+    "new required field": {"#": -1, "is": "flashblocks.conductor.actions.QueryOpNodeAction"},
+    "attribute that became a property": {"#": -1, "is": "flashblocks.conductor.core.ConductorCore", "epoch": 1},
+}
+
+
+@pytest.fixture
+def saved():
+    """Return the lines of a story whose first steps answer requests that the saved core holds."""
+    harness = CoreHarness()
+    harness.core.story.start_segment()
+    harness.core.story.start_segment()
+    harness.run(0.5)
+    return [json.loads(line) for line in harness.core.story.encode_lines()]
+
+
+def read(saved):
+    return story.read_story(map(json.dumps, saved))[:2]
+
+
+def test_replay_with_the_same_code_gives_the_same_actions(saved):
+    core, steps = read(saved)
+    assert any(isinstance(step.event, OpNodeStatusEvent) for step in steps)
+    assert [actions for _, actions in story.replay(core, steps)] == [step.actions for step in steps]
+
+
+@pytest.mark.parametrize("change", OUTDATED_PARTS)
+def test_steps_of_an_outdated_core_are_read_but_not_replayed(saved, change):
+    _, expected = read(saved)
+    saved[0]["core"] = {"part": OUTDATED_PARTS[change], **saved[0]["core"]}
+    core, steps = read(saved)
+    assert steps == expected
+    with pytest.raises(ValueError, match="the commit that wrote it"):
+        list(story.replay(core, steps))
+
+
+def test_replay_names_the_state_that_the_saved_core_lacks(saved):
+    saved[0]["core"] = {name.replace("poller", "renamed"): each for name, each in saved[0]["core"].items()}
+    with pytest.raises(ValueError, match=r"the commit that wrote it.*poller"):
+        list(story.replay(*read(saved)))
