@@ -66,6 +66,11 @@ class StallMeter:
         self._worse_than_peers_since = math.inf
         self._timer: asyncio.TimerHandle | None = None
 
+    @property
+    def shared_stall_s(self) -> float:
+        """As much of `stall_s` as most peers have too."""
+        return min(self.stall_s, median_low(self.peer_stalls_s or (0.0,)))
+
     def start(self) -> None:
         """Measure until `stop`."""
         loop = asyncio.get_running_loop()

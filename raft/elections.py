@@ -65,6 +65,7 @@ class Elections:
         self.leader_watch = LeaderWatch(settings.node_id, on_leader_loss)
         self.low_priority = False
         """Whether others campaign first. This member still campaigns, as it may have the only complete log."""
+        self.is_loop_blocked = False
         self._started_at = self._deadline = clock()
         self._leader_contact_at = -math.inf
         self._deferred_for_contact_at: float | None = None  # the last leader contact for which this member has deferred
@@ -150,7 +151,7 @@ class Elections:
             return False
         if self._library.is_transfer_target or self.pre_votes.consume_win() or not self._library.other_voters:
             return True
-        if self.low_priority and self._deferred_for_contact_at != self._leader_contact_at:
+        if (self.low_priority or self.is_loop_blocked) and self._deferred_for_contact_at != self._leader_contact_at:
             self._deferred_for_contact_at = self._leader_contact_at
             self._library.election_deadline = now + LOW_PRIORITY_DELAY_S + ELECTION_ROUND_TRIPS * self._round_trip_s
             return False

@@ -41,6 +41,7 @@ CONNECTION_CLOSED: Final = LeaderLoss(Cause.LEADER_LOST, CONDUCTOR, "connection 
 NO_HEARTBEAT: Final = LeaderLoss(Cause.LEADER_LOST, CONDUCTOR, "no heartbeat: hung, partitioned or host down")
 QUORUM_LOST: Final = LeaderLoss(Cause.LEADER_LOST, CONDUCTOR, "lost contact with the quorum")
 DISK_FULL: Final = LeaderLoss(Cause.LEADER_LOST, CONDUCTOR, "disk full")
+LOOP_BLOCKED: Final = LeaderLoss(Cause.UNHEALTHY, CONDUCTOR, "event loop blocked")
 
 LeaderLossCallback = Callable[[int, LeaderLoss | None], None]
 """Called with (term, loss). None means that the term's leader leads: it is new, or it was not lost after all."""

@@ -186,6 +186,11 @@ class RaftNode:
         if self._consensus is not None:
             self._consensus.elections.low_priority = low_priority
 
+    def keep_alive(self, timeout_s: float) -> None:
+        """Make this member give way to others, unless this is called again within `timeout_s`."""
+        if self._consensus is not None:
+            self._consensus.loop_watch.keep_alive(timeout_s)
+
     def set_group_head(self, head: GroupHead) -> None:
         """Set the head that this member reports to the leader."""
         if self._consensus is not None:
@@ -294,6 +299,11 @@ class RaftNode:
     def stall_s(self) -> float:
         """How long this process has recently had to wait for a CPU; 0 on a host that keeps up."""
         return 0.0 if self._consensus is None else self._consensus.stalls.stall_s
+
+    @property
+    def shared_stall_s(self) -> float:
+        """As much of that stall as the other voters have too."""
+        return 0.0 if self._consensus is None else self._consensus.stalls.shared_stall_s
 
     @property
     def is_starved_alone(self) -> bool:

@@ -414,7 +414,7 @@ class Conductor:
             "clock_ahead_s": self.clock.offset_s(),
             "clock_disagreement_s": self.raft.clock_disagreement_s(),
             "forks": core.fork_schedule,
-            "rollup_boost": core.health.rollup_boost_status,
+            "rollup_boost": core.observed.rollup_boost_status,
             "published": self.stream.published_count,
             "subscribers": len(self.stream_server.peers),
             "last_warning": last_warning(self.log),

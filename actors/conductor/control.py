@@ -11,7 +11,7 @@ import msgspec
 
 from flashblocks.actors.component.dev_chain import HeadArrival
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.conductor.diagnosis import FALLBACK_EL, OP_NODE, ROLLUP_BOOST, Diagnosis
+from flashblocks.actors.conductor.diagnosis import Diagnosis
 from flashblocks.actors.conductor.engine_calls import EngineCalls
 from flashblocks.actors.conductor.metrics import ConductorMetrics
 from flashblocks.actors.conductor.op_node_client import OpNodeClient, RewindOutcome
@@ -31,7 +31,8 @@ from flashblocks.conductor.catch_up import envelope_of
 from flashblocks.conductor.context import NEVER
 from flashblocks.conductor.control_table import Operation
 from flashblocks.conductor.core import ConductorCore
-from flashblocks.conductor.health import HealthLimits, UnhealthyReason
+from flashblocks.conductor.faults import FALLBACK_EL, OP_NODE, ROLLUP_BOOST, Fault
+from flashblocks.conductor.health import HealthLimits
 from flashblocks.conductor.health_poller import TICK_DELAY_S
 from flashblocks.conductor.operations import CONTROL_LOOP_TOKEN
 from flashblocks.conductor.outages import OutageDetector
@@ -162,6 +163,7 @@ class ControlLoop:
         self._record_state()
         if self._ticker is not None:
             self._set_ticker()
+            self._raft.keep_alive(self.core.step_timeout_s)
         return decided
 
     @property
@@ -178,8 +180,8 @@ class ControlLoop:
                 "health", sickness=control.health.unhealthy_reason.name, readiness=control.health.readiness.name
             )
         self._health = control.health
-        is_down = control.health.unhealthy_reason is UnhealthyReason.CONNECTION_DOWN
-        self._raft.set_group_head(None if is_down else self.core.op_node_head)
+        is_silent = Fault.OP_NODE_SILENT in control.faults
+        self._raft.set_group_head(None if is_silent else self.core.op_node_head)
 
     def _execute(self, action: actions.Action) -> None:
         match action:
@@ -448,7 +450,7 @@ class ControlLoop:
 
     async def stop_sequencer(self) -> bool:
         """Stop the local sequencer and return whether it is stopped. A dead op-node counts as stopped."""
-        ok = not self.core.op_node_up or await self._op_node.stop()
+        ok = not self.core.observed.op_node_up or await self._op_node.stop()
         self._metrics.record_sequencer_stop(ok)
         return ok
 

@@ -9,33 +9,17 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.conductor.context import NEVER
 from flashblocks.conductor.core import ConductorCore
-from flashblocks.conductor.events import BuilderState
-from flashblocks.conductor.health import UnhealthyReason
-from flashblocks.raft.leader_loss import CONDUCTOR, Cause, LeaderLoss
-
-OP_NODE: Final = "op-node"
-ROLLUP_BOOST: Final = "rollup-boost"
-FALLBACK_EL: Final = "fallback-el"
-BUILDER: Final = "builder"
+from flashblocks.conductor.faults import FALLBACK_EL, FAULT_TABLE, NO_OUTPUT, OP_NODE, REPORTED, SILENT, Fault
+from flashblocks.conductor.transfers import Transfer
+from flashblocks.raft.leader_loss import Cause, LeaderLoss
 
 PROBE_LEAD_SLOTS: Final = 1.25
 """How many flashblock times before the watchdog's deadline the components are probed."""
 PROBE_S_MAX: Final = 2.0
-NOT_RESPONDING: Final = "not responding"
-CONNECTION_CLOSED: Final = "connection closed"
-BEHIND: Final = "behind the committed head"
-
-_OP_NODE_REASONS: Final = {
-    UnhealthyReason.STARTING: "still starting",
-    UnhealthyReason.LAGGING: BEHIND,
-    UnhealthyReason.SAFE_HEAD_OLD: "safe head too old",
-    UnhealthyReason.FEW_PEERS: "too few peers",
-    UnhealthyReason.OTHER_FORKS: "fork times differ from the majority's",
-}
 
 
 class Diagnosis:
-    """Collects evidence that the control table does not need, and explains the table's transfers.
+    """Collects evidence that the policy does not need, and explains its transfers.
 
     A hung component often stops the stream before any health check times out, so the watchdog fires without knowing
     why. Shortly before it does, `clients` are probed. They are keyed by component, in the order in which to blame them.
@@ -78,51 +62,14 @@ class Diagnosis:
 
     def explain(self) -> LeaderLoss:
         """Return why the control loop is transferring leadership."""
-        control = self._core.control
-        if control.paused or control.stopped:
-            return LeaderLoss(Cause.TRANSFER, "", "conductor stopped" if control.stopped else "conductor paused")
-        return LeaderLoss(Cause.UNHEALTHY, *self._failure(control.health.unhealthy_reason))
-
-    def _failure(self, reason: UnhealthyReason) -> tuple[str, str]:
         core = self._core
-        match reason:
-            case UnhealthyReason.CONNECTION_DOWN:
-                return OP_NODE, NOT_RESPONDING if core.op_node_up else CONNECTION_CLOSED
-            case UnhealthyReason.ROLLUP_BOOST_DOWN:
-                return ROLLUP_BOOST, CONNECTION_CLOSED if core.health.rollup_boost_status is None else NOT_RESPONDING
-            case UnhealthyReason.ROLLUP_BOOST_UNHEALTHY:
-                return FALLBACK_EL, self._reported_reason()
-            case UnhealthyReason.ROLLUP_BOOST_PARTIAL if core.is_builder_unready:
-                return BUILDER, CONNECTION_CLOSED if core.builder_state is BuilderState.DOWN else BEHIND
-            case UnhealthyReason.ROLLUP_BOOST_PARTIAL:
-                return BUILDER, self._reported_reason()
-            case UnhealthyReason.DISK_SLOW:
-                return CONDUCTOR, "slow disk"
-            case UnhealthyReason.STARVED:
-                return CONDUCTOR, "starved of CPU"
-            case UnhealthyReason.WRONG_CLOCK:
-                return CONDUCTOR, "wrong clock"
-            case UnhealthyReason.CLOCKS_DISAGREE:
-                return CONDUCTOR, "clocks disagree"
-            case UnhealthyReason.NO_PROGRESS | UnhealthyReason.CHAIN_STALLED:
-                return self._stall()
-            case UnhealthyReason.NONE:
-                return (
-                    (BUILDER, self._reported_reason()) if core.control.active else (OP_NODE, "sequencer did not start")
-                )
-        return OP_NODE, _OP_NODE_REASONS[reason]
-
-    def _stall(self) -> tuple[str, str]:
-        if self._core.context.raft_status.starved_alone:
-            return self._failure(UnhealthyReason.STARVED)
-        if self._core.context.raft_status.disk_slow:
-            return self._failure(UnhealthyReason.DISK_SLOW)
-        for component in self._clients:
-            if component in self._unanswered:
-                return component, NOT_RESPONDING
-        if not self._core.control.active:
-            return OP_NODE, "sequencer not running"
-        return BUILDER, "produces no flashblocks"
-
-    def _reported_reason(self) -> str:
-        return self.rollup_boost_detail.partition(": ")[2] or "reported unhealthy by rollup-boost"
+        plan = core.transfer_plan
+        fault = plan.fault if isinstance(plan, Transfer) else min(core.control.faults)
+        component, detail = FAULT_TABLE[fault].component, FAULT_TABLE[fault].detail
+        if detail == REPORTED or (fault is Fault.BUILDER_DOWN and core.observed.has_lost_client):
+            detail = self.rollup_boost_detail.partition(": ")[2] or detail
+        elif detail == NO_OUTPUT and self._unanswered:
+            component, detail = next(each for each in self._clients if each in self._unanswered), SILENT
+        elif detail == NO_OUTPUT and not core.control.active:
+            component, detail = OP_NODE, "sequencer not running"
+        return LeaderLoss(Cause.UNHEALTHY if component else Cause.TRANSFER, component, detail)

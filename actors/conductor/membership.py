@@ -133,7 +133,7 @@ class MembershipRpc:
         if member.group_head is None:
             return "its op-node does not respond"
         number, block_hash = member.group_head
-        if not self._control.core.health.is_recent(now, number):
+        if not self._control.core.observed.is_recent(now, number):
             return f"its op-node is at block {number}, and the chain at {state.head_number}"
         return "" if state.is_canonical(number, block_hash) else f"its block {number} is not on the committed chain"
 

@@ -69,8 +69,8 @@ def describe_voters(voters: set[str], configured: set[str], clock: ClockGuard) -
 
 def _describe_lag(core: ConductorCore, repair_failure: str) -> str:
     state = core.context.raft_status.replicated_state
-    number, block_hash = core.op_node_head or (core.health.head_number, b"")
-    if core.is_op_node_resetting:
+    number, block_hash = core.op_node_head or (core.observed.head_number, b"")
+    if core.observed.op_node_resetting:
         cause = "it is in a reset"
     elif core.derived_head is not None and core.derived_head[0] and not state.is_canonical(*core.derived_head):
         cause = "it has derived other blocks from L1; start all conductors with --reorg-recovery-enabled to adopt them"

@@ -267,7 +267,7 @@ class ConductorRpc:
         return {
             "node": self.settings.name,
             "readiness": core.control.readiness.value,
-            "headNumber": core.health.head_number,
+            "headNumber": core.observed.head_number,
             "paused": core.control.paused or core.control.stopped,
             "alone": self._state_selector.standalone is not None,
             "forks": core.fork_schedule,

@@ -66,7 +66,6 @@ class SeedOutcome(msgspec.Struct, frozen=True):
     simulated_s: float
     cpu_s: float
     crash: str = ""
-    expected_failures: tuple[str, ...] = ()
 
 
 class Summary(msgspec.Struct, frozen=True):
@@ -84,8 +83,6 @@ class Summary(msgspec.Struct, frozen=True):
     mutant: str
     failed_safety: list[int]
     failed_liveness: list[int]
-    expected_failures: list[int]
-    """The seeds in which a known defect broke a liveness rule. That alone does not make a seed fail."""
 
 
 class Selection(msgspec.Struct, frozen=True, kw_only=True):
@@ -209,8 +206,6 @@ def run_seeds(seeds: Sequence[int], selection: Selection, jobs: int = 1) -> Summ
         outcomes.append(outcome)
         if not outcome.passed:
             _print_progress(f"seed {outcome.seed}: {', '.join(outcome.rules)}{outcome.crash and ': ' + outcome.crash}")
-        for text in outcome.expected_failures[:1]:
-            _print_progress(f"seed {outcome.seed}: {text}")
         if time.monotonic() - reported_at > PROGRESS_S:
             reported_at = time.monotonic()
             _print_progress(
@@ -234,7 +229,6 @@ def _summarize(outcomes: Sequence[SeedOutcome], selection: Selection, wall_s: fl
         mutant=selection.mutant,
         failed_safety=sorted(each.seed for each in outcomes if set(each.rules).difference(LIVENESS_RULES)),
         failed_liveness=sorted(each.seed for each in outcomes if set(each.rules).intersection(LIVENESS_RULES)),
-        expected_failures=sorted(each.seed for each in outcomes if each.expected_failures),
     )
 
 
@@ -260,11 +254,7 @@ def run_seed(seed: int, selection: Selection) -> SeedOutcome:
 def _outcome_of(run: SimulationRun) -> SeedOutcome:
     rules = tuple(sorted({violation.rule for violation in run.report.violations}))
     figures = run.report.flashblocks, run.leaders, run.simulated_s, run.cpu_s
-    return SeedOutcome(run.seed, run.passed, rules, *figures, expected_failures=_expected_failures(run))
-
-
-def _expected_failures(run: SimulationRun) -> tuple[str, ...]:
-    return tuple(f"expected failure: {each.rule}: {each.text}" for each in run.expected_failures)
+    return SeedOutcome(run.seed, run.passed, rules, *figures)
 
 
 def _replay_seed(seed: int, selection: Selection, history: Path | None, *, as_json: bool) -> int:
@@ -305,7 +295,6 @@ def format_run(run: SimulationRun) -> str:
     ]
     if run.served_after_s is not None:
         lines.append(f"  liveness phase: users were served after {run.served_after_s:.1f} s")
-    lines += [f"  {text}" for text in _expected_failures(run)]
     lines += [f"  {violation.rule}: {violation.text}" for violation in report.violations[:SHOWN_VIOLATIONS_MAX]]
     return "\n".join(lines)
 
@@ -319,10 +308,6 @@ def format_summary(summary: Summary, selection: Selection) -> str:
         f"{summary.cpu_s:.1f} s CPU time, {summary.wall_s:.1f} s wall time: "
         f"{summary.seeds_per_cpu_minute:.0f} seeds per CPU minute",
     ]
-    if summary.expected_failures:
-        lines.append(
-            f"seeds with an expected failure of liveness, from a known defect: {len(summary.expected_failures)}"
-        )
     if summary.failed:
         lines.append(f"failed seeds: safety {len(summary.failed_safety)}, liveness {len(summary.failed_liveness)}")
         lines.append("rules: " + ", ".join(f"{rule} {count}" for rule, count in sorted(summary.rules.items())))

@@ -36,7 +36,6 @@ from flashblocks.chaos.simulation.execution import GENESIS_TIME_S, L1_BLOCK_S, E
 from flashblocks.chaos.simulation.fault_budget import is_rejoining
 from flashblocks.chaos.simulation.fault_injector import POISON_BLOCK_HASH, FaultInjector
 from flashblocks.chaos.simulation.kernel import Override, Process, VirtualClock
-from flashblocks.chaos.simulation.known_failures import KnownFailures
 from flashblocks.chaos.simulation.limits import KEEP_BLOCKS, small_limits
 from flashblocks.chaos.simulation.liveness import NOT_SERVED, SERVICE_S_MAX, ServiceCheck, lasting_faults
 from flashblocks.chaos.simulation.network import Network
@@ -116,7 +115,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     kinds: tuple[str, ...] = faults.COMMON_KINDS
     shape: ClusterShape | None = None
     schedule: tuple[FaultPlan, ...] | None = None
-    """The faults in place of random ones. The run then has no liveness phase, and no failure is expected."""
+    """The faults in place of random ones. The run then has no liveness phase."""
     lasts_s: float | None = None
     """Duration of every fault, in seconds."""
     fork_s: int | None = None
@@ -153,8 +152,6 @@ class SimulationRun(msgspec.Struct, frozen=True, kw_only=True):
     events: int
     leaders: int
     options: SimulationOptions
-    expected_failures: tuple[Violation, ...] = ()
-    """The violations of liveness that a known defect explains. They are not in `report`."""
     served_after_s: float | None = None
     """How long the liveness phase took, if users were served."""
 
@@ -190,7 +187,6 @@ class SimulatedCluster:
         reset_s = 0.0 if options.upstream is None else L1_BLOCK_S + options.upstream.reset_s + self.shape.block_s
         self._resets = ResetAllowance(reset_s, self.shape.block_s)
         self._rewind_epoch = 0
-        self._known_failures = KnownFailures(self.network, self.injector.in_progress.values())
         self._served_after_s: float | None = None
         begin_s = STEADY_S + reset_s
         end_s = self.end_s = begin_s + self.shape.chaos_s
@@ -339,12 +335,7 @@ class SimulatedCluster:
             simulated_s = self.clock.now
         shape, is_dev_chain = self.shape, self._options.rewindable
         report = evaluate(
-            self.history,
-            shape.groups,
-            shape.block_s,
-            self._resets.for_silence,
-            is_dev_chain=is_dev_chain,
-            report_outage=self._known_failures.unless_expected,
+            self.history, shape.groups, shape.block_s, self._resets.for_silence, is_dev_chain=is_dev_chain
         )
         report = msgspec.structs.replace(report, violations=(*report.violations, *violations))
         return SimulationRun(
@@ -355,7 +346,6 @@ class SimulatedCluster:
             report=report,
             simulated_s=simulated_s,
             options=self._options,
-            expected_failures=tuple(self._known_failures.expected),
             served_after_s=self._served_after_s,
             cpu_s=time.process_time() - started_at,
             events=self.clock.events,
@@ -369,11 +359,8 @@ class SimulatedCluster:
 
     def _run_to(self, end_s: float) -> None:
         while self.clock.now < end_s:
-            since_s = self.clock.now
-            self.clock.run(min(end_s, since_s + CHECK_PERIOD_S))
+            self.clock.run(min(end_s, self.clock.now + CHECK_PERIOD_S))
             self.check()
-            if self._options.schedule is None:
-                self._known_failures.observe(self.clock.now - since_s)
 
     def _run_until(
         self, is_done: Callable[[], bool], limit_s: float, allowance_s: Callable[[float, float], float]
@@ -417,8 +404,7 @@ class SimulatedCluster:
             self._served_after_s = self.clock.now - since_s
             return []
         text = f"{service.poll()} for {self.clock.now - since_s:.1f} s from {since_s:.1f} s, with a healthy quorum"
-        excess_s = SERVICE_S_MAX / 2  # the real one is unknown, because the phase ends here
-        return self._known_failures.unless_expected(Violation(NOT_SERVED, text), since_s, self.clock.now, excess_s)
+        return [Violation(NOT_SERVED, text)]
 
     def check(self) -> None:
         """Assert the invariants of every running component."""

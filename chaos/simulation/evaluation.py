@@ -33,20 +33,18 @@ def evaluate(
     allowance_s: Callable[[float, float], float] = lambda since, until: 0.0,
     *,
     is_dev_chain: bool = False,
-    report_outage: Callable[[Violation, float, float, float], list[Violation]] = lambda stall, *_: [stall],
 ) -> CheckReport:
     """Check a simulated history against every checker rule, and for stalls.
 
     A silence may last for SILENCE_S_MAX, one block time, and what `allowance_s` returns for its start and end.
-    `report_outage` returns the violations to report for a longer one, given its start, end and excess.
     """
     report = check(history)
     stalls = []
     for since, length in silences(history, groups, is_dev_chain=is_dev_chain):
         excess_s = length - SILENCE_S_MAX - block_s
-        if excess_s > 0 and (excess_s := excess_s - allowance_s(since, since + length)) > 0:
+        if excess_s > 0 and excess_s > allowance_s(since, since + length):
             text = f"no flashblock for {length:.1f} s from {since:.1f} s, with a majority of groups healthy"
-            stalls += report_outage(Violation(STALLED, text), since, since + length, excess_s)
+            stalls.append(Violation(STALLED, text))
     doubts = (Violation(NOTHING_SEEN, text) for text in report.doubts)  # every run is built to be conclusive
     return msgspec.structs.replace(report, violations=(*report.violations, *stalls, *doubts))
 

@@ -45,7 +45,7 @@ from flashblocks.conductor.actions import PublishAction
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.proposals import COMMIT_S_MAX, NOT_LEADER, seal_with_payload_command
 from flashblocks.conductor.publishing import Publisher
-from flashblocks.conductor.successors import SuccessorSelector
+from flashblocks.conductor.transfers import Stay, StayReason
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
@@ -500,7 +500,7 @@ MUTANTS: Final[dict[str, Mutant]] = {
     "no-handover": Mutant(
         "a leader never transfers leadership by itself, whatever fails in its group",
         (NOT_SERVED,),
-        ClusterParts(overrides=((SuccessorSelector, "choose", lambda *_: None),)),
+        ClusterParts(overrides=((conductor_core, "plan_transfer", lambda *_, **__: Stay(StayReason.HEALTHY)),)),
         SimulationOptions(),
     ),
 }

@@ -7,8 +7,8 @@ polls and detect timeouts (unresponsive components, the watchdog).
 
 `ConductorCore` routes each event to the parts that own the affected state. A failover passes through them in order:
 
-1. `HealthMonitor`, `ProgressWatchdog` and `HealthPoller` notice that the leader's group is unhealthy.
-2. `ControlState` picks an operation from the control table, and `OperationRunner` transfers leadership.
+1. `find_faults` derives the leader's faults from `Observations` and `ProgressWatchdog`.
+2. `plan_transfer` chooses a successor, `ControlState` picks the operation, and `OperationRunner` runs it.
 3. On the new leader, `EpochClaimer` commits a claim, and `FlashblockRouter` republishes and accepts flashblocks.
 4. `OpNodeSync` brings the op-node to the committed head, and `OperationRunner` starts the sequencer. Before that,
    `Sealer` finishes the open block if the group's rollup-boost cannot resume it.
@@ -19,38 +19,34 @@ Every command for the Raft log is built in this package, and leaves it as a `Pro
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import cached_property, partial
+from functools import partial
 from typing import Final
+
+from msgspec.structs import replace
 
 from flashblocks.conductor import events
 from flashblocks.conductor.actions import Action, ScheduleTickAction, SetElectionPriorityAction
 from flashblocks.conductor.adoption import AdoptionEvent
 from flashblocks.conductor.catch_up import may_be_discarded
 from flashblocks.conductor.context import NEVER, StepContext
-from flashblocks.conductor.control_table import MINORITY_REASONS, RECOVERY_WAIT_S_MAX, RESET_WAIT_S_MAX, ControlState
+from flashblocks.conductor.control_table import ControlState
 from flashblocks.conductor.epoch_claim import EpochClaimer
+from flashblocks.conductor.faults import FaultTracker
 from flashblocks.conductor.flashblock_router import FlashblockRouter
-from flashblocks.conductor.health import (
-    READINESS_BY_REASON,
-    ROLLUP_BOOST_HEALTHY,
-    Health,
-    HealthLimits,
-    HealthMonitor,
-    Readiness,
-    UnhealthyReason,
-)
+from flashblocks.conductor.health import ROLLUP_BOOST_HEALTHY, HealthLimits, Readiness
 from flashblocks.conductor.health_poller import STEADY_TICK_S, TICK_DELAY_S, TICK_S, HealthPoller
-from flashblocks.conductor.lag import is_in_sync
+from flashblocks.conductor.observations import Observations, find_faults
 from flashblocks.conductor.op_node_sync import OpNodeSync, SyncPhase, SyncResult
-from flashblocks.conductor.operations import OperationRunner, TransferQueue
+from flashblocks.conductor.operations import OperationRunner, TransferQueue, ranked_successors
 from flashblocks.conductor.operator_rewinds import OperatorRewinds
 from flashblocks.conductor.orphaned_origins import OrphanedOriginRecovery
 from flashblocks.conductor.override import LeaderOverride
-from flashblocks.conductor.patience import Patience
 from flashblocks.conductor.reorgs import ReorgRecovery
 from flashblocks.conductor.sealing import Sealer
 from flashblocks.conductor.sealing_strategies import UpstreamStrategy
 from flashblocks.conductor.successors import PeerReports
+from flashblocks.conductor.transfers import STALLS_MAX, Stay, StayReason, Transfer, TransferPlan, plan_transfer
+from flashblocks.conductor.upstream_health import UpstreamHealth
 from flashblocks.conductor.watchdog import ProgressWatchdog
 from flashblocks.replicated_state import commands
 from flashblocks.story import Story
@@ -67,18 +63,6 @@ class ConductorCore:
         random: Returns random numbers from 0 to 1.
     """
 
-    _evaluated_at = 0.0
-    _on_committed_chain_at = float("-inf")
-    """When the op-node's head was last found not to contradict the replicated state."""
-    op_node_head: tuple[int, bytes] | None = None
-    """The number and hash of the op-node's head, or None while the op-node does not respond."""
-    derived_head: tuple[int, bytes] | None = None
-    """The number and hash of the newest block that upstream's op-node has derived from L1."""
-    builder_state = events.BuilderState.UNKNOWN
-    _rollup_boost_lost_client = False
-    _engine_head_number: int | None = None
-    """The height of the execution client's head, while upstream's rollup-boost reports 503."""
-
     def __init__(
         self,
         node: str,
@@ -94,13 +78,20 @@ class ConductorCore:
     ) -> None:
         self.context = StepContext(node, PeerReports(peers), raft_status)
         self.control = ControlState(paused=paused)
-        self.health = HealthMonitor(limits)
+        self.observed = Observations(limits)
+        self._faults = FaultTracker(limits.recovery_s)
+        self._upstream_health = UpstreamHealth(self.context)
         self.watchdog = ProgressWatchdog(*cadence_s)
+        self.history = self.watchdog.history
+        self.transfer_plan: TransferPlan = Stay(StayReason.NOT_LEADER)
+        """The latest decision on leadership. It does not change while the transfer that it began is in progress."""
+        self.override = LeaderOverride(self.context)
+        self._operator_rewinds = OperatorRewinds(self.context)
         self.router = FlashblockRouter(self.context)
         self.poller = HealthPoller(self.context, check_interval_s, limits.silence_s_max)
         self._epoch_claimer = EpochClaimer(self.context)
         self._sync = OpNodeSync(self.context, self.control)
-        self.sealer = Sealer(self.context, self.control, self.router, self._sync, cadence_s[1])
+        self.sealer = Sealer(self.context, self._upstream_health, self.router, self._sync, cadence_s[1])
         self._operations = OperationRunner(self.context, self.control, self._sync, self.sealer)
         self._reorgs = ReorgRecovery(self.context, enabled=follows_reorgs)
         self._orphaned_origins = OrphanedOriginRecovery(self.context)
@@ -109,32 +100,20 @@ class ConductorCore:
         """The record of recent events and actions."""
         self._running = False
         self._rollup_boost_up = False
-        # Reported by the op-node.
-        self.op_node_up = False
-        self._op_node_resetting = False
+        self.builder_state = events.BuilderState.UNKNOWN
+        self.op_node_head: tuple[int, bytes] | None = None
+        """The number and hash of the op-node's head, or None while the op-node is not connected."""
+        self.derived_head: tuple[int, bytes] | None = None
+        """The number and hash of the newest block that upstream's op-node has derived from L1."""
         self.fork_schedule = ""
         """The fork activation times of the op-node's configuration."""
-        self._unadopted_head_number = 0
-        """The op-node's head, if the quorum has rejected the blocks up to it; otherwise 0."""
+        self._on_committed_chain_at = float("-inf")
+        """When the op-node's head was last found not to contradict the replicated state."""
+        self._evaluated_at = 0.0
         # The previous re-evaluation's results; an action is emitted only when one changes.
         self._rewind_was_pending = False
         self._low_priority = False
         self._next_tick_at = NEVER
-
-    # These parts are created on first use, because saved incident files may lack them.
-
-    @cached_property
-    def override(self) -> LeaderOverride:
-        """The operator's leader override."""
-        return LeaderOverride(self.context)
-
-    @cached_property
-    def _operator_rewinds(self) -> OperatorRewinds:
-        return OperatorRewinds(self.context)
-
-    @cached_property
-    def _patience(self) -> Patience:
-        return Patience()
 
     @property
     def epoch(self) -> int | None:
@@ -159,15 +138,16 @@ class ConductorCore:
             return evaluated_at + TICK_S
         due_at = evaluated_at + STEADY_TICK_S
         polls = self.poller.deadlines(is_follower=not self.control.leader)
-        for deadline in (*polls, *self.health.deadlines, self.watchdog.deadline):
+        for deadline in (*polls, *self.observed.deadlines, self.watchdog.deadline):
             if deadline is not None and deadline >= evaluated_at:
                 due_at = min(due_at, deadline + TICK_DELAY_S)
         return due_at
 
     @property
-    def is_op_node_resetting(self) -> bool:
-        """Whether the op-node has no head at the moment, or one that may cause a rewind."""
-        return self._op_node_resetting
+    def step_timeout_s(self) -> float:
+        """How long this conductor may go without a step before it counts as hung, like any other component."""
+        stall_s = self.context.raft_status.shared_stall_s
+        return STEADY_TICK_S + self.observed.limits.silence_s_max + STALLS_MAX * stall_s
 
     @property
     def _is_idle_follower(self) -> bool:
@@ -233,13 +213,14 @@ class ConductorCore:
                     self.sealer.strategy.on_execution_mode(mode)
             case events.BuilderStateEvent(state):
                 self.builder_state = state
-                self._excuse_partial_health(if_true=state is events.BuilderState.IN_SYNC)
+                if state is events.BuilderState.IN_SYNC:
+                    self._upstream_health.excuse_partial()
             case events.LeadershipChangedEvent(leading, after_outage):
                 self._on_leadership(leading, after_outage=after_outage)
             case events.OpNodeConnectionEvent(up):
-                self._on_op_node_connection(up, now)
+                self._on_op_node_connection(up)
             case events.RollupBoostConnectionEvent():
-                self._on_rollup_boost_connection(event, now)
+                self._on_rollup_boost_connection(event)
             case (
                 events.StartSequencerResultEvent()
                 | events.StopSequencerResultEvent()
@@ -266,7 +247,7 @@ class ConductorCore:
                 self._sync.request_pass()
             case events.PeersChangedEvent(nodes, min_peer_count):
                 self.context.peers.set_nodes(nodes)
-                self.health.set_min_peer_count(min_peer_count)
+                self.observed.limits = replace(self.observed.limits, min_peer_count=min_peer_count)
             case events.ConductorPausedEvent():
                 control.paused = True
             case events.ConductorResumedEvent(active):
@@ -274,6 +255,7 @@ class ConductorCore:
                     control.on_active(active)
                 control.paused = False
                 control.stopped = False
+                self.watchdog.restart_recovery(self.context.now)
             case events.ConductorStoppedEvent():
                 control.stopped = True
             case events.RewindRequestedEvent():
@@ -320,6 +302,7 @@ class ConductorCore:
 
     def _on_state_change(self, change: commands.StateChange, replayed: bool, now: float) -> None:
         self.router.on_state_change(change, replayed)
+        self._record_progress(change, now)
         if replayed and isinstance(change, commands.ChainRewound):
             self._sync.request_pass()  # a follower outside the quorum gets the entry when it is already committed
         if replayed and not isinstance(change, commands.SnapshotRestored):
@@ -328,26 +311,26 @@ class ConductorCore:
             self._sync.on_chain_rewound()
             self._reorgs.on_chain_rewound(change)
             self.control.forget_failures()  # the discarded head may have caused them
-            self.control.on_rewound(now)
-            engine_head = self._engine_head_number
-            if self._rollup_boost_up and engine_head is not None and engine_head >= change.number:
-                self.health.on_rollup_boost_health(now, ROLLUP_BOOST_HEALTHY)  # it lacked only discarded blocks
+            if self._rollup_boost_up and self._upstream_health.lacked_only_blocks_after(change.number):
+                self.observed.on_rollup_boost_health(now, ROLLUP_BOOST_HEALTHY)
         if isinstance(change, commands.EpochClaimed | commands.ChainRewound):
             self._on_epoch_claimed(change, now)
-        elif isinstance(change, commands.FlashblockAppended | commands.BlockSealed):
-            fallback = isinstance(change, commands.BlockSealed) and change.fallback
-            self.watchdog.on_commit(now, own=change.node == self.context.node, fallback=fallback)
-            self.control.on_commit()
-            self._patience.on_commit(now)
         if isinstance(change, commands.BlockSealed | commands.SnapshotRestored):
             self._sync.request_pass()
+
+    def _record_progress(self, change: commands.StateChange, now: float) -> None:
+        if isinstance(change, commands.FlashblockAppended | commands.BlockSealed):
+            fallback = isinstance(change, commands.BlockSealed) and change.fallback
+            self.watchdog.on_commit(now, own=change.node == self.context.node, fallback=fallback)
+        elif isinstance(change, commands.EpochClaimed):
+            self.history.on_claim(now, change.node)
+        elif isinstance(change, commands.ChainRewound):
+            self.history.on_rewind(now, change.node)
 
     def _on_epoch_claimed(self, change: commands.EpochClaimed | commands.ChainRewound, now: float) -> None:
         own = change.epoch == self.epoch
         self.watchdog.on_claim(now, own)
-        self._patience.on_claim(now)
         if not own:
-            self.control.on_other_claim(now, change.node)
             return
         self.control.on_claimed()
         if self.context.raft_status.overridden:
@@ -357,6 +340,7 @@ class ConductorCore:
         self._epoch_claimer.on_leadership(leading, after_outage=after_outage)
         if leading:
             self.context.peers.on_elected(self.context.now, after_outage=after_outage)
+            self.watchdog.restart_recovery(self.context.now)
         if self.context.raft_status.overridden:
             # The override takes precedence; an epoch is still claimed, so that a quorum commits the standalone blocks.
             return
@@ -377,41 +361,42 @@ class ConductorCore:
         moved = event.ok or not self.context.raft_status.is_raft_leader
         if not moved:
             self.router.send_full_state()  # this node still leads, but submissions were rejected during the attempt
+            if event.request.target is not None:
+                self.history.on_transfer_failed(self.context.now, event.request.target)
         self._operations.on_transfer_result(event, moved=moved)
 
     # Op-node
 
-    def _on_op_node_connection(self, up: bool, now: float) -> None:
-        self.op_node_up = up
+    def _on_op_node_connection(self, up: bool) -> None:
         self._sync.on_op_node_connection(up)
-        self.health.on_op_node_connection(now, up)
+        self.observed.on_op_node_connection(up)
         if up:
             self.poller.on_op_node_connected()
         else:
             self.op_node_head = None
-            self._op_node_resetting = False
             self.control.on_active(False)  # a dead op-node does not sequence, and a restarted one starts stopped
 
     def _on_op_node_status(self, event: events.OpNodeStatusEvent, now: float) -> None:
         status = event.status
+        observed = self.observed
         self.poller.on_op_node_status(event.request)
-        if status is not None and self.op_node_up:
+        if status is not None and observed.op_node_up:
             self._orphaned_origins.on_op_node_status(status, self.epoch)
         elif event.resetting:
             self._orphaned_origins.on_op_node_resetting()
         is_withheld = status is not None and self._orphaned_origins.withholds_blocks
-        self._op_node_resetting = (event.resetting or is_withheld) and self.op_node_up and self.health.head_number >= 0
-        if self._op_node_resetting:
-            self.health.on_op_node_responded(now)
+        is_known = observed.op_node_up and observed.op_node_status is not None
+        observed.op_node_resetting = (event.resetting or is_withheld) and is_known
+        if observed.op_node_resetting:
+            observed.op_node_responded_at = now
             self.watchdog.on_op_node_resetting(now)
             event = events.OpNodeStatusEvent(event.request, None)
-        elif status is not None and self.op_node_up:
-            head_s = status.head_timestamp
-            self.health.on_op_node_status(now, status.head_number, head_s, status.peers, status.safe_timestamp)
+        elif status is not None and observed.op_node_up:
+            observed.on_op_node_status(now, status)
             self.op_node_head = status.head_number, status.head_hash
             if self.context.raft_status.replicated_state.is_canonical(*self.op_node_head):
-                self._unadopted_head_number = 0
-            self.watchdog.on_head(head_s)
+                observed.unadopted_head_number = 0
+            self.watchdog.on_head(status.head_timestamp)
             self.sealer.finalized_number = status.finalized_number
             self.derived_head = (status.safe_number, status.safe_hash) if status.is_upstream else None
             self.fork_schedule = status.fork_schedule
@@ -428,21 +413,21 @@ class ConductorCore:
             case events.StartSequencerResultEvent():
                 self._operations.on_start_result(event)
             case events.StopSequencerResultEvent():
-                self._operations.on_stop_result(event, op_node_up=self.op_node_up)
+                self._operations.on_stop_result(event, op_node_up=self.observed.op_node_up)
             case events.PushBlockResultEvent(request, ok):
                 if ok and not request.offered and not self._sync.pushes_are_queued:
-                    self.health.on_block_imported(request.block.number, now)
+                    self.observed.on_block_imported(now, request.block.number)
                 self._on_sync_result(self._sync.on_push_result(event))
             case events.BackfillFinishedEvent():
                 self._on_sync_result(self._sync.on_backfill_finished(event))
             case events.RewindTargetResultEvent():
                 self._on_sync_result(self._sync.on_rewind_target(event))
             case events.RewindOpNodeResultEvent():
-                self._excuse_partial_health()  # the rewind may have had a block built
+                self._upstream_health.excuse_partial()  # the rewind may have had a block built
                 self._on_sync_result(self._sync.on_rewind_result(event))
             case events.AdoptBlocksResultEvent(request, ok, permanent):
                 if ok or permanent:
-                    self._unadopted_head_number = 0 if ok else request.number
+                    self.observed.unadopted_head_number = 0 if ok else request.number
                 self._on_sync_result(self._sync.on_adopt_result(event))
 
     def _on_sync_result(self, result: SyncResult) -> None:
@@ -453,40 +438,37 @@ class ConductorCore:
 
     # Rollup-boost
 
-    def _on_rollup_boost_connection(self, event: events.RollupBoostConnectionEvent, now: float) -> None:
+    @property
+    def _has_upstream_boost(self) -> bool:
+        return isinstance(self.sealer.strategy, UpstreamStrategy)
+
+    def _on_rollup_boost_connection(self, event: events.RollupBoostConnectionEvent) -> None:
         self._rollup_boost_up = event.up
-        if event.up:
-            self.sealer.on_rollup_boost_connected(is_upstream=event.is_upstream)
-            self._excuse_partial_health(if_true=self.builder_state is events.BuilderState.IN_SYNC)
-            self.router.send_full_state()
+        if not event.up:
+            self.observed.rollup_boost_status = None
+            return
+        self.sealer.on_rollup_boost_connected(is_upstream=event.is_upstream)
+        if self.builder_state is events.BuilderState.IN_SYNC:
+            self._upstream_health.excuse_partial()
         else:
-            self.health.on_rollup_boost_health(now, None)
+            self._upstream_health.trust_partial()
+        self.router.send_full_state()
 
     def _on_rollup_boost_health(self, event: events.RollupBoostHealthEvent, now: float) -> None:
         self.poller.on_rollup_boost_health(event.request)
-        self._excuse_partial_health(if_true=self._sync.phase is SyncPhase.REWINDING)
-        status = self.sealer.strategy.interpret_health(event, partial(self.health.is_recent, now))
-        self._engine_head_number = event.engine_head_number
+        if self._sync.phase is SyncPhase.REWINDING:
+            self._upstream_health.excuse_partial()
+        self.sealer.strategy.on_health(event)
+        status = event.status
+        if self._has_upstream_boost:
+            status = self._upstream_health.interpret(event, partial(self.observed.is_recent, now))
         if event.request is None:
-            self._rollup_boost_lost_client = event.lost_client
+            self.observed.has_lost_client = event.lost_client
         if event.no_flashblocks:
             self.watchdog.on_keepalive(now)
         if status is not None and self._rollup_boost_up:
-            self.health.on_rollup_boost_health(now, status)
+            self.observed.on_rollup_boost_health(now, status)
             self.watchdog.has_builder = status == ROLLUP_BOOST_HEALTHY
-
-    def _excuse_partial_health(self, *, if_true: bool = True) -> None:
-        if if_true and isinstance(self.sealer.strategy, UpstreamStrategy):
-            self.sealer.strategy.excuse_partial_health()
-
-    @property
-    def is_builder_unready(self) -> bool:
-        """Whether the builder is needed, and has a fault that rollup-boost may not report."""
-        strategy = self.sealer.strategy
-        if not isinstance(strategy, UpstreamStrategy):
-            return self.builder_state is events.BuilderState.BEHIND
-        has_fault = self.builder_state in (events.BuilderState.DOWN, events.BuilderState.BEHIND)
-        return has_fault and not strategy.withholds_flashblocks
 
     # Re-evaluation after an event
 
@@ -494,19 +476,9 @@ class ConductorCore:
         control = self.control
         self._evaluated_at = now
         self._resume_after_rewind()
-        if self._sync.phase is SyncPhase.REWINDING and self._sync.pushes_are_queued:
-            self.watchdog.on_op_node_resetting(now)  # its reset begins at the next L1 block
-            control.on_rewound(now)
-        self.watchdog.no_flashblocks = self.sealer.strategy.is_stream_idle
-        self.health.on_committed_head(now, self.context.raft_status.replicated_state.head_number)
-        if self.op_node_head is not None and not self._is_on_other_branch():
-            self._on_committed_chain_at = now
-        control.on_health(self._evaluate_health(now))
-        raft_status = self.context.raft_status
-        shared_stall_s = 0.0 if raft_status.starved_alone else raft_status.stall_s
-        self._patience.on_health(now, shared_stall_s, is_healthy=control.health.healthy and control.active)
-        awaits_reset = self._op_node_resetting and self.watchdog.claims_without_commit > 1
-        control.recovery_wait_s = RESET_WAIT_S_MAX if awaits_reset else RECOVERY_WAIT_S_MAX
+        self._update_observations(now)
+        health = self._faults.update(now, find_faults(self.context, self.observed, control, self.watchdog))
+        control.on_faults(self._faults.current, health)
         self._update_election_priority()
         self._operations.advance_transfers()
         if self._running:
@@ -526,17 +498,31 @@ class ConductorCore:
             self.router.set_pipelined_epoch(epoch)
             control.on_claimed()
         self.poller.poll_op_node(
-            control.health, control.operation_count, is_up=self.op_node_up, is_follower=self._is_idle_follower
+            control.health, control.operation_count, is_up=self.observed.op_node_up, is_follower=self._is_idle_follower
         )
         if self._rollup_boost_up:
             self.poller.poll_rollup_boost()
-        if self.op_node_up:
+        if self.observed.op_node_up:
             self._sync.advance()
-        may_transfer = self._has_certain_fault or self._patience.is_exhausted(self.context.now)
-        self._operations.run_control_table(
-            op_node_resetting=self._op_node_resetting,
-            may_begin=not self.override.holds_control_loop,
-            may_transfer=may_transfer,
+        if not self.transfers.has_own_request:
+            self.transfer_plan = plan = self._plan_transfer()
+            if not self.override.holds_control_loop:
+                self._operations.run_control_table(plan.target if isinstance(plan, Transfer) else None)
+
+    def _plan_transfer(self) -> TransferPlan:
+        context = self.context
+        control = self.control
+        raft_status = context.raft_status
+        if not control.leader:
+            return Stay(StayReason.NOT_LEADER)
+        ranked = ranked_successors(context) if control.faults and raft_status.is_raft_leader else []
+        return plan_transfer(
+            context.now,
+            control.faults,
+            self.history,
+            [each for each in ranked if not context.peers.is_outdated(each.node)],
+            raft_status.shared_stall_s,
+            is_pinned=control.is_left_to_operator or raft_status.overridden or self.override.holds_control_loop,
         )
 
     @property
@@ -544,16 +530,7 @@ class ConductorCore:
         """Whether the sequencer can simply continue. Adopting blocks, and finishing one for upstream, need an epoch."""
         head = self.op_node_head
         is_committed = head is not None and self.context.raft_status.replicated_state.is_canonical(*head)
-        return is_committed and not self.router.is_replaying and not isinstance(self.sealer.strategy, UpstreamStrategy)
-
-    @property
-    def _has_certain_fault(self) -> bool:
-        """Whether this group should not lead for a reason that a lack of CPU time cannot explain."""
-        control = self.control
-        has_lost_client = self._rollup_boost_lost_client or self.builder_state is events.BuilderState.DOWN
-        is_connected = self.op_node_up and self._rollup_boost_up and not has_lost_client
-        is_in_minority = control.health.unhealthy_reason in MINORITY_REASONS
-        return not is_connected or is_in_minority or control.paused or control.stopped
+        return is_committed and not self.router.is_replaying and not self._has_upstream_boost
 
     def _resume_after_rewind(self) -> None:
         if self._rewind_was_pending and not self._sync.rewind_pending:
@@ -571,35 +548,28 @@ class ConductorCore:
             return not raft_status.is_leader and may_be_discarded(number, block_hash, state)
         return state.hash_at(number) not in (None, block_hash)
 
-    def _evaluate_health(self, now: float) -> Health:
-        health = self.health.evaluate(now)
-        if self.context.raft_status.clocks_disagree:
-            reason = UnhealthyReason.CLOCKS_DISAGREE
-        elif self.context.raft_status.clock_wrong:
-            reason = UnhealthyReason.WRONG_CLOCK
-        elif self.context.peers.majority_disagrees_with(self.fork_schedule):
-            # After a fork that it schedules differently, no peer would accept its blocks.
-            reason = UnhealthyReason.OTHER_FORKS
-        elif self.watchdog.is_stuck(now) and not self.control.paused:
-            reason = UnhealthyReason.NO_PROGRESS
-        elif self.context.raft_status.replicated_state.head_number < self._unadopted_head_number:
-            # The op-node has blocks that the quorum rejected; lasts until they are rewound or replaced.
-            reason = UnhealthyReason.LAGGING
-        elif self.op_node_up and self._sync.rewind_pending and not is_in_sync(now - self._sync.rewound_at):
-            reason = UnhealthyReason.LAGGING  # its head is above the committed head, but on the discarded chain
-        elif self._is_on_other_branch() and not is_in_sync(now - self._on_committed_chain_at):
-            reason = UnhealthyReason.LAGGING
-        elif self._op_node_resetting and not (self.control.leader and self.control.active):
-            reason = UnhealthyReason.LAGGING  # a sequencer has until the chain counts as stalled
-        elif self.context.raft_status.starved_alone:
-            reason = UnhealthyReason.STARVED
-        elif self.context.raft_status.disk_slow:
-            reason = UnhealthyReason.DISK_SLOW
-        elif self.is_builder_unready and health.readiness is Readiness.READY:
-            reason = UnhealthyReason.ROLLUP_BOOST_PARTIAL
+    def _update_observations(self, now: float) -> None:
+        """Pass on what the sync and the sealer know."""
+        observed = self.observed
+        sync = self._sync
+        strategy = self.sealer.strategy
+        awaits_reset = sync.phase is SyncPhase.REWINDING and sync.pushes_are_queued  # it begins at the next L1 block
+        if awaits_reset:
+            self.watchdog.on_op_node_resetting(now)
+        if awaits_reset or (self.control.claimed and not self.control.active):
+            self.watchdog.restart_recovery(now)
+        self.watchdog.no_flashblocks = strategy.is_stream_idle
+        observed.committed_heads.record(now, self.context.raft_status.replicated_state.head_number)
+        observed.diverged_at = sync.rewound_at if observed.op_node_up and sync.rewind_pending else NEVER
+        if self._is_on_other_branch():
+            observed.diverged_at = min(observed.diverged_at, self._on_committed_chain_at)
+        elif self.op_node_head is not None:
+            self._on_committed_chain_at = now
+        if isinstance(strategy, UpstreamStrategy):
+            is_relevant = not strategy.withholds_flashblocks
         else:
-            return health
-        return Health(reason, min(health.readiness, READINESS_BY_REASON[reason], key=lambda readiness: readiness.value))
+            is_relevant = self.builder_state is events.BuilderState.BEHIND  # our rollup-boost reports a dead builder
+        observed.builder_state = self.builder_state if is_relevant else events.BuilderState.UNKNOWN
 
     def _update_election_priority(self) -> None:
         unfit = (

@@ -30,14 +30,14 @@ STANDALONE_TRANSFER_S_MAX: Final = 0.5
 class EpochClaimer:
     """Claim a leader epoch, with one request in flight at a time. Each leadership change resets it."""
 
-    is_withheld = False
-    """Whether the claim waits without a deadline, because this leader is paused and a peer may be standalone."""
-    _is_first = _is_after_outage = False
-
     def __init__(self, context: StepContext) -> None:
         self._context = context
         self.needed = False
         """Whether this node is the Raft leader and has yet to claim an epoch."""
+        self.is_withheld = False
+        """Whether the claim waits without a deadline, because this leader is paused and a peer may be standalone."""
+        self._is_first = False
+        self._is_after_outage = False
         self._leader_since = 0.0
         self._not_before = float("-inf")
         self._slot: RequestSlot[ProposeAction | TransferLeadershipAction] = RequestSlot(context)

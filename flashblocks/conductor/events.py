@@ -35,6 +35,8 @@ class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Whether this node's disk is slow enough to delay every flashblock."""
     stall_s: float = 0.0
     """How long this process has recently had to wait for a CPU; 0 on a host that keeps up."""
+    shared_stall_s: float = 0.0
+    """As much of that stall as the other voters have too."""
     starved_alone: bool = False
     """Whether other voters have no such stall."""
     clock_wrong: bool = False

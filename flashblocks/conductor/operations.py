@@ -9,7 +9,7 @@ from typing import Final
 from flashblocks.conductor import actions, events
 from flashblocks.conductor.context import RequestSlot, StepContext
 from flashblocks.conductor.control_table import ControlState, Operation, PlannedOperation
-from flashblocks.conductor.health import Readiness, UnhealthyReason
+from flashblocks.conductor.health import Readiness
 from flashblocks.conductor.op_node_sync import OpNodeSync, SyncPhase, SyncResult
 from flashblocks.conductor.sealing import ENGINE_BEHIND, Sealer
 from flashblocks.conductor.successors import Successor
@@ -49,27 +49,18 @@ class OperationRunner:
         self._start_slot: RequestSlot[actions.StartSequencerAction] = RequestSlot(context)
         self._stop_slot: RequestSlot[actions.StopSequencerAction] = RequestSlot(context)
 
-    def run_control_table(self, *, may_begin: bool, may_transfer: bool, op_node_resetting: bool) -> None:
-        """Start the operations that the control table prescribes, until one has to wait or none is needed."""
+    def run_control_table(self, successor: str | None) -> None:
+        """Start the operation that the control table prescribes. A transfer never waits for the op-node."""
         control = self._control
-        context = self._context
+        awaits_op_node = self._start_phase is not StartPhase.IDLE or self._stop_slot.in_flight
         awaits_sync = self._start_phase in (StartPhase.AWAITING_PUSH, StartPhase.AWAITING_SYNC)
-        is_slow = op_node_resetting or self._sync.phase is SyncPhase.REWINDING  # either can take many seconds
-        if awaits_sync and control.health.unhealthy_reason is UnhealthyReason.CONNECTION_DOWN:
-            self._finish(False)  # a push to a hung op-node takes ten seconds to time out
-        elif awaits_sync and is_slow and control.has_ready_successor(context.now, self._current_successors()):
-            self._finish(False)
-        while not control.is_steady and control.in_progress is None and may_begin:
-            planned = control.next_operation(context.now, self._current_successors() if may_transfer else [])
-            if planned is None:
-                return
+        if (awaits_op_node and successor is not None) or (
+            awaits_sync and control.prescribe(successor).operation is not Operation.START
+        ):
+            self._abandon()
+        if not control.is_steady and (planned := control.next_operation(self._context.now, successor)) is not None:
             self._begin(planned)
             self.advance_transfers()
-
-    def _current_successors(self) -> list[Successor]:
-        context = self._context
-        ranked = _ranked_successors(context) if self._control.leader and not context.raft_status.overridden else []
-        return [each for each in ranked if not context.peers.is_outdated(each.node)]
 
     def check_invariants(self) -> None:
         """Assert that a start is in progress exactly when the control loop expects one."""
@@ -98,6 +89,19 @@ class OperationRunner:
         self._start_phase = StartPhase.IDLE
         self._control.on_operation_finished(context.now, ok, context.random(), timed_out=timed_out)
         context.emit(actions.RecordOperationEndAction(in_progress, ok))
+
+    def _abandon(self) -> None:
+        """Stop waiting for a start or a stop. The next poll shows whether it took effect."""
+        in_progress = self._control.in_progress
+        assert in_progress is not None
+        if self._stop_slot.in_flight:
+            self._context.emit(actions.CancelStopSequencerAction())
+        self._stop_slot.abandon()
+        self._start_slot.abandon()
+        self._sealer.abandon_result()
+        self._start_phase = StartPhase.IDLE
+        self._control.abandon_operation()
+        self._context.emit(actions.RecordOperationEndAction(in_progress, False))
 
     # Starting the sequencer
 
@@ -159,9 +163,7 @@ class OperationRunner:
     def cancel_stop(self) -> None:
         """Abandon a stop in progress, so that a new leader does not wait for a hung op-node to time out."""
         if self._is_running(Operation.STOP):
-            self._context.emit(actions.CancelStopSequencerAction())
-            self._stop_slot.abandon()
-            self._finish(False)
+            self._abandon()
 
     # Transferring leadership
 
@@ -195,8 +197,13 @@ class TransferQueue:
     @property
     def no_eligible_target(self) -> bool:
         """Whether all connected voters are known to be paused or unhealthy, so that a transfer needs a target."""
-        ranked = _ranked_successors(self._context)
+        ranked = ranked_successors(self._context)
         return bool(ranked) and ranked[0].readiness is Readiness.UNABLE
+
+    @property
+    def has_own_request(self) -> bool:
+        """Whether a transfer of the control loop is queued or in flight."""
+        return any(request.token == CONTROL_LOOP_TOKEN for request in self._requests)
 
     @property
     def current_token(self) -> int:
@@ -216,7 +223,7 @@ class TransferQueue:
             if not_leader or (target is None and self.no_eligible_target):
                 finished.append((self._requests.pop(0).token, not_leader))
                 continue
-            if target is None and (ranked := _ranked_successors(self._context)):
+            if target is None and (ranked := ranked_successors(self._context)):
                 target = ranked[0].node
             self._slot.send(actions.TransferLeadershipAction(target, TRANSFER_S_MAX))
         return finished
@@ -233,8 +240,9 @@ def is_stopped(error: str | None) -> bool:
     return error is None or NOT_RUNNING in error
 
 
-def _ranked_successors(context: StepContext) -> list[Successor]:
+def ranked_successors(context: StepContext) -> list[Successor]:
+    """Return all other connected voters, best first."""
     state = context.raft_status.replicated_state
     is_at_rewind = bool(state.rewinds) and state.rewinds[-1].number == state.head_number
     discarded_above = state.head_number if is_at_rewind else math.inf
-    return context.peers.ranked_successors(context.now, context.raft_status.voters, discarded_above)
+    return context.peers.ranked_successors(context.raft_status.voters, discarded_above)

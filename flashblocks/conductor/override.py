@@ -18,7 +18,6 @@ from __future__ import annotations
 
 from collections import deque
 from enum import Enum, auto
-from functools import cached_property
 
 from flashblocks.conductor.actions import (
     CompleteOperatorRequestAction,
@@ -62,11 +61,7 @@ class LeaderOverride:
         self._token: int | None = None  # of the request that is being carried out
         self._claim: EpochClaimed | None = None  # this node's, in which the standalone blocks are to be committed
         self._is_interrupted = False  # whether it was active until that claim
-
-    @cached_property
-    def rejoin(self) -> QuorumRejoin:
-        """What commits the standalone blocks. It is created on first use, because saved incident files may lack it."""
-        return QuorumRejoin(self._context)
+        self.rejoin = QuorumRejoin(context)
 
     @property
     def holds_control_loop(self) -> bool:

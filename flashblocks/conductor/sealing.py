@@ -30,7 +30,6 @@ from flashblocks.conductor.actions import (
     ValidatePayloadAction,
 )
 from flashblocks.conductor.context import RequestSlot, StepContext
-from flashblocks.conductor.control_table import ControlState
 from flashblocks.conductor.events import (
     CommitRequestedEvent,
     EngineFailure,
@@ -42,7 +41,6 @@ from flashblocks.conductor.events import (
 )
 from flashblocks.conductor.external_build import from_payload, next_frame
 from flashblocks.conductor.flashblock_router import APPEND_S_MAX, FlashblockRouter
-from flashblocks.conductor.health import Readiness
 from flashblocks.conductor.op_node_sync import OpNodeSync
 from flashblocks.conductor.proposals import (
     COMMIT_S_MAX,
@@ -53,6 +51,7 @@ from flashblocks.conductor.proposals import (
     seal_command,
 )
 from flashblocks.conductor.sealing_strategies import BuiltInStrategy, SealingStrategy, UpstreamStrategy
+from flashblocks.conductor.upstream_health import UpstreamHealth
 from flashblocks.replicated_state.commands import Rewind, Seal, SealWithPayload
 from flashblocks.replicated_state.state import CommittedFlashblocks, ReplicatedState
 from flashblocks.wire.engine import envelope_from_bytes
@@ -114,14 +113,12 @@ class FinishResult:
 
 
 class Sealer:
-    """Commit flashblocks and payloads. `control` is only read."""
-
-    _abandoned_retry_at = 0.0
+    """Commit flashblocks and payloads."""
 
     def __init__(
         self,
         context: StepContext,
-        control: ControlState,
+        upstream_health: UpstreamHealth,
         router: FlashblockRouter,
         sync: OpNodeSync,
         block_time_s: float,
@@ -130,7 +127,7 @@ class Sealer:
         self.finalized_number = 0
         """The finalized block number to record in seals."""
         self._context = context
-        self._control = control
+        self._upstream_health = upstream_health
         self._router = router
         self._sync = sync
         self._block_time_s = block_time_s
@@ -141,6 +138,8 @@ class Sealer:
         self._job_proposal: RequestSlot[ProposeAction] = RequestSlot(context)
         self._stream_proposal: RequestSlot[ProposeAction] = RequestSlot(context)
         self._finish_result: FinishResult | None = None
+        self._awaited_job: _Job | None = None  # of `finish_open_block`
+        self._abandoned_retry_at = 0.0
 
     @property
     def epoch(self) -> int | None:
@@ -170,7 +169,10 @@ class Sealer:
 
     def on_rollup_boost_connected(self, *, is_upstream: bool) -> None:
         """Choose the strategy for the rollup-boost that has connected. It may have been replaced by the other kind."""
-        self.strategy = UpstreamStrategy(self._context) if is_upstream else BuiltInStrategy(self._router)
+        if is_upstream:
+            self.strategy = UpstreamStrategy(self._context, self._upstream_health)
+        else:
+            self.strategy = BuiltInStrategy(self._router)
 
     def on_flashblock(self, frame: FlashblockFrame) -> bool:
         """Handle a flashblock from rollup-boost, and return whether it waits for `advance`."""
@@ -185,7 +187,14 @@ class Sealer:
 
     def finish_open_block(self) -> None:
         """Seal or withdraw the open block. `advance` returns the result."""
-        self._jobs.append(_Job(self.epoch, None, None))
+        self._awaited_job = _Job(self.epoch, None, None)
+        self._jobs.append(self._awaited_job)
+
+    def abandon_result(self) -> None:
+        """Drop the result of `finish_open_block`. Work that has begun goes on."""
+        if self._awaited_job is not None and self._awaited_job.phase is Phase.QUEUED:
+            self._jobs.remove(self._awaited_job)
+        self._awaited_job = self._finish_result = None
 
     def seal_abandoned_block(self) -> None:
         """Seal the published part of an open block whose sequencer was stopped, if it cannot be resumed."""
@@ -262,9 +271,7 @@ class Sealer:
         elif job.phase is Phase.QUEUED:
             self._await_stream(job)
         elif job.phase is Phase.AWAITING_TIMESTAMP:
-            # A group that fails does not wait, so that it can transfer leadership. A 206 may be out of date.
-            can_build = self._control.health.readiness in (Readiness.READY, Readiness.WITHOUT_BUILDER)
-            if not job.prefix_builds and can_build and self._waits_until(job.deadline):
+            if not job.prefix_builds and self._waits_until(job.deadline):
                 return False
             assert job.fetch is not None
             job.phase = Phase.FETCHING
@@ -384,7 +391,9 @@ class Sealer:
             self._sync.expedite()
             return
         if job.request is None:
-            self._finish_result = FinishResult(error)
+            if job is self._awaited_job:
+                self._awaited_job = None
+                self._finish_result = FinishResult(error)
             return
         if job.rejection is not None and error is None:
             self._sync.expedite()  # the op-node will not insert this block itself

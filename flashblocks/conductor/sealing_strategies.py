@@ -6,13 +6,11 @@
 | a payload | is exactly the committed flashblocks | may add transactions, or be the fallback EL's block |
 | after a failover | resumes the open block | starts a new build, so the conductor finishes the open block |
 | a block without flashblocks | is announced | is not, and sets the health status to 206 |
-| the health status | is current | may be a minute old |
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from typing import Final
 
 from flashblocks.conductor.actions import Payload, QueryRollupBoostAction
@@ -20,7 +18,8 @@ from flashblocks.conductor.context import RequestSlot, StepContext
 from flashblocks.conductor.events import RollupBoostHealthEvent
 from flashblocks.conductor.external_build import PartialBlock, extend, next_frame, repeats_open_block
 from flashblocks.conductor.flashblock_router import FlashblockRouter
-from flashblocks.conductor.health import ROLLUP_BOOST_HEALTHY, ROLLUP_BOOST_PARTIAL, ROLLUP_BOOST_UNAVAILABLE
+from flashblocks.conductor.health import ROLLUP_BOOST_HEALTHY
+from flashblocks.conductor.upstream_health import UpstreamHealth
 from flashblocks.replicated_state.state import CommittedFlashblocks
 from flashblocks.replicated_state.state_machine import FLASHBLOCKS_PER_BLOCK_MAX
 from flashblocks.wire.dialects import is_resumable
@@ -33,8 +32,6 @@ WAITING_FLASHBLOCKS_MAX: Final = 16
 """Beyond this the oldest is dropped. That loses no transaction, because the next flashblock then includes it."""
 STREAMED_FLASHBLOCKS_MAX: Final = FLASHBLOCKS_PER_BLOCK_MAX - 16
 """Leaves room for the flashblocks that complete the block."""
-HEALTH_CHECK_INTERVAL_S: Final = 60.0
-"""The default interval of upstream's rollup-boost. Until its next check, a follower's health status does not change."""
 DISTRUST_S: Final = 60.0
 """How long flashblocks are withheld once rollup-boost has passed over the builder's block.
 
@@ -55,11 +52,10 @@ class BuiltInStrategy:
         self.is_stream_idle = False
         """Whether no flashblock is expected before the next block is sealed."""
 
-    def interpret_health(self, event: RollupBoostHealthEvent, is_recent: Callable[[int], bool]) -> int | None:
-        """Return the health status to act on. `is_recent` tells whether a node at some height is in sync."""
+    def on_health(self, event: RollupBoostHealthEvent) -> None:
+        """Note what a health report says about the stream."""
         if event.request is None:
             self.is_stream_idle = event.no_flashblocks
-        return event.status
 
     def on_flashblock(self, frame: FlashblockFrame, epoch: int | None, finalized_number: int) -> bool:
         """Handle a flashblock from rollup-boost, and return whether it waits for `next_flashblock`.
@@ -101,15 +97,15 @@ class UpstreamStrategy:
     may_extend = True
     builder_resumes = True
 
-    def __init__(self, context: StepContext) -> None:
+    def __init__(self, context: StepContext, health: UpstreamHealth) -> None:
         self._context = context
+        self._health = health
         self._streamed: PartialBlock | None = None
         self._epoch: int | None = None
         """The epoch in which the streamed build began. A build from before a failover or a rewind is stale."""
         self._waiting: deque[PartialBlock] = deque(maxlen=WAITING_FLASHBLOCKS_MAX)
         self._fitted_index: int | None = None
         """The index in the open block of the streamed build's first proposed flashblock."""
-        self._partial_excused_until = float("-inf")
         self._verdict_query: RequestSlot[QueryRollupBoostAction] = RequestSlot(context)
         self.execution_mode = ""
         """What rollup-boost's debug port reports; empty if unknown."""
@@ -133,27 +129,13 @@ class UpstreamStrategy:
         self.execution_mode = mode
         self._fallback_preferred_at = None
 
-    def excuse_partial_health(self) -> None:
-        """Ignore a status of 206, which a block that the builder was not asked for may cause, until the next check."""
-        self._partial_excused_until = self._context.now + HEALTH_CHECK_INTERVAL_S
-
-    def interpret_health(self, event: RollupBoostHealthEvent, is_recent: Callable[[int], bool]) -> int | None:
-        """Return 200 instead of a 503 that is out of date, or of a 206 without evidence against the builder."""
-        status = event.status
+    def on_health(self, event: RollupBoostHealthEvent) -> None:
+        """Note why rollup-boost has returned another block than the streamed one."""
         if event.request is not None and self._verdict_query.complete(event.request):
-            if status == ROLLUP_BOOST_HEALTHY:
+            if event.status == ROLLUP_BOOST_HEALTHY:
                 self._fallback_preferred_at = self._context.now
             else:
-                self._partial_excused_until = float("-inf")
-        is_stale = event.engine_head_number is not None and is_recent(event.engine_head_number)
-        is_excused = status == ROLLUP_BOOST_PARTIAL and self._context.now < self._partial_excused_until
-        if not (status == ROLLUP_BOOST_HEALTHY or is_excused or (status == ROLLUP_BOOST_UNAVAILABLE and is_stale)):
-            return status
-        if self._context.raft_status.is_leader:  # its next block may have `noTxPool`
-            self.excuse_partial_health()
-        elif not is_excused:
-            self._partial_excused_until = float("-inf")
-        return ROLLUP_BOOST_HEALTHY
+                self._health.trust_partial()
 
     def on_payload(self, payload: Payload) -> None:
         """Compare the payload with the stream, which shows whether the builder works and is used."""
@@ -167,7 +149,7 @@ class UpstreamStrategy:
         if transactions[: len(streamed)] != streamed:
             self._verdict_query.send(QueryRollupBoostAction())  # 200 means that getPayload had the builder's block
         elif not is_streamed and not has_only_deposits(transactions):
-            self._partial_excused_until = float("-inf")
+            self._health.trust_partial()
             context.emit(QueryRollupBoostAction())  # until the next poll, the stream would stay silent
         elif not has_only_deposits(streamed) and context.now - (self._fallback_preferred_at or 0.0) > DISTRUST_S:
             self._fallback_preferred_at = None

@@ -1,21 +1,15 @@
-"""Selection of a leadership transfer target: a healthy, in-sync voter with a builder is preferred."""
+"""The peers' reports, and their ranking as successors: a healthy, in-sync voter with a builder comes first."""
 
 from __future__ import annotations
 
 import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from functools import cached_property
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
 from flashblocks.conductor.health import Readiness
-
-REPORT_AGE_S_MAX: Final = 3.0
-"""Age after which a peer's report is ignored."""
-TARGET_COOLDOWN_S: Final = 5.0
-"""How long a voter is skipped after a transfer attempt, in case it declined or returned leadership."""
 
 
 class PeerReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -56,13 +50,13 @@ def format_fork_schedule(rollup: Mapping[str, Any]) -> str:
 
 
 def rank_successors(
-    now: float, voters: Iterable[Voter], reports: Iterable[PeerReport], discarded_above: float = math.inf
+    voters: Iterable[Voter], reports: Iterable[PeerReport], discarded_above: float = math.inf
 ) -> list[Successor]:
-    """Rank the connected voters, best first. A voter without a recent report is UNKNOWN, a paused one UNABLE.
+    """Rank the connected voters, best first. A voter without a report is UNKNOWN, a paused one UNABLE.
 
     One whose head is above `discarded_above` has yet to follow a rewind, which may take a reset, so it is BEHIND.
     """
-    by_node = {report.node: report for report in reports if now - report.received_at <= REPORT_AGE_S_MAX}
+    by_node = {report.node: report for report in reports}
     ranked = [_to_successor(voter, by_node.get(voter.node), discarded_above) for voter in voters if voter.connected]
     return sorted(ranked, key=lambda one: (-one.readiness.value, -one.head_number, one.lag_entries, one.node))
 
@@ -82,8 +76,6 @@ def _to_successor(voter: Voter, report: PeerReport | None, discarded_above: floa
 class PeerReports:
     """The latest health reports from the other conductors, whose names are `nodes`."""
 
-    _elected_at = float("-inf")
-
     def __init__(self, nodes: Iterable[str]) -> None:
         self.unqueried = set(nodes)
         """Peers whose first query, since the start or an election that needs it, has not finished yet."""
@@ -93,10 +85,8 @@ class PeerReports:
         self._reports: dict[str, PeerReport] = {}
         self._majority_fork_schedule = ""
         """The fork schedule reported by a majority of all members; empty if there is no such majority."""
-
-    @cached_property
-    def _queried_at(self) -> dict[str, float]:  # created on first use, because saved incident files may lack it
-        return {}
+        self._queried_at: dict[str, float] = {}
+        self._elected_at = -math.inf
 
     def set_nodes(self, nodes: Collection[str]) -> None:
         """Replace the peers' names, and forget the reports of those that left."""
@@ -147,29 +137,6 @@ class PeerReports:
         """Return whether what is known of a peer predates this leadership, and so the fault that may have caused it."""
         return self._queried_at.get(node, math.inf) < self._elected_at
 
-    def ranked_successors(self, now: float, voters: Iterable[Voter], discarded_above: float) -> list[Successor]:
+    def ranked_successors(self, voters: Iterable[Voter], discarded_above: float) -> list[Successor]:
         """Return all other connected voters, best successor first."""
-        return rank_successors(now, voters, self._reports.values(), discarded_above)
-
-
-class SuccessorSelector:
-    """Choose the target of a leadership transfer, skipping targets that were tried recently."""
-
-    def __init__(self) -> None:
-        self._attempted_at: dict[str, float] = {}
-
-    def on_transfer_attempt(self, now: float, node: str) -> None:
-        """Record an attempt to transfer leadership to `node`."""
-        self._attempted_at[node] = now
-
-    def choose(self, now: float, own_readiness: Readiness, ranked: Iterable[Successor]) -> Successor | None:
-        """Return the best successor whose readiness is strictly higher than this node's, or None.
-
-        The comparison is strict because two equally ready groups would otherwise pass leadership back and forth.
-        """
-        for successor in ranked:
-            if successor.readiness.value <= own_readiness.value:
-                return None
-            if now - self._attempted_at.get(successor.node, float("-inf")) >= TARGET_COOLDOWN_S:
-                return successor
-        return None
+        return rank_successors(voters, self._reports.values(), discarded_above)

@@ -43,7 +43,7 @@ from flashblocks.replicated_state.commands import (
 from tests.conductor.chain_builder import NODE, ChainBuilder
 
 OTHER = "sequencer-1"
-POLL_TIMEOUT_S = HealthLimits().silence_s_max
+POLL_TIMEOUT_S = 0.5
 CONSECUTIVE_POLLS_MAX = 100
 
 
@@ -60,6 +60,8 @@ class CoreHarness:
         self.elected = False
         self.disk_slow = False
         self.had_applied_log = False
+        self.raft_fields: dict[str, Any] = {}
+        """Further fields of `RaftStatus`."""
         self.chain.add_blocks(blocks)
         self.actions: list[Action] = []
         self.fork_schedule = ""
@@ -77,6 +79,7 @@ class CoreHarness:
         """What each peer reports in `run`, or None if it does not respond."""
         self.peer_fields: dict[str, Any] = {}
         """Fields of `PeerReport` that differ from a healthy peer's."""
+        self._head_timestamps = {self.chain.state_machine.head: self.now}
         self._polls: list[tuple[float, QueryOpNodeAction | QueryRollupBoostAction]] = []
         self.core = ConductorCore(
             NODE, others, self.raft_status, HealthLimits(), (0.2, 2.0), 0.25, lambda: 0.0, **options
@@ -102,7 +105,7 @@ class CoreHarness:
             epoch_min=state.epoch + 1,
             voters=voters,
             had_applied_log=self.had_applied_log,
-            disk_slow=self.disk_slow,
+            **{"disk_slow": self.disk_slow, **self.raft_fields},
         )
 
     def report(self, readiness: Readiness, **more: Any) -> PeerReport:
@@ -169,7 +172,9 @@ class CoreHarness:
         elif hangs:
             self.dispatch(OpNodeStatusEvent(poll, None))
         else:
-            self.report_op_node_status(poll, self.op_node_head, self.op_node_active, **self.op_node_fields)
+            head = self.op_node_head or self.chain.state_machine.head
+            fields = {"head_timestamp": self._head_timestamps.setdefault(head, self.now), **self.op_node_fields}
+            self.report_op_node_status(poll, head, self.op_node_active, **fields)
         return True
 
     def _report_peers(self) -> None:

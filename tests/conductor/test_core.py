@@ -47,6 +47,7 @@ from flashblocks.conductor.events import (
     TransferRequestedEvent,
     TransferResultEvent,
 )
+from flashblocks.conductor.faults import Fault
 from flashblocks.conductor.health import HealthLimits, Readiness, UnhealthyReason
 from flashblocks.conductor.health_poller import TICK_S
 from flashblocks.conductor.lag import FOLLOWER_BATCH_INTERVAL_S
@@ -274,12 +275,10 @@ def test_polls_idle_rollup_boost_before_its_timeout() -> None:
     assert [quiet_for_s(0.35) for _ in range(5)] == [None] * 5
     polled_after_s = quiet_for_s(5.0)
     assert polled_after_s is not None and polled_after_s <= HealthLimits().silence_s_max - 0.25
-    assert harness.core.health.evaluate(harness.now).unhealthy_reason is not UnhealthyReason.ROLLUP_BOOST_DOWN
+    assert Fault.ROLLUP_BOOST_SILENT not in harness.core.control.faults
     harness.now += HealthLimits().silence_s_max
-    assert harness.core.health.evaluate(harness.now).unhealthy_reason in (
-        UnhealthyReason.ROLLUP_BOOST_DOWN,
-        UnhealthyReason.CONNECTION_DOWN,
-    )
+    harness.dispatch(TickEvent())
+    assert Fault.ROLLUP_BOOST_SILENT in harness.core.control.faults
 
 
 def test_follower_detects_hung_op_node_as_fast_as_leader() -> None:
@@ -326,8 +325,7 @@ def test_tick_follows_the_deadline_of_a_leader_that_commits_nothing() -> None:
         harness.now = harness.core.tick_due_at
         harness.dispatch(RollupBoostHealthEvent(200))
         if query := harness.core.poller.op_node_query.request:
-            harness.report_op_node_status(query, active=True)
-            harness.core.watchdog.on_head(100.0)
+            harness.report_op_node_status(query, active=True, head_timestamp=100.0)
     assert harness.core.control.health.unhealthy_reason is UnhealthyReason.NO_PROGRESS
     assert deadline is not None and deadline < harness.now < deadline + TICK_S
     assert harness.core.tick_due_at == harness.now + TICK_S, "an unhealthy leader retries without waiting for events"
@@ -338,6 +336,7 @@ def test_transfers_leadership_before_stopping_sequencer() -> None:
     harness.become_leader()
     harness.dispatch(RollupBoostHealthEvent(503))
     assert StopSequencerAction not in harness.action_types()
+    harness.elected = False
     harness.dispatch(TransferResultEvent(harness.last_action(TransferLeadershipAction), ok=True))
     harness.dispatch(StopSequencerResultEvent(harness.last_action(StopSequencerAction), ok=True))
     assert not harness.core.control.active and harness.core.control.in_progress is None
@@ -356,6 +355,7 @@ def test_hung_stop_does_not_block_new_leader() -> None:
 
 def test_syncs_lagging_op_node_before_starting_sequencer() -> None:
     harness = CoreHarness(blocks=20)
+    harness.dispatch(PeerReportEvent(OTHER, harness.report(Readiness.BEHIND)))
     harness.elect()
     harness.commit_claim()
     harness.dispatch(StartSequencerResultEvent(harness.last_action(StartSequencerAction), f"{STALE_HEAD_ERRORS[0]}: …"))
@@ -384,7 +384,7 @@ def test_start_waits_for_a_reset_only_if_no_other_group_is_ready(peer) -> None:
     harness.dispatch(PeerReportEvent(OTHER, harness.report(peer)))
     first = harness.chain.state_machine.state.sealed_blocks[0]
     harness.report_op_node_status(harness.core.poller.op_node_query.request, (1, first.block_hash))
-    seen = set()
+    seen = harness.action_types()
     for _ in range(8):
         harness.now += 0.2
         seen |= set(map(type, harness.dispatch(RollupBoostHealthEvent(200)) + harness.dispatch(TickEvent())))
@@ -472,8 +472,6 @@ def test_transfers_leadership_when_sequencer_start_times_out() -> None:
     harness.elect()
     harness.commit_claim()
     harness.dispatch(StartSequencerResultEvent(harness.last_action(StartSequencerAction), "timeout", timed_out=True))
-    harness.now += 0.1
-    harness.dispatch(TickEvent())
     assert harness.last_action(TransferLeadershipAction).target == OTHER
 
 
@@ -492,6 +490,7 @@ def test_new_leader_does_not_wait_for_a_push_to_a_hung_op_node() -> None:
 @pytest.mark.parametrize("fault", ["op_node_hangs", "rollup_boost_hangs"])
 def test_follower_is_unhealthy_only_while_a_component_hangs(fault: str) -> None:
     harness = CoreHarness()
+    harness.op_node_fields = {"head_timestamp": harness.now + 60}
     for hangs in (False, True, False):
         setattr(harness, fault, hangs)
         harness.run(3.0)

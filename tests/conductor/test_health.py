@@ -1,12 +1,20 @@
 import pytest
 
-from flashblocks.conductor.health import HealthLimits, HealthMonitor, Readiness, UnhealthyReason
+from flashblocks.conductor.faults import Fault
+from flashblocks.conductor.health import HealthLimits, Readiness, UnhealthyReason
 from flashblocks.conductor.lag import LAG_S_MAX
-from tests.conductor.health_helpers import GENESIS_TIME, LIMITS, healthy_monitor, report_status, unhealthy_reason
+from tests.conductor.health_helpers import (
+    GENESIS_TIME,
+    LIMITS,
+    Monitor,
+    healthy_monitor,
+    report_status,
+    unhealthy_reason,
+)
 
 
 def test_initial_health_is_starting() -> None:
-    health = HealthMonitor(LIMITS).evaluate(GENESIS_TIME)
+    health = Monitor(LIMITS).evaluate(GENESIS_TIME)
     assert (health.unhealthy_reason, health.readiness, health.healthy) == (
         UnhealthyReason.STARTING,
         Readiness.UNKNOWN,
@@ -15,18 +23,18 @@ def test_initial_health_is_starting() -> None:
 
 
 def test_healthy_once_all_components_have_responded() -> None:
-    monitor = HealthMonitor(LIMITS)
-    monitor.on_op_node_connection(0.0, True)
+    monitor = Monitor(LIMITS)
+    monitor.on_op_node_connection(True)
     assert unhealthy_reason(monitor, 0.0) is UnhealthyReason.STARTING
-    monitor.on_op_node_status(0.0, 0, 0.0, 4)
+    monitor.report_head(0.0, 0, 0.0, 4)
     assert unhealthy_reason(monitor, 0.0) is UnhealthyReason.STARTING
     monitor.on_rollup_boost_health(0.0, 200)
     assert unhealthy_reason(monitor, 0.0) is UnhealthyReason.NONE
 
 
 def test_op_node_without_head_has_unknown_readiness() -> None:
-    monitor = HealthMonitor(LIMITS)
-    monitor.on_op_node_connection(0.0, True)
+    monitor = Monitor(LIMITS)
+    monitor.on_op_node_connection(True)
     monitor.on_rollup_boost_health(60.0, 200)
     health = monitor.evaluate(60.0)
     assert (health.unhealthy_reason, health.readiness) == (UnhealthyReason.STARTING, Readiness.UNKNOWN)
@@ -34,7 +42,7 @@ def test_op_node_without_head_has_unknown_readiness() -> None:
 
 def test_closed_connection_is_detected_immediately() -> None:
     monitor = healthy_monitor()
-    monitor.on_op_node_connection(GENESIS_TIME, False)
+    monitor.on_op_node_connection(False)
     assert unhealthy_reason(monitor, GENESIS_TIME) is UnhealthyReason.CONNECTION_DOWN
 
 
@@ -48,7 +56,7 @@ def test_unresponsive_op_node_is_detected_after_timeout() -> None:
 def test_unresponsive_rollup_boost_is_detected_after_timeout() -> None:
     monitor = healthy_monitor()
     later = GENESIS_TIME + LIMITS.silence_s_max + 0.1
-    monitor.on_op_node_status(later, 10, later, 4)
+    monitor.report_head(later, 10, later, 4)
     assert unhealthy_reason(monitor, later) is UnhealthyReason.ROLLUP_BOOST_DOWN
 
 
@@ -115,18 +123,18 @@ def test_chain_that_is_catching_up_is_not_stalled() -> None:
 
 def test_head_behind_committed_head_is_lagging() -> None:
     monitor = healthy_monitor()
-    monitor.on_committed_head(GENESIS_TIME, 11)
+    monitor.committed_heads.record(GENESIS_TIME, 11)
     assert unhealthy_reason(monitor, GENESIS_TIME) is UnhealthyReason.NONE, "one block behind for a moment is normal"
     later = GENESIS_TIME + LAG_S_MAX + 0.1
     report_status(monitor, later, 10, later)
     assert unhealthy_reason(monitor, later) is UnhealthyReason.LAGGING
-    monitor.on_block_imported(11, later)
+    monitor.on_block_imported(later, 11)
     assert unhealthy_reason(monitor, later + LIMITS.recovery_s) is not UnhealthyReason.LAGGING
 
 
 def test_large_lag_is_unhealthy_immediately() -> None:
     monitor = healthy_monitor()
-    monitor.on_committed_head(GENESIS_TIME, 41)
+    monitor.committed_heads.record(GENESIS_TIME, 41)
     assert unhealthy_reason(monitor, GENESIS_TIME) is UnhealthyReason.LAGGING
 
 
@@ -152,7 +160,24 @@ def test_old_safe_head_is_unhealthy_only_if_check_is_enabled() -> None:
     checked = healthy_monitor(limits=HealthLimits(safe_interval_s=60.0))
     unchecked = healthy_monitor()
     for monitor, expected in ((checked, UnhealthyReason.SAFE_HEAD_OLD), (unchecked, UnhealthyReason.NONE)):
-        monitor.on_op_node_status(GENESIS_TIME, 10, GENESIS_TIME, 4, GENESIS_TIME - 61)
+        monitor.report_head(GENESIS_TIME, 10, GENESIS_TIME, 4, GENESIS_TIME - 61)
         assert unhealthy_reason(monitor, GENESIS_TIME) is expected
-    checked.on_op_node_status(GENESIS_TIME, 10, GENESIS_TIME, 4, GENESIS_TIME - 60)
+    checked.report_head(GENESIS_TIME, 10, GENESIS_TIME, 4, GENESIS_TIME - 60)
     assert unhealthy_reason(checked, GENESIS_TIME + LIMITS.recovery_s) is not UnhealthyReason.SAFE_HEAD_OLD
+
+
+def test_no_fault_hides_another() -> None:
+    monitor = healthy_monitor()
+    monitor.report_head(GENESIS_TIME, 10, GENESIS_TIME, peers=0)
+    monitor.committed_heads.record(GENESIS_TIME, 41)
+    monitor.on_rollup_boost_health(GENESIS_TIME, 503)
+    health = monitor.evaluate(GENESIS_TIME)
+    assert set(monitor.faults.current) == {Fault.FEW_PEERS, Fault.LAGGING, Fault.FALLBACK_EL_UNHEALTHY}
+    assert (health.unhealthy_reason, health.readiness) == (UnhealthyReason.LAGGING, Readiness.UNABLE)
+
+
+def test_restarted_op_node_is_down_until_it_responds() -> None:
+    monitor = healthy_monitor()
+    monitor.on_op_node_connection(False)
+    monitor.on_op_node_connection(True)
+    assert unhealthy_reason(monitor, GENESIS_TIME) is UnhealthyReason.CONNECTION_DOWN

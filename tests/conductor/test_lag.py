@@ -15,7 +15,7 @@ def first_lagging_time(block_time_s, head_at):
     monitor = healthy_monitor()
     for ms in range(0, 60_000, STEP_MS):
         now = GENESIS_TIME + ms / 1000
-        monitor.on_committed_head(now, 10 + ms // round(block_time_s * 1000))
+        monitor.committed_heads.record(now, 10 + ms // round(block_time_s * 1000))
         report_status(monitor, now, 10 + head_at(ms / 1000), now)
         if unhealthy_reason(monitor, now) is UnhealthyReason.LAGGING:
             return ms / 1000

@@ -60,7 +60,7 @@ def test_op_node_that_is_far_behind_is_offered_the_head_and_left_alone_while_it_
     harness = CoreHarness(blocks=ENGINE_SYNC_GAP_BLOCKS + 2)
     start_pass(harness, block(harness, 1))
     assert push(harness) == ENGINE_SYNC_GAP_BLOCKS + 2
-    assert harness.core.health.head_number == 1
+    assert harness.core.observed.head_number == 1
     respond(harness, block(harness, 1), engine_syncing=engine_syncing)
     pushed = [each.block.number for each in harness.actions if isinstance(each, actions.PushBlockAction)]
     assert pushed == ([] if engine_syncing else [2])
@@ -71,7 +71,7 @@ def test_block_that_upstreams_op_node_has_only_queued_is_read_back_and_then_back
     harness.chain.add_blocks(1)
     start_pass(harness, block(harness, 1), is_upstream=True)
     push(harness)
-    assert harness.core.health.head_number == 1
+    assert harness.core.observed.head_number == 1
     respond(harness, block(harness, 1), is_upstream=True)
     assert harness.actions == [actions.ScheduleTickAction(harness.now + IMPORT_POLL_S_MIN)]
     wait(harness, STALL_S_MAX)
@@ -187,10 +187,10 @@ def test_rejected_push_of_a_sub_second_block_is_not_taken_for_an_import():
     harness.now += 1.0
     harness.poll_op_node(block(harness, 1))
     assert push(harness, ok=False) == 2
-    assert harness.core.health.head_number == 1
+    assert harness.core.observed.head_number == 1
     respond(harness, block(harness, 1))
     assert push(harness) == 2
-    assert harness.core.health.head_number == 2
+    assert harness.core.observed.head_number == 2
 
 
 def test_only_upstreams_safe_head_limits_an_operators_rewind():

@@ -229,6 +229,6 @@ def test_follower_that_is_slow_to_rewind_is_lagging() -> None:
     rewind(harness, 2)
     harness.report_op_node_status(harness.last_action(QueryOpNodeAction), old)
     assert harness.core.control.health.healthy
-    harness.now += LAG_S_MAX + 0.1
-    harness.report_op_node_status(QueryOpNodeAction(0), old)
+    harness.op_node_head = old
+    harness.run(LAG_S_MAX + 0.1)
     assert harness.core.control.health.unhealthy_reason is UnhealthyReason.LAGGING

@@ -35,7 +35,8 @@ from flashblocks.conductor.events import (
 )
 from flashblocks.conductor.proposals import NOT_LEADER, append_command, to_payload
 from flashblocks.conductor.sealing import JOBS_MAX, SEALING_S, STREAM_WAIT_S_MAX, TOO_MANY_REQUESTS, WITHDRAWAL_REASON
-from flashblocks.conductor.sealing_strategies import HEALTH_CHECK_INTERVAL_S, WAITING_FLASHBLOCKS_MAX
+from flashblocks.conductor.sealing_strategies import WAITING_FLASHBLOCKS_MAX
+from flashblocks.conductor.upstream_health import HEALTH_CHECK_INTERVAL_S
 from flashblocks.replicated_state.commands import (
     Append,
     Claim,
@@ -112,7 +113,7 @@ class Harness(CoreHarness):
 
     def health_after(self, status: int, **more) -> int | None:
         self.dispatch(RollupBoostHealthEvent(status, QueryRollupBoostAction(), **more))
-        return self.core.health.rollup_boost_status
+        return self.core.observed.rollup_boost_status
 
     @property
     def error(self) -> str | None:
@@ -310,7 +311,7 @@ def test_503_ends_with_a_rewind_that_discards_the_blocks_which_the_client_lacked
     assert harness.health_after(503, engine_head_number=engine_head) == 503
     _, (change,) = machine.apply(Rewind(machine.state.epoch + 1, "sequencer-1", *target, "a test"))
     harness.dispatch(StateChangedEvent(change, False))
-    assert harness.core.health.rollup_boost_status == status
+    assert harness.core.observed.rollup_boost_status == status
 
 
 def test_upstream_flashblock_that_cannot_be_decoded_ends_the_stream_of_its_block():

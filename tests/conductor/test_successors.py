@@ -1,10 +1,7 @@
 from flashblocks.conductor.health import Readiness
 from flashblocks.conductor.successors import (
-    REPORT_AGE_S_MAX,
-    TARGET_COOLDOWN_S,
     PeerReport,
     Successor,
-    SuccessorSelector,
     Voter,
     format_fork_schedule,
     rank_successors,
@@ -21,9 +18,8 @@ def voter(node: str, connected: bool = True, lag: int | None = 0) -> Voter:
 
 def test_peer_that_has_not_followed_a_rewind_is_no_better_than_one_that_is_behind() -> None:
     reports = [report("a", Readiness.READY, head=17), report("b", Readiness.BEHIND, head=11)]
-    ranked = rank_successors(0.0, [voter("a"), voter("b")], reports, discarded_above=11)
+    ranked = rank_successors([voter("a"), voter("b")], reports, discarded_above=11)
     assert [(each.node, each.readiness) for each in ranked] == [("b", Readiness.BEHIND), ("a", Readiness.BEHIND)]
-    assert SuccessorSelector().choose(0.0, Readiness.BEHIND, ranked) is None
 
 
 def test_ranks_by_readiness_then_head_then_lag() -> None:
@@ -36,11 +32,11 @@ def test_ranks_by_readiness_then_head_then_lag() -> None:
         report("e", Readiness.READY),
         report("f", Readiness.READY),
     ]
-    assert [one.node for one in rank_successors(0.0, voters, reports)] == ["d", "f", "e", "c", "b", "a"]
+    assert [one.node for one in rank_successors(voters, reports)] == ["d", "f", "e", "c", "b", "a"]
 
 
 def test_disconnected_voter_is_not_a_successor() -> None:
-    assert rank_successors(0.0, [voter("a", connected=False)], [report("a", Readiness.READY)]) == []
+    assert rank_successors([voter("a", connected=False)], [report("a", Readiness.READY)]) == []
 
 
 def test_fork_schedule_ignores_key_order_and_unset_forks() -> None:
@@ -49,27 +45,10 @@ def test_fork_schedule_ignores_key_order_and_unset_forks() -> None:
     assert format_fork_schedule(ours) == format_fork_schedule(upstreams) == "jovian 0, karst 7"
 
 
-def test_stale_report_gives_unknown_readiness() -> None:
-    ranked = rank_successors(REPORT_AGE_S_MAX + 0.1, [voter("a")], [report("a", Readiness.READY)])
+def test_missing_report_gives_unknown_readiness() -> None:
+    ranked = rank_successors([voter("a")], [])
     assert ranked == [Successor("a", Readiness.UNKNOWN, -1, 0)]
 
 
 def test_paused_conductor_is_unable_to_lead() -> None:
-    assert (
-        rank_successors(0.0, [voter("a")], [report("a", Readiness.READY, paused=True)])[0].readiness is Readiness.UNABLE
-    )
-
-
-def test_chooses_only_strictly_readier_successor() -> None:
-    ranked = [Successor("a", Readiness.WITHOUT_BUILDER, 10, 0)]
-    successors = SuccessorSelector()
-    assert successors.choose(0.0, Readiness.UNKNOWN, ranked) == ranked[0]
-    assert successors.choose(0.0, Readiness.WITHOUT_BUILDER, ranked) is None
-
-
-def test_skips_recently_tried_candidate_during_cooldown() -> None:
-    ranked = [Successor("a", Readiness.READY, 10, 0), Successor("b", Readiness.READY, 9, 0)]
-    successors = SuccessorSelector()
-    successors.on_transfer_attempt(0.0, "a")
-    assert successors.choose(1.0, Readiness.UNABLE, ranked) == ranked[1]
-    assert successors.choose(TARGET_COOLDOWN_S, Readiness.UNABLE, ranked) == ranked[0]
+    assert rank_successors([voter("a")], [report("a", Readiness.READY, paused=True)])[0].readiness is Readiness.UNABLE

@@ -1,22 +1,18 @@
 import pytest
 
+from flashblocks.conductor.history import TRIAL_S
 from flashblocks.conductor.watchdog import (
-    BRIEF_LEADERSHIPS_MAX,
     PAUSE_TOLERANCE_FACTOR,
-    STABLE_LEADERSHIP_S,
     START_GRACE_S,
-    STUCK_PENALTY_S,
-    TIMEOUT_DOUBLINGS_MAX,
     ProgressWatchdog,
 )
 
 
-def leader_watchdog(brief_before: int = 0) -> ProgressWatchdog:
-    """Return the watchdog of a leader that claimed its epoch at 100 s, after `brief_before` brief leaderships."""
+def leader_watchdog(failures: int = 0) -> ProgressWatchdog:
+    """Return the watchdog of a leader that claimed its epoch at 100 s, after this many leaders without a commit."""
     watchdog = ProgressWatchdog(slot_s=0.2, block_time_s=2.0)
-    for _ in range(brief_before):
-        watchdog.on_claim(99.0, own=False)
-        watchdog.on_commit(99.5, own=False)
+    for _ in range(failures + 1):
+        watchdog.history.on_claim(100.0, "a")
     watchdog.on_claim(100.0, own=True)
     return watchdog
 
@@ -61,30 +57,21 @@ def test_without_flashblocks_a_block_counts_as_progress(why: str) -> None:
     assert watchdog.is_stuck(103.7)
 
 
-@pytest.mark.parametrize(
-    "brief", [0, BRIEF_LEADERSHIPS_MAX, BRIEF_LEADERSHIPS_MAX + 1, BRIEF_LEADERSHIPS_MAX + TIMEOUT_DOUBLINGS_MAX, 50]
-)
-def test_timeout_doubles_with_each_brief_leadership(brief: int) -> None:
-    deadline = leader_watchdog(brief).deadline
-    doublings = min(max(brief - BRIEF_LEADERSHIPS_MAX, 0), TIMEOUT_DOUBLINGS_MAX)
-    assert deadline == pytest.approx(100.0 + (0.6 + START_GRACE_S) * 2**doublings)
+@pytest.mark.parametrize(("failures", "factor"), [(0, 1), (2, 1), (3, 2), (50, 8)])
+def test_deadlines_grow_with_the_backoff(failures: int, factor: int) -> None:
+    watchdog = leader_watchdog(failures)
+    assert watchdog.deadline == pytest.approx(100.0 + (0.6 + START_GRACE_S) * factor)
+    assert watchdog.recovery_deadline(is_resetting=False) == 100 + 5 * factor
+    assert watchdog.recovery_deadline(is_resetting=True) == (140 if failures else 105)
 
 
 def test_timeout_resets_after_stable_leadership() -> None:
-    watchdog = leader_watchdog(BRIEF_LEADERSHIPS_MAX + 2)
+    watchdog = leader_watchdog(4)
     watchdog.on_commit(100.2, own=True)
     assert watchdog.deadline == pytest.approx(100.2 + 4 * 0.6)
     for slot in range(1, 21):
-        watchdog.on_commit(100.2 + slot * (STABLE_LEADERSHIP_S - 0.2) / 20, own=True)
-    assert watchdog.deadline == pytest.approx(100.0 + STABLE_LEADERSHIP_S + 0.6)
-
-
-def test_timeout_resets_after_other_nodes_stable_leadership() -> None:
-    watchdog = leader_watchdog(BRIEF_LEADERSHIPS_MAX + 2)
-    watchdog.on_claim(102.0, own=False)
-    watchdog.on_commit(102.0 + STABLE_LEADERSHIP_S, own=False)
-    watchdog.on_claim(108.0, own=True)
-    assert watchdog.deadline == pytest.approx(108.6 + START_GRACE_S)
+        watchdog.on_commit(100.2 + slot * (TRIAL_S - 0.2) / 20, own=True)
+    assert watchdog.deadline == pytest.approx(100.0 + TRIAL_S + 0.6)
 
 
 def test_expects_no_commit_before_next_block_slot() -> None:
@@ -93,14 +80,6 @@ def test_expects_no_commit_before_next_block_slot() -> None:
     watchdog.on_head(120.0)
     assert not watchdog.is_stuck(120.5)
     assert watchdog.is_stuck(120.7)
-
-
-def test_stuck_leader_stays_stuck_for_penalty_period() -> None:
-    watchdog = leader_watchdog()
-    assert watchdog.is_stuck(102.0)
-    watchdog.on_leadership_lost()
-    assert watchdog.is_stuck(102.0 + STUCK_PENALTY_S - 0.1)
-    assert not watchdog.is_stuck(102.0 + STUCK_PENALTY_S)
 
 
 def test_commit_clears_stuck_state() -> None:
@@ -121,12 +100,9 @@ def test_keepalives_postpone_deadline() -> None:
     assert watchdog.is_stuck(120.0)
 
 
-def stuck_after_fallback_blocks(*, brief_before=0, behind_s=0.0, has_builder=True, streams_every=0):
+def stuck_after_fallback_blocks(*, failures=0, behind_s=0.0, has_builder=True, streams_every=0):
     """Return after how many 200 ms blocks without flashblocks the leader is stuck, or None."""
-    watchdog = ProgressWatchdog(slot_s=0.2, block_time_s=2.0)
-    for _ in range(brief_before):
-        watchdog.on_claim(99.0, own=False)
-    watchdog.on_claim(100.0, own=True)
+    watchdog = leader_watchdog(failures)
     watchdog.has_builder = has_builder
     watchdog.on_head(100.0 - behind_s)
     watchdog.on_commit(100.0, own=True)
@@ -145,7 +121,7 @@ def test_single_flashblock_leader_that_streams_nothing_is_stuck():
 
 @pytest.mark.parametrize(
     "reason",
-    [{"behind_s": 60.0}, {"has_builder": False}, {"brief_before": BRIEF_LEADERSHIPS_MAX + 1}, {"streams_every": 3}],
+    [{"behind_s": 60.0}, {"has_builder": False}, {"failures": 3}, {"streams_every": 3}],
     ids=str,
 )
 def test_fallback_blocks_count_as_progress(reason):

@@ -213,7 +213,7 @@ async def test_caller_gets_the_error_of_a_request_that_was_not_committed(world, 
 @on_virtual_clock
 async def test_sequencer_counts_as_stopped_only_if_it_says_so_or_is_down(world, is_up, stops, ok):
     harness = Harness()
-    harness.loop.core.op_node_up = is_up
+    harness.loop.core.observed.op_node_up = is_up
     harness.op_node.stop.return_value = stops
     request = actions.StopSequencerAction()
     assert await harness.execute(request) == [events.StopSequencerResultEvent(request, ok)]

@@ -1,11 +1,13 @@
 """A simulated cluster that a test drives step by step, on the virtual clock."""
 
+import math
 from contextlib import suppress
 from itertools import pairwise
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.chaos.history import FlashblockSeen
+from flashblocks.chaos.history import FlashblockSeen, TransactionSent
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
+from flashblocks.chaos.simulation.schedule import FaultPlan
 
 NEVER = 1 << 40
 
@@ -63,6 +65,12 @@ class Scenario:
             for group in groups:
                 getattr(self.slot(group, component), action)()
 
+    def inject(self, kind, group, component="", draw=0.0):
+        """Begin a fault that lasts until `finish`."""
+        plan = FaultPlan(self.clock.now, kind, group, component, math.inf, draw)
+        with self.clock.as_running_loop():
+            self.cluster.injector.inject(-1 - len(self.cluster.injector.in_progress), plan)
+
     def isolate(self, *groups):
         with self.clock.as_running_loop():
             for one in groups:
@@ -97,6 +105,16 @@ class Scenario:
         seen = [each.at for each in self.cluster.history if isinstance(each, FlashblockSeen) and each.edge]
         times = [since, *(at for at in seen if at > since), self.clock.now]
         return round(max(later - earlier for earlier, later in pairwise(times)), 2)
+
+    def longest_outage(self, since):
+        """Return the longest time in which the proxies delivered no new transaction of the wallets."""
+        waiting = {each.transaction for each in self.cluster.history if isinstance(each, TransactionSent)}
+        times = [since]
+        for event in self.cluster.history:
+            if isinstance(event, FlashblockSeen) and event.edge and not waiting.isdisjoint(event.transactions):
+                waiting.difference_update(event.transactions)
+                times.append(max(since, event.at))
+        return round(max(later - earlier for earlier, later in pairwise([*times, self.clock.now])), 2)
 
     def finish(self):
         """Heal the cluster, and return how often each of the simulator's rules was broken."""

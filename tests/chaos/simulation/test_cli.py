@@ -73,15 +73,15 @@ def test_rejects_unknown_fault_kind(capsys):
     assert "unknown fault kind: earthquake" in capsys.readouterr().err
 
 
-def test_summary_tells_safety_from_liveness_and_from_expected_failures(monkeypatch, capsys):
+def test_summary_tells_safety_from_liveness(monkeypatch, capsys):
     outcomes = [
-        SeedOutcome(0, True, (), 1, 1, 1.0, 1.0, expected_failures=("expected failure: not served",)),
+        SeedOutcome(0, True, (), 1, 1, 1.0, 1.0),
         SeedOutcome(1, False, ("not served",), 1, 1, 1.0, 1.0),
         SeedOutcome(2, False, ("fork",), 1, 1, 1.0, 1.0),
     ]
     monkeypatch.setattr("flashblocks.chaos.simulation.cli.run_seed", lambda seed, selection: outcomes[seed])
     summary = run_seeds(range(3), Selection())
-    assert (summary.expected_failures, summary.failed_liveness, summary.failed_safety) == ([0], [1], [2])
-    assert "seed 0: expected failure: not served" in capsys.readouterr().err
+    assert (summary.failed_liveness, summary.failed_safety) == ([1], [2])
+    assert "seed 1: " in capsys.readouterr().err
     assert app(["simulate", "--seeds", "1"]) == 0
-    assert "expected failure" in capsys.readouterr().out
+    assert "failed seeds: safety 1, liveness 1" in capsys.readouterr().out

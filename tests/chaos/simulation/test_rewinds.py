@@ -28,8 +28,7 @@ from flashblocks.chaos.simulation.wallets import (
     Wallets,
 )
 from flashblocks.conductor import core as conductor_core
-from flashblocks.conductor.control_table import ControlState
-from flashblocks.conductor.health import Readiness
+from flashblocks.conductor import transfers
 from flashblocks.conductor.override import OverrideState
 from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.replicated_state.commands import Rewind
@@ -396,12 +395,7 @@ def test_leadership_does_not_spin_while_no_group_can_build():
 
 
 def test_catches_leaders_that_hand_over_to_groups_that_cannot_build_either(monkeypatch):
-    own_readiness = ControlState._own_readiness
-
-    def pessimistic(control, now):
-        return Readiness.UNABLE if control._start_failures else own_readiness(control, now)
-
-    monkeypatch.setattr(ControlState, "_own_readiness", pessimistic)
+    monkeypatch.setattr(transfers, "_is_better", lambda readiness, fault: True)
     assert LEADERSHIP_SPIN in rewind_while_every_op_node_resets()
 
 
