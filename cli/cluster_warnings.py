@@ -14,6 +14,7 @@ from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory
 
 if TYPE_CHECKING:
+    from flashblocks.actors.cluster.status import Status
     from flashblocks.cli.snapshot import Snapshot
 
 CLOCK_WARNING_S = 0.5
@@ -79,6 +80,21 @@ def describe_stalls(snapshot: Snapshot) -> list[str]:
         f"WARNING: {', '.join(starved)}: starved of CPU, with stalls of up to {max(stalls_ms.values())} ms; "
         "flashblocks are late, and hangs are detected later"
     ]
+
+
+def describe_leadership_warnings(snapshot: Snapshot) -> list[str]:
+    """Return a line for each port that the edge cannot reach, and one that says why an unhealthy leader stays."""
+    return [
+        f"WARNING: {group.name}: {sentence}"
+        for group in snapshot.endpoints.groups
+        if (status := snapshot.status(group, "conductor")) is not None
+        for sentence in (*status.edge_problems, *describe_stay(status))
+    ]
+
+
+def describe_stay(status: Status) -> list[str]:
+    """Return a sentence if this conductor keeps the leadership although it cannot serve well."""
+    return [f"it remains the leader, because {status.stays_because}"] if status.stays_because else []
 
 
 def _is_gcs_responding(address: str) -> bool:

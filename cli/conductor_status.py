@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from flashblocks.actors.cluster.status import Status, parse_status
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.cli.cluster_warnings import describe_stay
 from flashblocks.cli.output import print_json, print_line, print_notice
 
 RESPONSE_S_MAX = 2.0
@@ -47,7 +48,9 @@ async def show_conductors(urls: Sequence[str], *, as_json: bool) -> bool:
 def _describe(status: Status) -> str:
     block = f"block {status.number} is sealed" if status.index is None else f"flashblock {status.number}.{status.index}"
     facts = [status.role, str(status.health), *status.switches, f"epoch {status.epoch}", block]
-    return "\n  problem: ".join([f"{status.name}: {', '.join(facts)}", *status.problems])
+    return "\n  problem: ".join(
+        [f"{status.name}: {', '.join(facts)}", *status.problems, *status.edge_problems, *describe_stay(status)]
+    )
 
 
 def _position(statuses: Sequence[Status | None]) -> tuple[int, int, int]:

@@ -28,7 +28,15 @@ WARNING_AGE_S_MAX = 60.0
 LOG_TAIL_BYTES = 1 << 16
 BLOCK_PATH = ("fallback-el", "rollup-boost", "op-node", "conductor")
 """The components that a block needs. Each depends on those before it."""
-NOT_BLOCKING = ("healthy", "chain_stalled", "no_progress", "rollup_boost_partial", "disk_slow", "starved")
+NOT_BLOCKING = (
+    "healthy",
+    "chain_stalled",
+    "no_progress",
+    "rollup_boost_partial",
+    "disk_slow",
+    "starved",
+    "edge_unreachable",
+)
 NO_RESPONSE = "it does not respond"
 
 

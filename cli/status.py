@@ -19,6 +19,7 @@ from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.cli.cluster_warnings import (
     describe_clock_warnings,
     describe_host_warnings,
+    describe_leadership_warnings,
     describe_stalls,
     describe_warnings,
 )
@@ -69,7 +70,11 @@ def run(options: argparse.Namespace) -> int:
     ]
     no_secret = Path(os.devnull) if disk.has_timed_out else None
     snapshot, voters, advancing = asyncio.run(_inspect(directory.endpoints, endpoints, no_secret))
-    warnings += [*describe_clock_warnings(snapshot), *describe_stalls(snapshot)]
+    warnings += [
+        *describe_clock_warnings(snapshot),
+        *describe_stalls(snapshot),
+        *describe_leadership_warnings(snapshot),
+    ]
 
     def with_data_dir(function: Callable[[str], T]) -> T:
         return disk.call(lambda: function(endpoints.data_dir), lambda: function(os.devnull))

@@ -83,6 +83,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     clock_disagreement_s: float = 0.0  # that no majority decides
     forks: str = ""
     problems: list[str] = []
+    edge_problems: list[str] = []
+    stays_because: str | None = None  # of a leader that is unhealthy, or withholds its claim
     last_failover: Failover | None = None
     raft: RaftStatus = msgspec.field(default_factory=RaftStatus)
     raft_peers: list[str] = []

@@ -24,6 +24,7 @@ from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.conductor.builder_watch import BuilderWatch
 from flashblocks.actors.conductor.clock_guard import ClockGuard
 from flashblocks.actors.conductor.control import ControlLoop, health_limits
+from flashblocks.actors.conductor.edge_watch import PROBE_METHOD, EdgeWatch
 from flashblocks.actors.conductor.engine_calls import EngineCalls
 from flashblocks.actors.conductor.metrics import ConductorMetrics
 from flashblocks.actors.conductor.miner_relay import MERGE_METHOD, MinerRelay
@@ -33,7 +34,13 @@ from flashblocks.actors.conductor.op_node_repair import OpNodeRepair
 from flashblocks.actors.conductor.peer_client import PeerClient, admit_peers
 from flashblocks.actors.conductor.peers import QUERY_S_MAX as PEER_S_MAX
 from flashblocks.actors.conductor.peers import PeerPoller
-from flashblocks.actors.conductor.problems import RefusedCallers, describe_group, describe_voters
+from flashblocks.actors.conductor.problems import (
+    RefusedCallers,
+    describe_cut,
+    describe_group,
+    describe_voters,
+    explain_stay,
+)
 from flashblocks.actors.conductor.protocol_limit import ProtocolLimit
 from flashblocks.actors.conductor.raft_supervisor import RaftSupervisor
 from flashblocks.actors.conductor.rewind_check import OLDEST_METHOD, RewindCheck
@@ -47,10 +54,11 @@ from flashblocks.actors.conductor.switches import ConductorSwitches
 from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
-from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods
+from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods, require_token
 from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.conductor import events
+from flashblocks.conductor.edge import EdgeCut
 from flashblocks.raft.channel import check_tls_policy
 from flashblocks.raft.leader_loss import LeaderLoss
 from flashblocks.raft.node import RaftCallbacks, RaftNode
@@ -161,6 +169,12 @@ class Conductor:
         query_client = partial(platform.rpc_client, timeout_s=settings.rollup_boost_healthcheck_timeout_s)
         debug_client = query_client(settings.rollup_boost_debug_url) if settings.rollup_boost_debug_url else None
         boost_client = RollupBoostClient(query_client(settings.rollup_boost_url, jwt_secret=secret), debug_client, log)
+        self.edge = EdgeWatch(
+            self.raft,
+            self.stream_server.pings,
+            lambda: boost_client.client if self.rollup_boost.speaks_frames else None,
+            self._on_edge_cuts,
+        )
         self.neighbours = NeighbourCheck(lambda: self.settings, self.op_node, boost_client, self.execution, log)
         self._rewind_execution = platform.rpc_client(  # rollup-boost forwards the calls to the same client
             settings.execution_url or settings.rollup_boost_url, jwt_secret=secret
@@ -200,6 +214,7 @@ class Conductor:
             log,
             self.trace.blocks.on_imported,
             self.trace.on_peer_gap,
+            self.edge.on_peer_counts,
         )
         self.miner_relay = MinerRelay(
             settings.name,
@@ -220,6 +235,7 @@ class Conductor:
             self.switches,
             self.miner_relay,
             self.peers,
+            self.edge,
             self.op_node,
             self.execution,
             self.trace,
@@ -231,6 +247,7 @@ class Conductor:
         methods = guard_operator_methods(unguarded, secret, settings.operator_addresses) | self.rewinds.methods(secret)
         for name, method in (MERGE_METHOD, self.miner_relay.merge), (OLDEST_METHOD, self._rewind_check.oldest_state):
             methods[name] = admit_peers(self._peer_secret, method, methods[name])
+        methods |= require_token(secret, {PROBE_METHOD: self.edge.probe_for_peer})
         self._refused_callers = RefusedCallers(platform.monotonic, log)
         self.server = platform.rpc_server(
             settings.host,
@@ -337,7 +354,12 @@ class Conductor:
 
     def _start_peer_tasks(self) -> None:
         spawn = self.control.tasks.spawn
-        tasks = (spawn(self.peers.run(), "poll peers"), spawn(self.miner_relay.run(), "relay miner settings"))
+        create_client = partial(self._platform.rpc_client, jwt_secret=self._secret)
+        tasks = (
+            spawn(self.peers.run(), "poll peers"),
+            spawn(self.miner_relay.run(), "relay miner settings"),
+            spawn(self.edge.run(self._peer_urls, create_client), "watch the edge"),
+        )
         self._peer_tasks = [task for task in tasks if task is not None]
 
     # Callbacks
@@ -361,6 +383,13 @@ class Conductor:
             self.trace.on_leadership(leading, term)
         self.control.on_leadership(leading, term)
         self.peers.on_leadership(leading)
+        if leading:
+            self.edge.on_elected()
+
+    def _on_edge_cuts(self, cuts: tuple[EdgeCut, ...]) -> None:
+        for problem in self._edge_problems():
+            self.log.warning("cut off from the edge", problem=problem)
+        self.control.dispatch(events.EdgeCutsEvent(cuts))
 
     def _on_op_node_connection(self, up: bool) -> None:
         self.neighbours.on_connection()
@@ -417,6 +446,9 @@ class Conductor:
             "rollup_boost": core.observed.rollup_boost_status,
             "published": self.stream.published_count,
             "subscribers": len(self.stream_server.peers),
+            "stays_because": explain_stay(core),
+            "edge": self.edge.counts,
+            "edge_problems": self._edge_problems(),
             "last_warning": last_warning(self.log),
             "problems": self._problems(),
             "last_failover": self.trace.failover.last_summary,
@@ -424,6 +456,9 @@ class Conductor:
             "raft_peers": sorted(self.settings.raft_peers),
             "raft_joining_peers": sorted(self.settings.raft_joining_peers),
         }
+
+    def _edge_problems(self) -> list[str]:
+        return [describe_cut(cut, self.stream_server.port) for cut in self.edge.cuts]
 
     def _problems(self) -> list[str]:
         builder = None if self.builder_watch is None else self.builder_watch.problem

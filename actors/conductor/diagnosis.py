@@ -9,7 +9,16 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.conductor.context import NEVER
 from flashblocks.conductor.core import ConductorCore
-from flashblocks.conductor.faults import FALLBACK_EL, FAULT_TABLE, NO_OUTPUT, OP_NODE, REPORTED, SILENT, Fault
+from flashblocks.conductor.faults import (
+    FALLBACK_EL,
+    FAULT_TABLE,
+    NO_OUTPUT,
+    OP_NODE,
+    REPORTED,
+    SILENT,
+    UNREACHABLE,
+    Fault,
+)
 from flashblocks.conductor.transfers import Transfer
 from flashblocks.raft.leader_loss import Cause, LeaderLoss
 
@@ -68,6 +77,8 @@ class Diagnosis:
         component, detail = FAULT_TABLE[fault].component, FAULT_TABLE[fault].detail
         if detail == REPORTED or (fault is Fault.BUILDER_DOWN and core.observed.has_lost_client):
             detail = self.rollup_boost_detail.partition(": ")[2] or detail
+        elif detail == UNREACHABLE:
+            component = next((cut.port.value for cut in core.context.peers.edge_cuts if cut.fault is fault), component)
         elif detail == NO_OUTPUT and self._unanswered:
             component, detail = next(each for each in self._clients if each in self._unanswered), SILENT
         elif detail == NO_OUTPUT and not core.control.active:

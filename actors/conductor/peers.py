@@ -7,6 +7,8 @@ import contextlib
 from collections.abc import Callable, Mapping
 from typing import Any
 
+import msgspec
+
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.conductor.events import PeerReportEvent
 from flashblocks.conductor.health import Readiness
@@ -29,12 +31,14 @@ class PeerPoller:
         log: Logger,
         on_imported: Callable[[int, float], None] = lambda number, at: None,
         on_gap: Callable[[Any], None] = lambda gap: None,
+        on_edge: Callable[[str, Mapping[str, int]], None] = lambda node, counts: None,
     ) -> None:
         self._clients = clients
         self._dispatch = dispatch
         self._log = log
         self._on_imported = on_imported
         self._on_gap = on_gap
+        self._on_edge = on_edge
         self._is_leader = False
         self._elected = asyncio.Event()  # replaced at each election that this node wins
 
@@ -83,6 +87,7 @@ class PeerPoller:
             number, at = response.get("taken", (0, 0.0))
             self._on_imported(int(number), float(at))
             self._on_gap(response.get("gap"))
+            self._on_edge(node, msgspec.convert(response.get("edge", {}), dict[str, int]))
             return PeerReport(
                 node=node,
                 readiness=Readiness(response["readiness"]),
@@ -92,8 +97,9 @@ class PeerPoller:
                 fork_schedule=str(response.get("forks", "")),
                 received_at=asyncio.get_running_loop().time(),
             )
-        except (RpcRejected, RpcNoResponse, KeyError, TypeError, ValueError) as error:
+        except (RpcRejected, RpcNoResponse, KeyError, TypeError, ValueError, msgspec.ValidationError) as error:
             self._log.debug("peer conductor query failed", peer=node, error=str(error))
+            self._on_edge(node, {})
             return None
 
     async def close(self) -> None:

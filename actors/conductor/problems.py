@@ -12,8 +12,10 @@ from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.operator_methods import FOR_OPERATORS
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.conductor.core import ConductorCore
+from flashblocks.conductor.edge import EdgeCut, EdgePort
 from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.sealing_strategies import UpstreamStrategy
+from flashblocks.conductor.transfers import Stay, StayReason
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.jsonrpc import RpcError
 
@@ -51,6 +53,31 @@ def describe_group(core: ConductorCore, unhealthy_s: float, repair_failure: str,
         if strategy.execution_mode in ("", "enabled"):
             cause = "it prefers the fallback EL's blocks, as it does in dry_run or with --block-selection-policy"
         yield f"only sealed blocks are published from rollup-boost, because {cause}"
+
+
+def explain_stay(core: ConductorCore) -> str | None:
+    """Return why a leader that is unhealthy, or withholds its claim, keeps the leadership; None for any other node."""
+    if core.withholds_claim:
+        return (
+            "it is paused; it publishes nothing while a conductor that does not respond may be leading without a "
+            "quorum, so restore that conductor, or resume this one"
+        )
+    plan = core.transfer_plan
+    if core.control.health.healthy or not isinstance(plan, Stay):
+        return None
+    return None if plan.reason in (StayReason.HEALTHY, StayReason.NOT_LEADER) else plan.reason.value
+
+
+def describe_cut(cut: EdgeCut, stream_port: int) -> str:
+    """Return a sentence that says what cannot reach which port, and what to check."""
+    if cut.port is EdgePort.STREAM:
+        clients, port, option = "proxies", f"conductor's stream port {stream_port}", "--upstream-ws"
+    else:
+        clients, port, option = "ingresses", f"{cut.port.value}'s RPC port", "--target-urls"
+    return (
+        f"{'the' if cut.is_total else 'some'} {clients} reach other groups, but not this {port}; check the firewall "
+        f"and the routes from the edge hosts, and the {clients}' {option}"
+    )
 
 
 def describe_voters(voters: set[str], configured: set[str], clock: ClockGuard) -> Iterator[str]:

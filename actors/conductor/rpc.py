@@ -13,6 +13,7 @@ from typing import Any
 
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.conductor.control import ControlLoop
+from flashblocks.actors.conductor.edge_watch import EdgeWatch
 from flashblocks.actors.conductor.membership import MembershipRpc
 from flashblocks.actors.conductor.miner_relay import MERGE_METHOD, MinerRelay
 from flashblocks.actors.conductor.op_node_client import OpNodeClient
@@ -56,6 +57,7 @@ class ConductorRpc:
         switches: SwitchStore[ConductorSwitches],
         miner_relay: MinerRelay,
         peers: PeerPoller,
+        edge: EdgeWatch,
         op_node: OpNodeClient,
         execution: RpcClient,
         trace: ConductorTrace,
@@ -72,6 +74,7 @@ class ConductorRpc:
         self._switches = switches
         self._miner_relay = miner_relay
         self._peers = peers
+        self._edge = edge
         self._stopped_since_start = False
         self._op_node = op_node
         self._execution = execution
@@ -273,6 +276,7 @@ class ConductorRpc:
             "forks": core.fork_schedule,
             "taken": self._trace.last_imported,
             "gap": self._trace.encode_gap(),
+            "edge": self._edge.counts,
         }
 
     async def story(self) -> list[str]:

@@ -43,6 +43,7 @@ from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods, require_token
 from flashblocks.actors.links.jsonrpc.server import Access, ExtraPaths, Method, Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
+from flashblocks.actors.links.websocket.pings import PING_INGRESSES_METHOD, parse_ping_params
 from flashblocks.execution.pool.pool import PoolLimits
 from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.wire import transactions as handover
@@ -119,7 +120,12 @@ class ExecutionClient:
         self.engine_server = platform.rpc_server(
             settings.engine_host or settings.host,
             settings.engine_port,
-            {**public, **admin, **traced_methods(live.stages, engine.methods())},
+            {
+                **public,
+                **admin,
+                **traced_methods(live.stages, engine.methods()),
+                PING_INGRESSES_METHOD: self._ping_ingresses,
+            },
             name=f"{role.component} engine",
             log=log,
             access=Access(jwt_secret=secret),
@@ -244,6 +250,9 @@ class ExecutionClient:
 
     async def _flashblocks_status(self) -> dict[str, Any]:
         return self.status()
+
+    async def _ping_ingresses(self, *params: Any) -> int:
+        return await self.forwarding.pings.count(*parse_ping_params(params))
 
     async def _execution_result(self, payload_id: str, index: int) -> str | None:
         """Return a flashblock's encoded execution result for another follower, or None if it has no long runs."""

@@ -299,8 +299,9 @@ class SimulatedCluster:
         network = self.network
         proxies = {f"proxy-{number}": f"proxy-{number}:{PUBLIC_PORT}" for number in range(2)}
         conductor_streams = [f"{group}/conductor:{STREAM_PORT}" for group in self.groups]
+        create = partial(create_proxy, network, conductor_streams, self.execution.secret_path)
         for proxy in proxies:
-            network.add(proxy, EDGE, self._patched_factory("proxy", partial(create_proxy, network, conductor_streams)))
+            network.add(proxy, EDGE, self._patched_factory("proxy", create))
         addresses = list(proxies.values())
         self.execution.add_rpc_nodes(addresses)
         all_streams = [(address, True) for address in addresses] + [(stream, False) for stream in conductor_streams]

@@ -149,10 +149,14 @@ def create_rollup_boost(network: Network, group: GroupConfig, process: Process, 
     return UpstreamRollupBoost(settings, platform, hides_hashes=group.upstream_dialect == "subblocks")
 
 
-def create_proxy(network: Network, conductor_streams: list[str], process: Process, _: object) -> WebsocketProxy:
+def create_proxy(
+    network: Network, conductor_streams: list[str], secret_path: str, process: Process, _: object
+) -> WebsocketProxy:
     """Create a production websocket-proxy that subscribes to every conductor."""
     subscribers: Any = partial(Subscribers, process)
-    settings = ProxySettings(name=process.name, port=PUBLIC_PORT, upstream_ws=conductor_streams)
+    settings = ProxySettings(
+        name=process.name, port=PUBLIC_PORT, upstream_ws=conductor_streams, jwt_secret_path=secret_path
+    )
     return WebsocketProxy(settings, NULL_LOGGER, create_platform(network, process, [0.0]), subscribers)
 
 

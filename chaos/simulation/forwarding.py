@@ -19,6 +19,9 @@ from flashblocks.wire.transactions import PATH
 
 LOCAL_CALLER = Caller("127.0.0.1", is_local=True)
 
+Message = bytes | WSMsgType
+"""A binary message, a ping or a pong."""
+
 
 class SimulatedWebSocket:
     """One end of a connection, with the part of aiohttp's WebSocket interface that transaction links use."""
@@ -27,10 +30,13 @@ class SimulatedWebSocket:
         self.closed = False
         self._connection = connection
         self._is_server = is_server
-        self._received = asyncio.Queue[bytes | None]()
+        self._received = asyncio.Queue[Message | None]()
 
-    def deliver(self, message: bytes | None) -> None:
+    def deliver(self, message: Message | None) -> None:
         """Queue a received message; None marks the end of the connection."""
+        if message is WSMsgType.PING:
+            self._connection.send(self._is_server, WSMsgType.PONG)
+            return
         self.closed = self.closed or message is None
         self._received.put_nowait(message)
 
@@ -41,11 +47,18 @@ class SimulatedWebSocket:
         message = await self._received.get()
         if message is None:
             raise StopAsyncIteration
-        return SimpleNamespace(type=WSMsgType.BINARY, data=message)
+        return SimpleNamespace(type=message if message is WSMsgType.PONG else WSMsgType.BINARY, data=message)
 
     async def send_bytes(self, message: bytes) -> None:
         """Send a message to the other end."""
         self._connection.send(self._is_server, message)
+
+    async def ping(self) -> None:
+        """Send a ping, which the other end answers."""
+        self._connection.send(self._is_server, WSMsgType.PING)
+
+    def get_extra_info(self, name: str) -> None:
+        """Return None, because there is no socket."""
 
     async def close(self, **ignored: Any) -> None:
         """Break the connection."""
@@ -73,7 +86,7 @@ class WebSocketPort:
         CALLER.set(LOCAL_CALLER)
         await self._endpoint.serve(websocket, request)
 
-    def on_peer_frame(self, peer: Connection, message: bytes) -> None:
+    def on_peer_frame(self, peer: Connection, message: Message) -> None:
         """Pass a message to the connection's reader."""
         self._sockets[peer].deliver(message)
 
@@ -107,7 +120,7 @@ class _Session:
         if self._link is not None and self._process.alive:  # the network closes a dead process's connections
             self._link.close()
 
-    def _deliver(self, message: bytes | None) -> None:
+    def _deliver(self, message: Message | None) -> None:
         assert self._socket is not None
         self._socket.deliver(message)
 

@@ -10,9 +10,10 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
-from typing import Any
+from typing import Any, NamedTuple
 
 import orjson
+from aiohttp import WSMsgType
 
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
@@ -30,6 +31,7 @@ from flashblocks.actors.links.jsonrpc.server import (
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.actors.links.websocket.frame_server import LinkCounters
+from flashblocks.actors.links.websocket.pings import Pings
 from flashblocks.chaos.simulation.forwarding import LOCAL_CALLER, SimulatedForwardingClient, WebSocketPort
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import Connection, Network, ReconnectingLink, split_url
@@ -38,7 +40,7 @@ from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import noop_tracer
 from flashblocks.wire.frames import Frame
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, RpcError, error_response, result_response
-from flashblocks.wire.jwt import bearer_header
+from flashblocks.wire.jwt import bearer_header, has_valid_token
 from flashblocks.wire.keys import Secret
 
 CALLER_HEADERS = ("x-forwarded-for", "traceparent", "authorization", "user-agent")
@@ -230,6 +232,14 @@ class RpcServer(RpcDispatcher):
             return error_response(request["id"], error)
 
 
+class Handshake(NamedTuple):
+    """What a `FrameClient` with a name and a secret tells a `FrameServer`. Other clients send only `start`."""
+
+    start: tuple[int, int] | None
+    name: str
+    authorization: str
+
+
 class FrameClient:
     """Simulated subscriber side of a frame link."""
 
@@ -243,16 +253,27 @@ class FrameClient:
         *,
         on_foreign: Callable[[str], None] | None = None,
         start: Callable[[], tuple[int, int] | None] | None = None,
+        secret: Secret | None = None,
+        name: str = "",
         **ignored: Any,
     ) -> None:
         self.url = url
         self.counters = LinkCounters()
 
         def receive(message: Any) -> None:
-            (on_foreign if on_foreign and isinstance(message, str) else on_frame)(message)
+            if message is WSMsgType.PING and self._link is not None:
+                self._link.send(WSMsgType.PONG)
+            else:
+                (on_foreign if on_foreign and isinstance(message, str) else on_frame)(message)
+
+        def handshake() -> Handshake | tuple[int, int] | None:
+            position = None if start is None else start()
+            if secret is None or not name:
+                return position
+            return Handshake(position, name, bearer_header(secret, time.time())["Authorization"])
 
         self._create_link = partial(
-            ReconnectingLink, network, process, ":".join(split_url(url)), receive, on_change, start or (lambda: None)
+            ReconnectingLink, network, process, ":".join(split_url(url)), receive, on_change, handshake
         )
         self._link: ReconnectingLink | None = None
 
@@ -303,6 +324,7 @@ class FrameServer:
         greet: Callable[[Query], Iterable[Frame]] = lambda query: (),
         on_frame: Callable[[Any, Frame], None] = lambda peer, frame: None,
         on_peer: Callable[[Any, bool], None] = lambda peer, joined: None,
+        own_secret: Secret | None = None,
         **ignored: Any,
     ) -> None:
         self.port = port
@@ -312,7 +334,9 @@ class FrameServer:
         self._process = process
         self._greet = greet
         self._on_change = on_peer
-        self.on_peer_frame = on_frame
+        self._on_frame = on_frame
+        self._own_secret = own_secret
+        self.pings = Pings()
         self.corrupt: Callable[[Frame], Frame] = lambda frame: frame
         """Applied to every published frame; a fault may replace it."""
 
@@ -339,16 +363,28 @@ class FrameServer:
         """Send a frame to one subscriber."""
         peer.to_client(frame)
 
-    def on_peer(self, peer: Connection, start: tuple[int, int] | None) -> None:
+    def on_peer(self, peer: Connection, start: Handshake | tuple[int, int] | None) -> None:
         """Send a new subscriber its initial frames and register it."""
+        if isinstance(start, Handshake):
+            if has_valid_token(self._own_secret, start.authorization, time.time()):
+                self.pings.add(peer, start.name, partial(peer.to_client, WSMsgType.PING))
+            start = start.start
         for frame in self._greet(Query("/ws", start, {})):
             peer.to_client(frame)
         self.peers.append(peer)
         self._on_change(peer, True)
 
+    def on_peer_frame(self, peer: Connection, message: Any) -> None:
+        """Handle a subscriber's frame or pong."""
+        if message is WSMsgType.PONG:
+            self.pings.on_pong(peer)
+        else:
+            self._on_frame(peer, message)
+
     def on_peer_lost(self, peer: Connection) -> None:
         """Remove a disconnected subscriber."""
         self.peers.remove(peer)
+        self.pings.remove(peer)
         self._on_change(peer, False)
 
 

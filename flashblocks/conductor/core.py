@@ -211,6 +211,8 @@ class ConductorCore:
             case events.ExecutionModeEvent(mode):
                 if isinstance(self.sealer.strategy, UpstreamStrategy):
                     self.sealer.strategy.on_execution_mode(mode)
+            case events.EdgeCutsEvent(cuts):
+                self.context.peers.edge_cuts = cuts
             case events.BuilderStateEvent(state):
                 self.builder_state = state
                 if state is events.BuilderState.IN_SYNC:

@@ -7,6 +7,7 @@ from enum import Enum, auto
 import msgspec
 
 from flashblocks.conductor import actions
+from flashblocks.conductor.edge import EdgeCut
 from flashblocks.conductor.successors import PeerReport, Voter
 from flashblocks.core_types import BaseEvent
 from flashblocks.replicated_state.commands import ProposalOutcome, StateChange
@@ -325,6 +326,12 @@ class PeerReportEvent(BaseEvent, frozen=True):
     report: PeerReport | None
 
 
+class EdgeCutsEvent(BaseEvent, frozen=True):
+    """The ports of this group that are cut off from the edge have changed."""
+
+    cuts: tuple[EdgeCut, ...]
+
+
 class TransferRequestedEvent(BaseEvent, frozen=True):
     """A request to transfer leadership to `target` (None: the best successor).
 
@@ -426,6 +433,7 @@ Event = (
     | EngineResultEvent
     | PeersChangedEvent
     | PeerReportEvent
+    | EdgeCutsEvent
     | TransferRequestedEvent
     | TransferResultEvent
     | ConductorPausedEvent

@@ -20,6 +20,7 @@ SILENT: Final = "not responding"
 LAGS: Final = "behind the committed head"
 REPORTED: Final = "reported unhealthy by rollup-boost"
 NO_OUTPUT: Final = "produces no flashblocks"
+UNREACHABLE: Final = "unreachable from the edge"
 FORKS_DIFFER: Final = "fork times differ from the majority's"
 
 
@@ -45,6 +46,8 @@ class Fault(IntEnum):
     FEW_PEERS = auto()
     STARTING = auto()
     FALLBACK_EL_UNHEALTHY = auto()
+    EDGE_CUT = auto()
+    EDGE_PARTLY_CUT = auto()
     DISK_SLOW = auto()
     START_FAILED = auto()
     NO_PROGRESS = auto()
@@ -112,6 +115,8 @@ def _build_table() -> dict[Fault, FaultRow]:
         Fault.FEW_PEERS: (behind, timeout, runs, Reason.FEW_PEERS, OP_NODE, "too few peers"),
         Fault.STARTING: (unknown, certain, waits, Reason.STARTING, OP_NODE, "still starting"),
         Fault.FALLBACK_EL_UNHEALTHY: (unable, timeout, runs, Reason.ROLLUP_BOOST_UNHEALTHY, FALLBACK_EL, REPORTED),
+        Fault.EDGE_CUT: (behind, certain, runs, Reason.EDGE_UNREACHABLE, CONDUCTOR, UNREACHABLE),
+        Fault.EDGE_PARTLY_CUT: (degraded, certain, runs, Reason.EDGE_UNREACHABLE, CONDUCTOR, UNREACHABLE),
         Fault.DISK_SLOW: (degraded, timeout, runs, Reason.DISK_SLOW, CONDUCTOR, "slow disk"),
         Fault.START_FAILED: (behind, timeout, runs, Reason.NONE, OP_NODE, "sequencer did not start"),
         Fault.NO_PROGRESS: (behind, timeout, runs, Reason.NO_PROGRESS, BUILDER, NO_OUTPUT),

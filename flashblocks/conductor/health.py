@@ -28,6 +28,7 @@ class UnhealthyReason(Enum):
     CLOCKS_DISAGREE = "sequencer is not healthy: the clocks differ, and no majority shows which is wrong"
     DISK_SLOW = "sequencer is not healthy: its disk is slow"
     STARVED = "sequencer is not healthy: it is starved of CPU"
+    EDGE_UNREACHABLE = "sequencer is not healthy: the edge cannot reach it"
     ROLLUP_BOOST_DOWN = "cannot connect to rollup boost endpoint"
     ROLLUP_BOOST_UNHEALTHY = "rollup boost is not healthy"
     ROLLUP_BOOST_PARTIAL = "rollup boost is partially healthy"

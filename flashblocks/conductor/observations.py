@@ -97,6 +97,7 @@ def find_faults(
 ) -> Iterator[Fault]:
     """Yield all faults that the group has now. This changes nothing."""
     yield from _conductor_faults(context, control)
+    yield from (cut.fault for cut in context.peers.edge_cuts)
     is_stalled = False
     if observed.op_node_status is None:
         yield Fault.STARTING  # its peers may be no further along, so components that are not up yet have not failed

@@ -9,6 +9,8 @@ from typing import Any
 
 import msgspec
 
+from flashblocks.conductor.edge import EdgeCut
+from flashblocks.conductor.faults import readiness_of
 from flashblocks.conductor.health import Readiness
 
 
@@ -50,15 +52,25 @@ def format_fork_schedule(rollup: Mapping[str, Any]) -> str:
 
 
 def rank_successors(
-    voters: Iterable[Voter], reports: Iterable[PeerReport], discarded_above: float = math.inf
+    voters: Iterable[Voter],
+    reports: Iterable[PeerReport],
+    discarded_above: float = math.inf,
+    edge_cuts: Collection[EdgeCut] = (),
 ) -> list[Successor]:
     """Rank the connected voters, best first. A voter without a report is UNKNOWN, a paused one UNABLE.
 
     One whose head is above `discarded_above` has yet to follow a rewind, which may take a reset, so it is BEHIND.
+    One that is not known to be free of this group's `edge_cuts` has their readiness at best.
     """
     by_node = {report.node: report for report in reports}
     ranked = [_to_successor(voter, by_node.get(voter.node), discarded_above) for voter in voters if voter.connected]
+    ranked = [_with_shared_cuts(each, edge_cuts) for each in ranked] if edge_cuts else ranked
     return sorted(ranked, key=lambda one: (-one.readiness.value, -one.head_number, one.lag_entries, one.node))
+
+
+def _with_shared_cuts(peer: Successor, cuts: Iterable[EdgeCut]) -> Successor:
+    limit = readiness_of(cut.fault for cut in cuts if peer.node not in cut.better_peers)
+    return msgspec.structs.replace(peer, readiness=Readiness(min(peer.readiness.value, limit.value)))
 
 
 def _to_successor(voter: Voter, report: PeerReport | None, discarded_above: float) -> Successor:
@@ -82,6 +94,8 @@ class PeerReports:
         self._member_count = len(self.unqueried) + 1
         self.standalone_node: str | None = None
         """A peer that has been leading without a quorum under an operator override, or None."""
+        self.edge_cuts: tuple[EdgeCut, ...] = ()
+        """The ports on which the edge reaches peers better than this group."""
         self._reports: dict[str, PeerReport] = {}
         self._majority_fork_schedule = ""
         """The fork schedule reported by a majority of all members; empty if there is no such majority."""
@@ -139,4 +153,4 @@ class PeerReports:
 
     def ranked_successors(self, voters: Iterable[Voter], discarded_above: float) -> list[Successor]:
         """Return all other connected voters, best successor first."""
-        return rank_successors(voters, self._reports.values(), discarded_above)
+        return rank_successors(voters, self._reports.values(), discarded_above, self.edge_cuts)

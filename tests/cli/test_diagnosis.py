@@ -3,7 +3,7 @@
 import pytest
 
 from flashblocks.actors.cluster.status import Status
-from flashblocks.cli.cluster_warnings import describe_stalls
+from flashblocks.cli.cluster_warnings import describe_leadership_warnings, describe_stalls
 from flashblocks.cli.diagnosis import Blocker, describe_blocker, find_blocker, is_advancing
 from flashblocks.cli.status import describe_round_trip, describe_voters
 from flashblocks.tracing.logs import get_logger, last_warning
@@ -148,6 +148,18 @@ def test_status_shows_the_measured_round_trip_beside_its_override():
         "longest round trip: 82 ms measured, overridden by --round-trip 200; election timeout: 700 ms"
     ]
     assert describe_round_trip(snapshot({})) == [], "an earlier release measures none"
+
+
+def test_status_warns_of_edge_cuts_and_says_why_the_leader_stays():
+    changes = {
+        "sequencer-0/conductor": {"edge_problems": ["a port is cut"]},
+        "sequencer-1/conductor": {"stays_because": "no other group would do better"},
+    }
+    assert describe_leadership_warnings(snapshot(changes)) == [
+        "WARNING: sequencer-0: a port is cut",
+        "WARNING: sequencer-1: it remains the leader, because no other group would do better",
+    ]
+    assert describe_leadership_warnings(snapshot({})) == []
 
 
 def test_status_warns_only_of_starved_conductors():

@@ -107,7 +107,7 @@ class WebSocketEndpoint(Protocol):
         """Return a response that rejects the upgrade, or None to accept it."""
 
     async def serve(self, websocket: web.WebSocketResponse, request: web.Request) -> None:
-        """Serve the connection until the peer disconnects."""
+        """Serve the connection until the peer disconnects. The endpoint receives pongs, and answers pings."""
 
 
 class CallFilter(Protocol):
@@ -531,6 +531,7 @@ class RpcServer(RpcDispatcher):
         size_bytes_max: int | None = None,
         heartbeat: float | None = None,
         subprotocols: tuple[str, ...] = (),
+        autoping: bool = True,
     ) -> web.StreamResponse:
         """Upgrade the request to a WebSocket and run `handler` until the peer disconnects."""
         reservation = self._request_budget.reserve(
@@ -542,6 +543,7 @@ class RpcServer(RpcDispatcher):
             self._limits.request_s_max,
             max_msg_size=size_bytes_max,
             heartbeat=heartbeat,
+            autoping=autoping,
             protocols=subprotocols,
         )
         try:
@@ -593,7 +595,9 @@ class RpcServer(RpcDispatcher):
 
     async def _handle_link(self, request: web.Request) -> web.StreamResponse:
         link = self._paths.links[request.path]
-        return link.reject(request) or await self._upgrade(request, link.serve, subprotocols=link.subprotocols.names)
+        return link.reject(request) or await self._upgrade(
+            request, link.serve, subprotocols=link.subprotocols.names, autoping=False
+        )
 
     async def _handle_lifeline(self, request: web.Request) -> web.StreamResponse:
         return await self._upgrade(request, _discard_messages, LIFELINE_BYTES_MAX)

@@ -317,13 +317,18 @@ class LinkClientConnection(IdlePingConnection, ClientConnection):
     """
     renewal = TokenRenewal(None)
     """Its tokens are sent in unsolicited pongs, which other servers ignore (RFC 6455 §5.5.3)."""
+    reports_progress = False
+    """Whether to send pongs while reading much data, behind which the server's ping may be waiting."""
+    _unreported_bytes = 0
 
     def data_received(self, data: bytes) -> None:
         """Process incoming data, and renew the token if that is due. Keepalives cause this on an idle connection."""
         super().data_received(data)
         header = self.renewal.take(time.time())
-        if header is not None and self.protocol.state is State.OPEN:
-            self.protocol.send_pong(header.encode())
+        self._unreported_bytes += len(data) if self.reports_progress else 0
+        if (header is not None or self._unreported_bytes >= READ_BYTES_MAX) and self.protocol.state is State.OPEN:
+            self._unreported_bytes = 0
+            self.protocol.send_pong((header or "").encode())
             self.send_data()
 
     def process_event(self, event: Event) -> None:
@@ -416,6 +421,8 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
     """
 
     tracker: ConnectionTracker | None = None
+    on_pong: Callable[[], None] | None = None
+    """Called for each pong of an authenticated client."""
     on_busy: Callable[[], None] | None = None
     """Called once when the descriptor returned by `idle_socket` may no longer be written directly."""
 
@@ -456,7 +463,15 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
             header = str(event.data, "latin-1")
             if header.startswith(BEARER_PREFIX):
                 self._authorization.renew(header, time.time())
+            if self.on_pong is not None:
+                self.on_pong()
         super().process_event(event)
+
+    def send_ping(self) -> None:
+        """Send a ping ahead of the queued messages, if the connection is open."""
+        if self.protocol.state is State.OPEN and not self.transport.is_closing():
+            self.protocol.send_ping(b"")
+            self.send_data()
 
     async def serve(self, handler: Callable[[ServerConnection], Awaitable[None]]) -> None:
         """Run `handler`, then free the connection's buffers if it is closed."""

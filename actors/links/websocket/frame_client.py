@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from functools import partial
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import quote, urlencode, urlsplit
 
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidStatus
@@ -20,6 +20,7 @@ from flashblocks.actors.links.websocket.frame_server import (
     PONG_TIMEOUT_S,
     LinkCounters,
 )
+from flashblocks.actors.links.websocket.pings import CLIENT_HEADER
 from flashblocks.actors.links.websocket.stream_server import CLOSE_TIMEOUT_S, HANDSHAKE_TIMEOUT_S
 from flashblocks.actors.links.websocket.versions import SUBPROTOCOL_HEADER, RejectionLog
 from flashblocks.wire.chain_identity import CHAIN_HEADER, UNKNOWN_CHAIN, ChainIdentity
@@ -47,6 +48,7 @@ class FrameClient:
         start: Called before each connection attempt; returns the (block, index) to resume from, sent as `?from=`.
         chain: The client's chain. A connection to a server that names another is closed before anything is read.
         accepts_chain: Decides on the server's chain, if that does not conflict with `chain`.
+        name: The name under which a conductor counts this client among those that reach it.
     """
 
     def __init__(
@@ -66,8 +68,10 @@ class FrameClient:
         secret: Secret | None = None,
         chain: ChainIdentity = UNKNOWN_CHAIN,
         accepts_chain: Callable[[ChainIdentity], bool] = lambda named: True,
+        name: str = "",
     ) -> None:
         self.url = url
+        self._name_header = {CLIENT_HEADER: quote(name)} if name and secret is not None else {}
         self._chain = chain
         self._accepts_chain = accepts_chain
         self._other_chain = OtherChainLog(url)
@@ -150,7 +154,7 @@ class FrameClient:
         connection = await connect(
             self._resume_url(),
             subprotocols=OFFERED_SUBPROTOCOLS,
-            additional_headers=bearer_header(self._secret, time.time()),
+            additional_headers=bearer_header(self._secret, time.time()) | self._name_header,
             compression=None,
             proxy=None,
             open_timeout=self._connect_timeout_s,
@@ -168,6 +172,7 @@ class FrameClient:
             connection.transport.abort()
             return
         connection.renewal = renewal
+        connection.reports_progress = bool(self._name_header)
         try:
             self._connection = connection
             self.counters.connects += 1

@@ -32,6 +32,7 @@ from flashblocks.actors.links.websocket.connections import (
     text_message,
     to_response,
 )
+from flashblocks.actors.links.websocket.pings import CLIENT_HEADER, Pings
 from flashblocks.actors.links.websocket.stream_server import StreamServer
 from flashblocks.actors.links.websocket.versions import SUBPROTOCOL_HEADER, UPGRADE_REQUIRED
 from flashblocks.tracing.context import frame_traceparent
@@ -129,6 +130,8 @@ class FrameServer:
         chain: ChainIdentity = UNKNOWN_CHAIN,
     ) -> None:
         self.counters = LinkCounters()
+        self.pings = Pings()
+        """The links of the peers that have `own_secret`."""
         self._path = path
         self._host = host
         self._secret = secret
@@ -290,12 +293,16 @@ class FrameServer:
             [partial(each.binary, peer.protocol) if peer.frames else each.text for each in messages]
         )
         self._peers[peer] = connection
+        if peer.is_internal and connection.request is not None:
+            connection.on_pong = partial(self.pings.on_pong, peer)
+            self.pings.add(peer, get_header(connection.request, CLIENT_HEADER), connection.send_ping)
         if self._on_peer is not None:
             self._on_peer(peer, True)
 
     def _remove_peer(self, peer: Peer) -> None:
         self.counters.losses += 1
         self._peers.pop(peer, None)
+        self.pings.remove(peer)
         if self._on_peer is not None:
             self._on_peer(peer, False)
 

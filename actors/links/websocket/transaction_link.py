@@ -11,8 +11,10 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import socket
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 import aiohttp
@@ -20,6 +22,7 @@ from aiohttp import WSCloseCode, WSMsgType, web
 
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
+from flashblocks.actors.links.websocket.pings import Pings
 from flashblocks.actors.links.websocket.versions import SUBPROTOCOL_HEADER, UPGRADE_REQUIRED, RejectionLog
 from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.hexadecimal import WireError
@@ -45,6 +48,8 @@ CONNECT_S_MAX = 5.0
 CLOSE_S_MAX = 0.5
 RETRY_S_FIRST = 0.05
 RETRY_S_MAX = 0.5
+KEEPALIVE_S = 1
+KEEPALIVES_MAX = 3
 IN_FLIGHT_MAX = 8_192  # unacknowledged transactions per link, enforced at both ends
 PLACEHOLDER_OUTCOME = ForwardResult(0)
 BUSY_MESSAGE = f"busy: {IN_FLIGHT_MAX} transactions are already in flight on this link"
@@ -217,6 +222,7 @@ class ForwardingClient:
             ) as opened,
         ):
             limit.reschedule(None)  # the timeout applies only to connecting
+            _enable_keepalive(opened.get_extra_info("socket"))
             self._websocket = opened
             try:
                 self._on_change(True)
@@ -248,6 +254,18 @@ class ForwardingClient:
             pending.fail(f"{self.url}: link lost")
 
 
+def _enable_keepalive(link: socket.socket | None) -> None:
+    """Have the kernel close an idle link whose path is cut.
+
+    Once the path is back, a new link works at once, whereas the receiver may not retransmit on the old one for minutes.
+    """
+    if link is not None:
+        link.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        link.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_S)
+        link.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_S)
+        link.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVES_MAX)
+
+
 class ForwardingEndpoint:
     """The receiving end of transaction links, served at `PATH` by an `RpcServer`.
 
@@ -265,6 +283,8 @@ class ForwardingEndpoint:
         *,
         dropped: Callable[[], Mapping[bytes, str]] = dict,
     ) -> None:
+        self.pings = Pings()
+        """The links that have a valid JWT."""
         self._on_batch = on_batch
         self._secret = secret
         self._dropped = dropped
@@ -287,8 +307,15 @@ class ForwardingEndpoint:
         self._links[outcome_writer] = None
         outcome_writer.add_dropped(self._dropped())
         writer = asyncio.create_task(outcome_writer.write())
+        if authorization is not None:
+            self.pings.add(outcome_writer, outcome_writer, outcome_writer.ping)
         try:
             async for message in websocket:
+                if message.type is WSMsgType.PONG:
+                    self.pings.on_pong(outcome_writer)
+                if message.type is WSMsgType.PING:
+                    with suppress(ConnectionError):
+                        await websocket.pong(message.data)
                 if message.type is WSMsgType.TEXT and authorization is not None:
                     authorization.renew(message.data, time.time())
                 if message.type is not WSMsgType.BINARY:
@@ -304,8 +331,10 @@ class ForwardingEndpoint:
                 if not outcome_writer.reserve(len(batch)):
                     await websocket.close(code=WSCloseCode.TRY_AGAIN_LATER, message=BUSY_MESSAGE.encode())
                     return
-                await self._on_batch(batch, authorization is not None, outcome_writer.add)
+                with self.pings.not_reading(outcome_writer):
+                    await self._on_batch(batch, authorization is not None, outcome_writer.add)
         finally:
+            self.pings.remove(outcome_writer)
             del self._links[outcome_writer]
             writer.cancel()
             await asyncio.gather(writer, return_exceptions=True)
@@ -332,6 +361,11 @@ class _OutcomeWriter:
         self._ready: list[ForwardResult] = []
         self._has_outcomes = asyncio.Event()
         self._expected = 0
+        self._is_ping_due = False
+
+    def ping(self) -> None:
+        self._is_ping_due = True
+        self._has_outcomes.set()
 
     def reserve(self, count: int) -> bool:
         """Add `count` transactions in flight; return False over the limit, which `ForwardingClient` respects."""
@@ -361,6 +395,10 @@ class _OutcomeWriter:
             # Release the capacity first: the client may send more before `send_bytes` returns.
             self._expected -= sum(each.number != NOTIFICATION_NUMBER for each in batch)
             try:
-                await self._websocket.send_bytes(encode(batch))
+                if self._is_ping_due:
+                    self._is_ping_due = False
+                    await self._websocket.ping()
+                if batch:
+                    await self._websocket.send_bytes(encode(batch))
             except ConnectionError:
                 return
