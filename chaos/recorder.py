@@ -32,7 +32,7 @@ STEADY_FLASHBLOCKS = 8
 STEADY_S_MAX = 90.0
 NEXT_FLASHBLOCK_S_MAX = 60.0
 LEADER_RETAINED_S = 3.0
-"""A leader that still leads this long after a fault has survived it.
+"""A leader whose flashblocks still arrive this long after a fault has survived it.
 
 This exceeds the block time, because a component that flashblocks do not need may only be missed when the block is
 sealed.
@@ -164,14 +164,11 @@ class Recorder:
         """Wait until the stream resumes after `since`, either in a new epoch or lastingly in the old one."""
         stream = self._stream
         deadline = time.monotonic() + NEXT_FLASHBLOCK_S_MAX
-        first = 0.0
         while time.monotonic() < deadline:
             stream.update()
             if stream.epoch > epoch_before and stream.epoch_at > since:
                 return
-            if stream.newest_seen_at > since:
-                first = first or stream.newest_seen_at
-            if first and time.time() - since > LEADER_RETAINED_S and await self._target.active_leader() is not None:
+            if stream.newest_seen_at - since > LEADER_RETAINED_S and await self._target.active_leader() is not None:
                 return
             await asyncio.sleep(POLL_S)
         raise DrillError(f"no flashblock within {NEXT_FLASHBLOCK_S_MAX:.0f} s")

@@ -1,12 +1,13 @@
 """Tests that the recording tracks a growing history."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
 
 from flashblocks.chaos.history import TransactionAcknowledged
-from flashblocks.chaos.recorder import StreamProgress, wait_for_backlog
+from flashblocks.chaos.recorder import LEADER_RETAINED_S, Recorder, StreamProgress, wait_for_backlog
 from tests.chaos.histories import seen
 
 
@@ -23,6 +24,16 @@ def test_stream_progress_tracks_newest_flashblock_and_epoch():
     stream.update()
     assert (stream.newest_seen_at, stream.epoch, stream.epoch_at) == (2.0, 4, 2.0)
     assert stream.counts == {"text": 1, "frames": 2, "late": 1}
+
+
+async def test_flashblock_in_flight_at_a_fault_does_not_show_that_the_leader_still_serves():
+    recorder = Recorder(AsyncMock(), header=None)
+    recorder.history.append(seen(1.05, 1, 0, "frames", 1))
+    waiting = asyncio.create_task(recorder.wait_for_next_flashblock(since=1.0, epoch_before=1))
+    await asyncio.sleep(0)
+    assert not waiting.done()
+    recorder.history.append(seen(1.05 + LEADER_RETAINED_S, 1, 1, "frames", 1))
+    await waiting
 
 
 @pytest.mark.extended
