@@ -14,7 +14,13 @@ from flashblocks._version import DISTRIBUTION
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
 from tests.archives import unpack
 
-RELEASES = {"0.2.0": "77b6e22d", "0.3.0": "ac7aa048", "0.3.0+8f4c52ad": "8f4c52ad", "0.4.0": "a4c96661"}
+RELEASES = {
+    "0.2.0": "77b6e22d",
+    "0.3.0": "ac7aa048",
+    "0.3.0+8f4c52ad": "8f4c52ad",
+    "0.4.0": "a4c96661",
+    "0.4.0+4249cf53": "4249cf53",
+}
 
 
 def _create_environment(directory: Path, package: Path, release: str) -> Path:

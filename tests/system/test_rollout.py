@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import aclosing, suppress
 from itertools import pairwise
 from pathlib import Path
@@ -147,30 +147,64 @@ def test_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(release
 
 
 def test_mixed_cluster_survives_a_rewind_after_each_step_of_a_rollout(tmp_path: Path) -> None:
-    released = create_released_installation("0.3.0+8f4c52ad", tmp_path / "released")
-    python = create_installation(tmp_path / "next", NEXT.release, PROTOCOL)
-    mixtures = []
+    mixtures = set()
+
+    def rewind(chain: Chain, is_upgraded: dict[str, bool]) -> None:
+        if not all(is_upgraded.values()):
+            mixtures.add(frozenset(is_upgraded.items()))
+        rewind_and_wait_for_the_rpc_node(chain)
+
+    upgrade_in_steps("0.3.0+8f4c52ad", tmp_path, rewind)
+    assert len(mixtures) >= 4, "the groups, the proxies and the ingress were each of mixed versions"
+
+
+def test_mixed_cluster_fails_over_in_both_directions_during_a_rollout(tmp_path: Path) -> None:
+    leaders_upgraded = set()
+
+    def fail_over(chain: Chain, is_upgraded: dict[str, bool]) -> None:
+        for upgraded in (True, False):
+            groups = [each.name for each in chain.groups() if is_upgraded[f"{each.name}/conductor"] == upgraded]
+            if len(groups) == 1:  # every successor then runs the other release
+                fail_as_leader(chain, groups[0])
+                leaders_upgraded.add(upgraded)
+
+    upgrade_in_steps("0.4.0+4249cf53", tmp_path, fail_over)
+    assert leaders_upgraded == {True, False}
+
+
+def fail_as_leader(chain: Chain, group: str) -> None:
+    """Make a group lose leadership by an election, by a handover after a death, and by one after a hang."""
+    for inject, component in ((chain.kill, "conductor"), (chain.kill, "rollup-boost"), (chain.hang, "op-node")):
+        wait_until(lambda: chain.transfer(group).name == group, f"{group} to lead", wait_s_max=120)
+        chain.wait_until_steady()
+        with inject(group, component):
+            chain.leader(other_than=group)
+            chain.wait_until_steady()
+        chain.recover()
+
+
+def upgrade_in_steps(release: str, directory: Path, after_step: Callable[[Chain, dict[str, bool]], None]) -> None:
+    """Upgrade a release under the checker. While the rollout is suspended, `after_step` learns what is upgraded."""
+    released = create_released_installation(release, directory / "released")
+    python = create_installation(directory / "next", NEXT.release, PROTOCOL)
     try:
-        start_release(released, tmp_path)
+        start_release(released, directory)
         with open_chain(RunDirectory(NAME)) as chain, chain.checked(tps=5) as report:
-            command = [FLASHBLOCKS, "rollout", "--name", NAME, "--python", python]
+            command = [FLASHBLOCKS, "rollout", "--name", NAME, "--python", python, "--timeout", "600"]
             with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as rollout:
                 for _ in (line for line in rollout.stderr if "healthy after" in line):
                     rollout.send_signal(signal.SIGSTOP)
                     try:
                         chain.wait_until_healthy()
-                        mixtures.append(
-                            frozenset(name for name, each in versions().items() if each.release == "99.0.0")
-                        )
-                        rewind_and_wait_for_the_rpc_node(chain)
+                        after_step(chain, {name: each.release == NEXT.release for name, each in versions().items()})
                     finally:
                         rollout.send_signal(signal.SIGCONT)
             assert rollout.returncode == 0
-            everything = frozenset(versions())
     finally:
         run("down", check=False)
     assert report.result.violations == []
-    assert len(set(mixtures) - {everything}) >= 4, "the groups, the proxies and the ingress were each of mixed versions"
+    for each in report.result.runs:
+        print(f"{each.fault} {each.actor}: {each.leader} to {each.new_leader} in {each.gap_ms:.0f} ms")
 
 
 def rewind_and_wait_for_the_rpc_node(chain: Chain) -> None:
