@@ -1,10 +1,12 @@
-"""In-process fault injection for drills: crash at a named point of a commit, shift the clock, or slow the disk.
+"""In-process fault injection for drills: crash or block at a point of a commit, shift the clock, or slow the disk.
 
 Faults are enabled only if the cluster was started with FLASHBLOCKS_FAULT_POINTS=DIRECTORY in its environment, as a
 drill's own cluster is. Otherwise a fault point costs one comparison. A drill controls a process through files in
 DIRECTORY:
 
 - ``<pid>.<point>`` arms a fault point, and is removed when the point fires.
+- ``<pid>.block-loop`` blocks the event loop at the next fault point. The process renames the file to
+  ``<pid>.loop-blocked``, and continues when that is removed. Its other threads keep running.
 - ``<pid>.clock`` holds seconds to add to the wall clock.
 - ``<pid>.slow-disk`` holds seconds to add to every sync of a file, such as the journal.
 - ``<pid>.diverges`` makes a builder's state differ from that of other nodes while the file exists.
@@ -25,6 +27,8 @@ from flashblocks.actors.component.fault_times import record_own_fault
 
 P = ParamSpec("P")
 FAULT_POINTS_VARIABLE = "FLASHBLOCKS_FAULT_POINTS"
+BLOCK_LOOP = "block-loop"
+LOOP_BLOCKED = "loop-blocked"
 CLOCK = "clock"
 DIVERGES = "diverges"
 DIVERGED_ACCOUNT = b"\xdd" * 20
@@ -58,6 +62,24 @@ _directory = os.environ.get(FAULT_POINTS_VARIABLE, "")
 def has_fault_points() -> bool:
     """Return whether this process was started with fault points."""
     return bool(_directory)
+
+
+def reach(point: str) -> None:
+    """Pass the fault point `point`, at which a drill may block or crash this process."""
+    if _directory:
+        _block_if_armed()
+        crash_if_armed(point)
+
+
+def _block_if_armed() -> None:
+    armed = Path(_directory) / f"{os.getpid()}.{BLOCK_LOOP}"
+    try:
+        blocked = armed.rename(armed.with_suffix(f".{LOOP_BLOCKED}"))
+    except OSError:
+        return
+    record_own_fault()
+    while blocked.exists():
+        time.sleep(PARAMETER_READ_PERIOD_S)
 
 
 def crash_if_armed(point: str) -> None:

@@ -67,7 +67,7 @@ class Platform:
     """Returns a random number in [0, 1)."""
     stages: Callable[[str, str, str, CollectorRegistry], StageRecorder] = create_stage_recorder
     """Creates the stage tracer from component name, instance name, data directory and metrics registry."""
-    fault_point: Callable[[str], None] = fault_points.crash_if_armed
+    fault_point: Callable[[str], None] = fault_points.reach
     """Marks a named point at which a drill may kill the process."""
     simulated: bool = False
     """Whether the component shares its process with a simulation, and so must have no process-wide side effects."""

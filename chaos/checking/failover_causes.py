@@ -28,6 +28,7 @@ def _failure_of(*components: str) -> Causes:
 
 MEMBERS: Final = ("op-node", "rollup-boost", "builder", "fallback-el")
 LOST: Final = _failure_of(CONDUCTOR)
+UNHEALTHY_CONDUCTOR: Final[Causes] = frozenset({(Cause.UNHEALTHY, CONDUCTOR)})
 PLANNED: Final[Causes] = frozenset({(Cause.TRANSFER, "")})
 NO_FAILOVER: Final[Causes] = frozenset()
 """The fault should not move leadership. If something else does, such as overload, any cause is accepted."""
@@ -49,12 +50,14 @@ EXPECTED_CAUSES: Final[dict[str, Causes]] = {
     "backup-leader-killed": LOST,
     "scale": PLANNED,
     "scale-leader-killed": PLANNED | LOST,
-    "wrong-clock-*": frozenset({(Cause.UNHEALTHY, CONDUCTOR)}),
+    **dict.fromkeys(("wrong-clock-*", "blocked-event-loop"), UNHEALTHY_CONDUCTOR),
+    # The proxies lose the conductor and the ingresses lose the builder, and either may be noticed first.
+    "partition-edge": UNHEALTHY_CONDUCTOR | _failure_of("builder"),
     "two-sick-leaders": _failure_of("op-node"),
     "builder-*": _failure_of("builder"),
     **dict.fromkeys(("*-chain", "*-database", "store-dies-*"), _failure_of("builder", "fallback-el")),
     # Every process of the group writes to the disk, and any of them may notice first.
-    "slow-disk-leader": _failure_of("builder", "fallback-el") | {(Cause.UNHEALTHY, CONDUCTOR)},
+    "slow-disk-leader": _failure_of("builder", "fallback-el") | UNHEALTHY_CONDUCTOR,
     "full-disk-leader": _failure_of(CONDUCTOR, *MEMBERS),
     # No conductor survives to remember the old leader, but the first one elected may not be ready to sequence.
     "restart-everybody": _failure_of(*MEMBERS) | {(Cause.START, "")},

@@ -23,6 +23,7 @@ from flashblocks.chaos.drills.store import store_drills
 from flashblocks.chaos.expectation import (
     BOUND_CONDUCTOR,
     BOUND_MEMBER,
+    BOUND_NOT_SERVING,
     BOUND_SLOW,
     BOUND_SLOW_DISK,
     BOUND_TRANSFER,
@@ -115,6 +116,16 @@ def _leader_drills() -> list[Drill]:
                 bound=BOUND_SLOW,
             )
         )
+    drills.append(
+        Drill(
+            name="blocked-event-loop",
+            title=f"block the event loop of the leader's conductor for {HANG_S:.0f} s, while its Raft thread runs",
+            row="the leader sends Raft heartbeats, but commits nothing",
+            fault=lambda context: fault_point_faults.BlockedEventLoop(context.target, context.leader),
+            bound=BOUND_NOT_SERVING,
+            preconditions=(fault_point_faults.fault_points_skip_reason,),
+        )
+    )
     return drills
 
 
@@ -191,7 +202,7 @@ def _quorum_drills() -> list[Drill]:
 
 
 def _network_drills() -> list[Drill]:
-    """Return the network drills: two-way partitions, full isolation and one-way packet loss between groups."""
+    """Return the network drills: two-way partitions, full isolation and one-way packet loss."""
 
     def minority(context: FaultContext) -> Fault:
         with_leader = [context.leader, *context.random_followers(1)]
@@ -243,6 +254,14 @@ def _network_drills() -> list[Drill]:
             row="bounds: leader's outbound traffic dropped",
             fault=isolate_leader(network.OUT_OF),
             bound=BOUND_SLOW,
+            preconditions=needs,
+        ),
+        Drill(
+            name="partition-edge",
+            title=f"cut the leader off from the proxies, rpc-nodes and ingresses {duration}, while Raft is intact",
+            row="the leader commits, but users cannot reach it",
+            fault=lambda context: network.EdgePartition(context.target, context.leader),
+            bound=BOUND_NOT_SERVING,
             preconditions=needs,
         ),
         Drill(

@@ -1,4 +1,4 @@
-"""Faults triggered at a process's built-in fault points: a crash during a commit, and diverging builder state."""
+"""Faults triggered at a process's built-in fault points: a crash, a blocked event loop, diverging builder state."""
 
 from __future__ import annotations
 
@@ -7,13 +7,21 @@ import os
 from pathlib import Path
 
 from flashblocks.actors.cluster.endpoints import Group
-from flashblocks.actors.component.fault_points import DIVERGES, FAULT_POINTS, FAULT_POINTS_VARIABLE, arm
+from flashblocks.actors.component.fault_points import (
+    BLOCK_LOOP,
+    DIVERGES,
+    FAULT_POINTS,
+    FAULT_POINTS_VARIABLE,
+    LOOP_BLOCKED,
+    arm,
+)
 from flashblocks.actors.component.processes import wait_for_exit
 from flashblocks.chaos.faults.process import HANG_S, Fault, Victim, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
 
 TRIGGER_S_MAX = 20.0
+TRIGGER_POLL_S = 0.005
 
 
 class CrashAtFaultPoint(Fault):
@@ -26,14 +34,17 @@ class CrashAtFaultPoint(Fault):
         self._armed: Path | None = None
 
     async def prepare(self) -> None:
-        """Arm the fault point and wait for the crash. Raises DrillError if the process never reaches it."""
+        """Arm the fault point and wait for the process to reach it. Raises DrillError if it never does."""
         (victim,) = self.victims
         self._armed = self._arm(victim)
         try:
             async with asyncio.timeout(TRIGGER_S_MAX):
-                await wait_for_exit(victim.pid)
+                await self._wait_until_reached(victim, self._armed)
         except TimeoutError:
             raise DrillError(f"{victim.group}/{victim.actor} did not reach the fault point {self.kind}") from None
+
+    async def _wait_until_reached(self, victim: Victim, armed: Path) -> None:
+        await wait_for_exit(victim.pid)
 
     def _arm(self, victim: Victim) -> Path:
         directory = fault_point_directory(victim.pid)
@@ -49,6 +60,29 @@ class CrashAtFaultPoint(Fault):
         """Disarm the fault point."""
         if self._armed is not None:
             self._armed.unlink(missing_ok=True)
+
+
+class BlockedEventLoop(CrashAtFaultPoint):
+    """Block a conductor's event loop instead of crashing it. Unlike after SIGSTOP, its Raft thread sends heartbeats."""
+
+    hold_s = HANG_S
+
+    def __init__(self, target: DrillTarget, group: Group) -> None:
+        super().__init__(target, select_victims([group], ["conductor"])[0], BLOCK_LOOP)
+
+    async def _wait_until_reached(self, victim: Victim, armed: Path) -> None:
+        while await asyncio.to_thread(armed.exists):  # noqa: ASYNC110 – there is no notification
+            await asyncio.sleep(TRIGGER_POLL_S)
+
+    async def recovered(self, run: int) -> list[HistoryEvent]:
+        """Wait until the group is in sync."""
+        return await wait_until_restored(self._target, dict.fromkeys(self.victims, 0), run)
+
+    def abandon(self) -> None:
+        """Disarm the fault point, and let the event loop continue."""
+        super().abandon()
+        if self._armed is not None:
+            self._armed.with_suffix(f".{LOOP_BLOCKED}").unlink(missing_ok=True)
 
 
 class BuilderDivergence(Fault):

@@ -1,4 +1,4 @@
-"""Network partitions between groups on one machine, made by dropping the packets of selected connections.
+"""Network partitions on one machine, made by dropping the packets of selected connections.
 
 Each group is five processes on loopback. The connections between the two sides are read from the kernel's socket
 tables, and nftables drops their packets in one or both directions without a reset, like a failed switch. New Raft
@@ -16,6 +16,7 @@ import shutil
 import subprocess
 from collections.abc import Iterable, Sequence
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -68,9 +69,9 @@ def flows_to_drop(pairs: Iterable[tuple[int, int]], direction: str) -> set[tuple
     return {BOTH: outgoing | incoming, INTO: incoming, OUT_OF: outgoing}[direction]
 
 
-def nft_ruleset(table: str, raft_ports: Iterable[int], dropped: Iterable[tuple[int, int]]) -> str:
-    """Return the `nft -f` script that starts a partition."""
-    ports = ", ".join(str(port) for port in sorted(set(raft_ports)))
+def nft_ruleset(table: str, closed_ports: Iterable[int], dropped: Iterable[tuple[int, int]]) -> str:
+    """Return the `nft -f` script that starts a partition. No new connection reaches `closed_ports`."""
+    ports = ", ".join(str(port) for port in sorted(set(closed_ports)))
     lines = [
         f"table inet {table} {{",
         "  set cut { type inet_service . inet_service; }",
@@ -116,7 +117,7 @@ class NetworkPartition(Fault):
         """Install the drop rules. Raises DrillError if nft fails."""
         remove_stale_tables()
         self._dropped = self._scan_flows()
-        run_nft(nft_ruleset(self._table, raft_ports(self._groups), self._dropped))
+        run_nft(nft_ruleset(self._table, self._closed_ports(), self._dropped))
         self._rules_installed = True
         for group in self._groups:
             record_process_fault(group.conductor.pid)
@@ -141,6 +142,10 @@ class NetworkPartition(Fault):
         if self._rules_installed:
             self._rules_installed = False
             run_nft(f"delete table inet {self._table}\n")
+
+    def _closed_ports(self) -> list[int]:
+        """Return the ports on which a new connection would bridge the partition until the next scan."""
+        return raft_ports(self._groups)
 
     def _scan_flows(self) -> set[tuple[int, int]]:
         """Return the port pairs to drop for the connections that currently exist."""
@@ -173,6 +178,20 @@ class FullIsolation(NetworkPartition):
             for right in machines[position + 1 :]
             for packet in flows_to_drop(connections_between(left, right), BOTH)
         }
+
+
+class EdgePartition(NetworkPartition):
+    """Cut a group off from the proxies, rpc-nodes and ingresses. It still reaches the other groups."""
+
+    def __init__(self, target: DrillTarget, group: Group) -> None:
+        super().__init__(target, [group], [])
+        endpoints = target.endpoints()
+        self._sides[1] = [each.pid for each in (*endpoints.proxies, *endpoints.rpc_nodes, *endpoints.ingress)]
+
+    def _closed_ports(self) -> list[int]:
+        (group,) = self._groups
+        urls = (group.conductor.ws, group.actors["builder"].rpc, group.actors["fallback-el"].rpc)
+        return [port for url in urls if (port := urlsplit(url).port)]
 
 
 def raft_ports(groups: Iterable[Group]) -> list[int]:

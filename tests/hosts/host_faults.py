@@ -72,7 +72,7 @@ class ActorsKilled(Fault):
 
 
 class Partitioned(Fault):
-    """A group's host is partitioned from all other hosts for `hold_s`, in one or both directions."""
+    """A group's host is partitioned from `others` (default: all hosts) for `hold_s`, in one or both directions."""
 
     def __init__(
         self,
@@ -80,6 +80,7 @@ class Partitioned(Fault):
         scene: FaultContext,
         group: Group,
         *,
+        others: Collection[str] = (),
         drop_inbound: bool = True,
         drop_outbound: bool = True,
         hold_s: float = HOLD_S,
@@ -97,7 +98,7 @@ class Partitioned(Fault):
         self._target = scene.target
         self._group = group.name
         self._host = deployment.host_of(self._group).name
-        self._others = [name for name in deployment.machines.network.hosts if name != self._host]
+        self._others = others or [name for name in deployment.machines.network.hosts if name != self._host]
         self._drop_inbound = drop_inbound
         self._drop_outbound = drop_outbound
 

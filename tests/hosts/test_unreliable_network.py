@@ -37,6 +37,16 @@ async def test_fails_over_when_leader_host_is_partitioned(
     assert result.runs[0].leader != result.runs[0].new_leader
 
 
+async def test_fails_over_when_leader_host_is_cut_off_from_the_edge(deployment: Deployment) -> None:
+    def fault(scene: FaultContext) -> Partitioned:
+        return Partitioned(deployment, scene, scene.leader, others=[deployment.edge])
+
+    # The built-in drill's name makes the checker require that drill's failover cause.
+    result = await run_drill(deployment, "partition-edge", fault)
+    assert result.verdict == "pass", result.violations
+    assert result.runs[0].leader != result.runs[0].new_leader
+
+
 @pytest.mark.parametrize("leader_is_far", [True, False])
 async def test_chain_continues_with_latency_and_one_percent_loss(deployment: Deployment, leader_is_far: bool) -> None:
     def fault(scene: FaultContext) -> DegradedNetwork:

@@ -7,6 +7,7 @@ import os
 import random
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import orjson
@@ -16,7 +17,7 @@ from flashblocks.actors.component.fault_points import BEFORE_PUBLISH, FAULT_POIN
 from flashblocks.chaos.faults import fault_points as fault_point_faults
 from flashblocks.chaos.faults import full_disk
 from flashblocks.chaos.faults.bad_request_flood import bad_request_factories
-from flashblocks.chaos.faults.fault_points import CrashAtFaultPoint, fault_point_directory
+from flashblocks.chaos.faults.fault_points import BlockedEventLoop, CrashAtFaultPoint, fault_point_directory
 from flashblocks.chaos.faults.file_damage import (
     TORN_BYTES,
     corrupt_middle_byte,
@@ -131,7 +132,7 @@ def process_with_fault_points(directory: Path):
     program = (
         "import time; from flashblocks.actors.component import fault_points as f\n"
         "f.install_fault_hooks(); print('up', flush=True)\n"
-        "while True:\n time.sleep(0.01); f.crash_if_armed('before-publish'); print(time.time(), flush=True)"
+        "while True:\n time.sleep(0.01); f.reach('before-publish'); print(time.time(), flush=True)"
     )
     environment = {**os.environ, FAULT_POINTS_VARIABLE: str(directory)}
     process = subprocess.Popen([sys.executable, "-c", program], env=environment, stdout=subprocess.PIPE)
@@ -151,6 +152,17 @@ async def test_process_crashes_at_armed_fault_point(target, tmp_path):
         await asyncio.wait_for(fault.prepare(), 30)
         assert process.wait(20) == -9
         fault.abandon()
+
+
+async def test_blocked_process_makes_no_progress_until_the_fault_is_lifted(target, tmp_path):
+    with process_with_fault_points(tmp_path) as process:
+        fault = BlockedEventLoop(target, make_group("a", conductor={"pid": process.pid}))
+        await fault.prepare()
+        blocked_at = time.time()
+        await asyncio.sleep(0.1)
+        lifted_at = time.time()
+        await fault.lift()
+        assert next(at for at in map(float, process.stdout) if at > blocked_at) > lifted_at
 
 
 async def test_clock_jumps_and_is_restored(target, tmp_path):

@@ -6,6 +6,7 @@ import os
 import socket
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -108,3 +109,23 @@ def test_the_sockets_of_a_process_are_found():
 def test_the_raft_ports_are_those_of_the_groups():
     groups = [make_group("a", conductor={"raft": address}) for address in ("127.0.0.1:5050", "10.0.0.7:5150")]
     assert network.raft_ports(groups) == [5050, 5150]
+
+
+@pytest.mark.parametrize("kind", ["proxies", "rpc_nodes", "ingress"])
+async def test_edge_partition_cuts_the_edge_but_no_peer(target, monkeypatch, kind):
+    leader, peer, *_ = target.groups()
+    edge = {"proxies": [], "rpc_nodes": [], "ingress": [], kind: [SimpleNamespace(pid=7)]}
+    ends = [(leader.conductor.pid, 9500, 40001), (7, 40001, 9500)]
+    ends += [(leader.conductor.pid, 5050, 40002), (peer.conductor.pid, 40002, 5050)]
+    sockets = [Socket(local, remote, ESTABLISHED, inode=local) for _, local, remote in ends]
+    scripts = []
+    monkeypatch.setattr(target, "endpoints", lambda: SimpleNamespace(**edge))
+    monkeypatch.setattr(network, "parse_sockets", lambda _: sockets)
+    monkeypatch.setattr(network, "socket_inodes", lambda pids: {local for pid, local, _ in ends if pid in pids})
+    monkeypatch.setattr(network, "remove_stale_tables", lambda: None)
+    monkeypatch.setattr(network, "run_nft", scripts.append)
+    fault = network.EdgePartition(target, leader)
+    await fault.inject()
+    await fault.lift()
+    assert "cut { 9500 . 40001, 40001 . 9500 }" in scripts[0]
+    assert "tcp dport { 9003, 9004, 9500 }" in scripts[0]
