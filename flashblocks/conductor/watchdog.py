@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 from flashblocks.conductor.history import BACKOFF_MAX, TRIAL_S, LeadershipHistory
 
 MISSED_SLOTS_MAX: Final = 3
-PAUSE_TOLERANCE_FACTOR: Final = 2
-"""The timeout is at least this multiple of the longest recent pause, since a busy machine is slow, not stuck."""
-TIMEOUT_FACTOR_MAX: Final = 4
-"""Maximum factor by which recent pauses may extend the timeout."""
-PAUSE_DECAY: Final = 0.98
-"""Decay of the remembered pause per commit; it halves in about seven seconds."""
+BUSY_TIMEOUT_S: Final = 1.4
+"""The shortest timeout while the chain is busy. It leaves time to serve users again within two seconds of a fault."""
+BUSY_FOR_S: Final = 5.0
+"""How long the chain counts as busy after a commit that took more than half of the normal timeout."""
 START_GRACE_S: Final = 0.5
 """Extra time before a new leader's first flashblock, for the claim, catch-up and the builder's first block."""
 
@@ -23,6 +22,9 @@ class ProgressWatchdog:
     With a builder, a commit is expected in every slot. Without one, or during a block without flashblocks (a fork's
     first block takes no pool transactions), one commit per block time is expected. All deadlines grow with the
     history's backoff, because a transfer cannot fix a problem that slows every leader.
+
+    Execution clients that lack CPU time commit irregularly, while the mostly idle conductors measure no stall. A late
+    commit therefore extends the timeout, even if keepalives announced it or an earlier leader made it.
 
     With 200 ms blocks, a leader whose builder is disabled still commits in every slot. Its blocks without flashblocks
     therefore count as progress only if the chain is catching up, or if other leaders did no better. Such a chain is
@@ -36,7 +38,8 @@ class ProgressWatchdog:
         self._leading = False
         self._recovering_since = 0.0
         self._last_progress_at = 0.0
-        self._longest_pause_s = 0.0
+        self._committed_at = math.inf  # in this epoch
+        self._busy_until = -math.inf
         self._grace_s = 0.0
         self._not_before = 0.0
         self._paused_until = 0.0
@@ -47,6 +50,7 @@ class ProgressWatchdog:
     def on_claim(self, now: float, own: bool) -> None:
         """Record the start of a leader epoch; `own` is whether this node claimed it."""
         self._leading = own
+        self._committed_at = math.inf
         if own:
             self._last_progress_at = self._recovering_since = now
             self._unstreamed_since = None
@@ -65,6 +69,9 @@ class ProgressWatchdog:
         unstreamed = fallback and not self._expects_blocks_only
         if not unstreamed:
             self.history.on_commit(now)
+        if not fallback and now - max(self._committed_at, self._not_before, self._paused_until) > self._silence_s / 2:
+            self._busy_until = now + BUSY_FOR_S
+        self._committed_at = now
         if own:
             silence_s = self._silence_s
             is_frequent = now - self._last_progress_at < silence_s + self._grace_s
@@ -73,11 +80,6 @@ class ProgressWatchdog:
                 self._unstreamed_since = None
             elif self._unstreamed_since is None:
                 self._unstreamed_since = self._last_progress_at + self._grace_s
-            if self._leading and not self._expects_blocks_only:
-                self._longest_pause_s = max(
-                    now - max(self._last_progress_at, self._not_before, self._paused_until),
-                    self._longest_pause_s * PAUSE_DECAY,
-                )
             self._last_progress_at = now
             self._grace_s = 0.0
 
@@ -100,13 +102,12 @@ class ProgressWatchdog:
         """The time by which the leader must commit to avoid counting as stuck; None on a follower."""
         if not self._leading:
             return None
-        silence_s = self._silence_s
-        silence_s = max(silence_s, min(PAUSE_TOLERANCE_FACTOR * self._longest_pause_s, TIMEOUT_FACTOR_MAX * silence_s))
-        pause_s = silence_s + (self._block_time_s if self._expects_blocks_only else 0.0)
+        pause_s = self._silence_s + (self._block_time_s if self._expects_blocks_only else 0.0)
+        busy_s = BUSY_TIMEOUT_S if self._last_progress_at < self._busy_until else 0.0
         if self._unstreamed_since is not None:
-            return self._unstreamed_since + pause_s
+            return self._unstreamed_since + max(pause_s, busy_s)
         since = max(self._last_progress_at, self._not_before, self._paused_until)
-        return since + (pause_s + self._grace_s) * self.history.backoff
+        return since + max((pause_s + self._grace_s) * self.history.backoff, busy_s)
 
     @property
     def _expects_blocks_only(self) -> bool:

@@ -1,11 +1,7 @@
 import pytest
 
 from flashblocks.conductor.history import TRIAL_S
-from flashblocks.conductor.watchdog import (
-    PAUSE_TOLERANCE_FACTOR,
-    START_GRACE_S,
-    ProgressWatchdog,
-)
+from flashblocks.conductor.watchdog import BUSY_TIMEOUT_S, START_GRACE_S, ProgressWatchdog
 
 
 def leader_watchdog(failures: int = 0) -> ProgressWatchdog:
@@ -36,10 +32,36 @@ def test_recent_pauses_extend_timeout_temporarily() -> None:
     watchdog = leader_watchdog()
     watchdog.on_commit(100.2, own=True)
     watchdog.on_commit(100.7, own=True)
-    assert watchdog.deadline == pytest.approx(100.7 + PAUSE_TOLERANCE_FACTOR * 0.5)
+    assert watchdog.deadline == pytest.approx(100.7 + BUSY_TIMEOUT_S)
     for slot in range(1, 50):
         watchdog.on_commit(100.7 + slot * 0.2, own=True)
     assert watchdog.deadline == pytest.approx(110.5 + 0.6)
+
+
+@pytest.mark.parametrize(("late_s", "is_announced"), [(0.35, False), (0.74, True), (20.0, True)])
+def test_leader_under_load_survives_a_pause_but_not_a_hang(late_s: float, is_announced: bool) -> None:
+    watchdog = leader_watchdog()
+    watchdog.on_commit(100.0, own=True)
+    now = 100.0 + late_s
+    if is_announced:
+        watchdog.no_flashblocks = True
+        watchdog.on_keepalive(now - 0.1)
+    watchdog.on_commit(now, own=True)
+    watchdog.no_flashblocks = False
+    for slot in range(1, 11):
+        watchdog.on_commit(now + slot * 0.2, own=True)
+    assert not watchdog.is_stuck(now + 2.0 + 1.1)
+    assert watchdog.is_stuck(now + 2.0 + 1.5)
+
+
+@pytest.mark.parametrize(("interval_s", "timeout_s"), [(0.25, 0.6), (0.4, BUSY_TIMEOUT_S)])
+def test_successor_counts_late_commits_but_not_the_failover(interval_s: float, timeout_s: float) -> None:
+    watchdog = ProgressWatchdog(0.2, 2.0)
+    watchdog.on_commit(99.0 - interval_s, own=False)
+    watchdog.on_commit(99.0, own=False)
+    watchdog.on_claim(100.0, own=True)
+    watchdog.on_commit(100.5, own=True)
+    assert watchdog.deadline == pytest.approx(100.5 + timeout_s)
 
 
 def test_new_leader_gets_start_grace_period() -> None:
