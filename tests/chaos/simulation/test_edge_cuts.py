@@ -5,6 +5,7 @@ import pytest
 from flashblocks.actors.conductor.edge_watch import PROBE_METHOD
 from flashblocks.actors.conductor.peers import FOLLOWER_POLL_INTERVAL_S
 from flashblocks.chaos.simulation.components import ETH_RPC_PORT, STREAM_PORT
+from flashblocks.chaos.simulation.execution import INGRESS
 from flashblocks.chaos.simulation.observer import EDGE
 from tests.chaos.simulation.scenario import Scenario, require
 
@@ -14,7 +15,7 @@ OUTAGE_S_MAX = 2.0
 STREAM = f"/conductor:{STREAM_PORT}"
 BUILDER = f"/builder:{ETH_RPC_PORT}"
 FALLBACK_EL = f"/fallback-el:{ETH_RPC_PORT}"
-EDGE_SLOTS = ("proxy-0", "proxy-1", "ingress")
+EDGE_SLOTS = ("proxy-0", "proxy-1", INGRESS)
 
 
 def cut(s, *targets, how="silent", host=EDGE):
@@ -29,11 +30,10 @@ def cut(s, *targets, how="silent", host=EDGE):
                 link.break_now()
 
 
-def act_on_edge(s, action, names=EDGE_SLOTS):
+def act_on_edge(s, action):
     with s.clock.as_running_loop():
-        for name, slot in s.network.slots.items():
-            if name.startswith(names):
-                getattr(slot, action)()
+        for name in EDGE_SLOTS:
+            getattr(s.network.slots[name], action)()
 
 
 def status(s, group):
@@ -71,6 +71,17 @@ def test_successor_is_not_a_group_that_was_cut_off_at_the_same_time(spared):
         cut(s, *(group for group in s.groups if group != successor))
         assert_one_transfer_serves_users(s)
         assert s.leader == successor
+
+
+def test_nonce_query_does_not_wait_for_the_former_leader():
+    with Scenario() as s:
+        ingress = s.network.slots[INGRESS]
+        cut(s, s.leader)
+        s.wait(0.7)
+        with s.clock.as_running_loop():
+            query = ingress.process.spawn(ingress.component.server.call("ingress_nextNonce", ["0x" + "11" * 20, "0x0"]))
+        s.wait(OUTAGE_S_MAX - 0.7)
+        assert query.result() == "0x0"
 
 
 def test_port_of_the_fallback_el_matters_only_while_it_builds():
