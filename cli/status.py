@@ -5,6 +5,8 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
+import shutil
+import sys
 import textwrap
 import time
 from collections.abc import Callable
@@ -120,13 +122,13 @@ def run(options: argparse.Namespace) -> int:
         ]
         print_line()
         for sentence in filter(None, sentences):
-            print_line(textwrap.fill(sentence, console.width, subsequent_indent="  ", break_on_hyphens=False))
+            print_line(_wrap(sentence, console.width))
         for line in (*describe_switches(snapshot), *describe_unfinished(unfinished)):
             print_line(line)
     for line in halt or describe_unused_builder(snapshot):
         print_notice(line)
     for line in warnings:
-        print_notice(line)
+        print_notice(_wrap(line, shutil.get_terminal_size().columns) if sys.stderr.isatty() else line)
     for host in endpoints.hosts:
         if not host.alive:
             print_notice(f"host {host.address} is not responding: {', '.join(host.instances) or 'nothing runs there'}")
@@ -135,6 +137,10 @@ def run(options: argparse.Namespace) -> int:
     if blocker is not None:
         print_notice(f"the chain does not advance, because of {with_data_dir(partial(describe_blocker, blocker))}")
     return 0 if advancing and not silent else UNHEALTHY_STATUS
+
+
+def _wrap(text: str, width: int) -> str:
+    return textwrap.fill(text, width, subsequent_indent="  ", break_on_hyphens=False, break_long_words=False)
 
 
 async def _inspect(
