@@ -161,3 +161,16 @@ async def test_members_follow_each_others_clocks_over_their_links(make_group, un
     errors_s["n1"] = 300
     await until(lambda: has_offsets(0, 0, -300))
     assert [node.status()["malformed_messages"] for node in group.nodes.values()] == [0, 0, 0]
+
+
+def test_member_drops_the_wrong_reading_of_a_peer_whose_link_has_closed(make_member):
+    member = make_member(wall_time=lambda: TRUE_TIME_S, schedule_time=lambda: TRUE_TIME_S)
+    member.store(1)
+    member.start()
+    for name, time_s in (("a", TRUE_TIME_S + 300), ("c", TRUE_TIME_S)):
+        member.receive(name, "time", sent_at=member.now, wall=time_s, schedule=time_s)
+    member.tick(0.0)
+    assert member.consensus.clocks.spread_s("abc") == 300
+    member.disconnect("a")
+    member.tick(0.0)
+    assert member.consensus.clocks.spread_s("abc") == 0

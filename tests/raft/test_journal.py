@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -535,4 +536,45 @@ def test_gap_between_entries_is_damage(tmp_path):
         journal.add(b"x", index, 1)
     journal._destroy()
     with pytest.raises(JournalDamaged, match="entry 9 follows 7"):
+        open_journal(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("function", "result", "write"),
+    [
+        ("pwrite", OSError(errno.EIO, "I/O error"), lambda journal: journal.setCurrentTerm(2, "a")),
+        ("pwritev", 1, lambda journal: journal.add(b"entry", 2, 1)),
+        ("posix_fallocate", OSError(errno.ENOSPC, "full"), lambda journal: journal.add(bytes(SEGMENT_BYTES), 2, 1)),
+    ],
+    ids=["vote", "short write", "new segment"],
+)
+def test_failed_write_is_reported_and_leaves_no_entry_or_file(tmp_path, monkeypatch, function, result, write):
+    journal = filled_journal(tmp_path, entries=1)
+    journal.setCurrentTerm(1, None)
+    files = set(tmp_path.iterdir())
+    with monkeypatch.context() as patch:
+        patch.setattr(os, function, Mock(side_effect=[result]))
+        with pytest.raises(StorageError):
+            write(journal)
+    assert (journal.last_index, set(tmp_path.iterdir())) == (1, files)
+    journal._destroy()
+
+
+def test_compaction_after_a_restart_keeps_the_segments_of_the_remaining_entries(tmp_path):
+    filled_journal(tmp_path)._destroy()
+    journal = open_journal(tmp_path)
+    journal.deleteEntriesTo(2)
+    journal._destroy()
+    journal = open_journal(tmp_path)
+    assert [index for _, index, _ in journal[:]] == list(range(3, 31))
+    journal._destroy()
+
+
+def test_changed_vote_that_still_decodes_is_damage(tmp_path):
+    journal = filled_journal(tmp_path, entries=1)
+    journal.setCurrentTerm(1, "sequencer-0")
+    journal._destroy()
+    vote = tmp_path / "vote"
+    vote.write_bytes(vote.read_bytes().replace(b"sequencer-0", b"sequencer-1"))
+    with pytest.raises(JournalDamaged):
         open_journal(tmp_path)

@@ -282,3 +282,10 @@ def test_snapshot_that_is_written_anew_ends_at_the_last_applied_entry(member):
     header = store.load().header
     assert (header.previous, header.last) == tuple(member.journal[-3:-1])
     assert header.last[1] == member.library.last_applied
+
+
+@pytest.mark.parametrize(("commit", "had_applied_log"), [(3, False), (4, True)])
+def test_new_leader_knows_whether_it_had_applied_its_whole_log(member, commit, had_applied_log):
+    member.append(2, (4, 2), commit=commit)
+    member.lead()
+    assert member.consensus.had_applied_log is had_applied_log

@@ -4,8 +4,8 @@ import shutil
 
 import pytest
 
-from flashblocks.raft.journal import REJOINING_FILE, JournalDamaged, quarantine_journal
-from flashblocks.raft.membership import MemberChange, Membership, encode_change
+from flashblocks.raft.journal import REJOINING_FILE, JournalDamaged, quarantine_journal, read_sector_if_intact
+from flashblocks.raft.membership import Configuration, MemberChange, Membership, encode_change
 from flashblocks.raft.rejoin import MEMBERS_FILE, WAIT_LOG_INTERVAL_ROUNDS
 from tests.raft.scripted_member import STEP_S, address_of, entry, snapshot_up_to
 
@@ -73,6 +73,11 @@ def test_asks_its_peers_and_says_that_it_is_not_whole(wiped):
     assert wiped.receive("a", "ask_memory") == [{"type": "memory", **status("abc", (0, 1), is_whole=False)}]
     delays_s = [wiped.run_until_sent("ask_memory") for _ in range(6)]
     assert delays_s == pytest.approx([0.08, 0.08, 0.08, 0.08, 0.16, 0.32], abs=STEP_S)
+
+
+def test_repeats_its_query_to_every_peer(wiped):
+    wiped.run_until_sent("ask_memory")
+    assert [name for name, _ in wiped.take("ask_memory")] == ["a", "c"]
 
 
 def test_logs_whom_it_waits_for(wiped, caplog):
@@ -334,3 +339,57 @@ class TestIntactLog:
         wiped.send_snapshot(5, snapshot_up_to(tmp_path, 8, 2), commit=20)
         restart_damaged(wiped, "snapshot")
         assert not votes_for(wiped, (5, 20))
+
+
+class TestStoredVoters:
+    def stored(self, member):
+        return "".join(sorted(read_sector_if_intact(member.directory / MEMBERS_FILE, Configuration).voters))
+
+    def test_are_written_when_the_rejoin_ends(self, wiped):
+        tell(wiped, "ac", term=0, last=1, is_whole=False)
+        assert self.stored(wiped) == "abc"
+
+    def test_follow_a_later_change_during_a_rejoin(self, member):
+        restart_damaged(member, "log-*")
+        initial = Membership(member.settings.peers).initial_members_entry()
+        member.append(2, (1, 0), (initial, 2, 1), (encode_change(MemberChange("d", address_of("d"))), 3, 2), commit=9)
+        assert (is_rejoining(member), self.stored(member)) == (True, "abcd")
+
+    def test_follow_a_change_and_its_truncation(self, member):
+        member.restart_after_power_loss()
+        assert self.stored(member) == "abc"
+        member.append(2, (4, 2), (encode_change(MemberChange("d", address_of("d"))), 5, 2))
+        assert self.stored(member) == "abcd"
+        member.append(3, (4, 2), entry(5, 3))
+        assert self.stored(member) == "abc"
+
+
+def test_partly_refilled_log_does_not_count_as_whole_after_the_vote_is_lost_too(wiped):
+    tell(wiped, "ac")
+    wiped.append(5, (1, 0), entry(2, 4), commit=9)
+    restart_damaged(wiped, "vote")
+    tell(wiped, "ac")
+    assert is_rejoining(wiped) and not votes_for(wiped, (4, 2))
+
+
+def test_member_that_has_kept_only_its_vote_does_not_vote(member):
+    member.stop()
+    for path in member.directory.iterdir():
+        if path.name != "vote":
+            path.unlink()
+    member.start()
+    assert is_rejoining(member) and not votes_for(member, (1, 2))
+
+
+def test_term_of_the_lost_log_is_reported_after_the_snapshot_and_the_vote_are_damaged(member, tmp_path):
+    member.send_snapshot(3, snapshot_up_to(tmp_path, 8, 3))
+    restart_damaged(member, "snapshot", "vote")
+    assert member.receive("c", "ask_memory")[0]["term"] == 3
+
+
+def test_compacted_log_without_its_snapshot_is_damage(member, tmp_path):
+    member.send_snapshot(2, snapshot_up_to(tmp_path, 8, 2))
+    member.stop()
+    (member.directory / "snapshot").unlink()
+    with pytest.raises(JournalDamaged, match="there is no snapshot"):
+        member.start()

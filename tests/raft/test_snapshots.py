@@ -11,6 +11,8 @@ from flashblocks.raft.membership import MembershipOverlay
 from flashblocks.raft.snapshots import FAILED, IDLE, WRITING, WRITTEN, SnapshotStore, first_index_to_keep
 from flashblocks.replicated_state.state import read_snapshot
 from flashblocks.replicated_state.state_machine import Claim, SealWithPayload, StateMachine
+from tests.power_loss import power_loss_at_exit
+from tests.raft.scripted_member import snapshot_up_to
 
 LAST = (b"last", 9, 2)
 PREVIOUS = (b"previous", 8, 2)
@@ -177,3 +179,16 @@ def test_received_snapshot_replaces_a_written_one_unless_it_is_earlier(tmp_path)
         assert store.setTransmissionData((snapshot_at(index), True, True))
         assert len(read_snapshot(store_in(tmp_path / "receiver").load().state_bytes).sealed_blocks) == blocks
     store.close()
+
+
+def test_written_snapshot_survives_a_power_loss_and_no_earlier_one_replaces_it_after_the_restart(tmp_path):
+    machine = machine_with_blocks(0)
+    earlier = snapshot_up_to(tmp_path, LAST[1] - 1, 2)
+    with power_loss_at_exit(tmp_path):
+        write(store_in(tmp_path, machine))
+    restarted = store_in(tmp_path, machine)
+    assert restarted.load().header.last == LAST
+    restarted.setTransmissionData((earlier, True, False))
+    restarted.setTransmissionData((b"", False, True))
+    assert restarted.load().header.last == LAST
+    restarted.close()

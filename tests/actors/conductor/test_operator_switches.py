@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from flashblocks.actors.conductor.switches import MinerCall
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.wire.hexadecimal import to_int
 from tests.actors.group_under_test import Group, cluster
@@ -117,3 +118,9 @@ async def test_the_latest_throttle_reaches_every_group_even_if_its_conductor_was
         await call(third.rpc(), "miner_setMaxDASize", "0x0", "0x0")
         await first.start_conductor()
         await until(lambda: all(limits.get(each) == (0, 0) for each in deployment.groups), "the throttle is lifted")
+
+
+def test_conductors_agree_on_the_order_of_simultaneous_miner_calls() -> None:
+    calls = [MinerCall([], 1.0, "b"), MinerCall([], 2.0, "a"), MinerCall([], 2.0, "b")]
+    for position, call in enumerate(calls):
+        assert [other for other in calls if call.supersedes(other)] == calls[:position]

@@ -2,11 +2,16 @@
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock, call
 
 import pytest
 
+from flashblocks.actors.conductor.override import OverrideExecutor
+from flashblocks.conductor.actions import OverrideTransition, SelectStateAction
+from flashblocks.conductor.events import OverrideEndedEvent, OverrideStartedEvent
 from flashblocks.replicated_state.commands import EpochClaimed
 from tests.actors.group_under_test import Cluster, Group, StreamObserver, cluster
+from tests.conductor.chain_builder import NODE, ChainBuilder
 from tests.idle_clock import IdleClock
 from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
@@ -191,3 +196,26 @@ async def test_claim_by_another_leader_ends_override_immediately(world: World, t
         assert await call_once(standalone.rpc(), "conductor_leaderOverridden") is False
         assert await call_once(standalone.rpc(), "conductor_leader") is False
         await until(lambda: not standalone.is_sequencing, "the sequencer is stopped")
+
+
+@pytest.mark.parametrize(
+    ("was_active", "transition", "reported", "keeps_state"),
+    [
+        (False, OverrideTransition.STARTED, [OverrideStartedEvent()], True),
+        (True, OverrideTransition.SUSPENDED, [OverrideEndedEvent(True)], True),
+        (True, OverrideTransition.REJOINED, [OverrideEndedEvent(False)], False),
+        (True, OverrideTransition.OUTVOTED, [OverrideEndedEvent(False)], False),
+        (False, OverrideTransition.OUTVOTED, [], False),
+    ],
+)
+def test_step_is_reported_before_its_change_and_a_quorum_ends_the_standalone_state(
+    was_active, transition, reported, keeps_state
+) -> None:
+    steps = Mock()
+    standalone = Mock(state=ChainBuilder().state_machine.state, base_number=0)
+    selector = Mock(standalone=standalone, override_active=was_active, notify=steps.notify)
+    change = EpochClaimed(2, NODE)
+    OverrideExecutor(selector, steps.dispatch, Mock(), Mock()).select_state(SelectStateAction(transition, change))
+    assert steps.mock_calls == [*map(call.dispatch, reported), call.notify(change, False)]
+    assert selector.override_active is (transition is OverrideTransition.STARTED)
+    assert selector.standalone is (standalone if keeps_state else None)

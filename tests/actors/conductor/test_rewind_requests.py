@@ -36,3 +36,14 @@ async def test_rewind_needs_a_leader_a_reason_and_a_target_that_keeps_the_derive
         with pytest.raises(RpcError, match=error):
             await request
         control.rewind.assert_not_called()
+
+
+@pytest.mark.parametrize(("number", "error"), [(1, "from L1 again"), (3, "state is pruned"), (4, NOT_LEADER)])
+async def test_follower_checks_a_rewind_unless_its_log_lacks_the_target(number, error):
+    chain = ChainBuilder()
+    chain.add_blocks(3)
+    state = chain.state_machine.state
+    control = Mock(core=Mock(may_rewind=False, derived_head=(2, state.hash_at(2))))
+    check = Mock(check=AsyncMock(side_effect=RpcError(-32000, "state is pruned")))
+    with pytest.raises(RpcError, match=error):
+        await RewindRpc(Mock(replicated_state=state), control, check).check_rewind(hex(number), None)

@@ -50,5 +50,32 @@ async def test_only_the_blocks_of_an_active_override_bypass_the_quorum(command, 
     assert selector.raft.propose.called is not is_local
     changes = [type(each.args[0]) for each in selector.notify.mock_calls]
     assert changes == ([FlashblockAppended, BlockSealed] if is_local else [])
+    assert not any(each.args[1] for each in selector.notify.mock_calls), "a replayed flashblock would not be published"
     status = selector.raft_status()
     assert (status.replicated_state.epoch, status.epoch_min, status.standalone) == (5 if is_active else 1, 6, True)
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [("disk_slow", True), ("stall_s", 0.5), ("replicated_state", ChainBuilder(2).state_machine.state)],
+)
+def test_followers_status_shows_a_change_at_once(field, value):
+    selector = new_selector()
+    assert not selector.raft_status().is_raft_leader
+    setattr(selector.raft, field, value)
+    assert getattr(selector.raft_status(), field) == value
+
+
+def test_leaders_status_lists_only_the_other_voters():
+    selector = new_selector()
+    selector.raft.configure_mock(is_leader=True, node_id="a")
+    selector.raft.members.return_value = [Mock(id=name, voter=name != "c") for name in "abcd"]
+    assert [voter.node for voter in selector.raft_status().voters] == ["b", "d"]
+
+
+def test_wrong_clock_does_not_stop_an_override():
+    selector = new_selector(Rejected(RejectionReason.WRONG_CLOCK, ""))
+    selector.standalone = StandaloneStateMachine(selector.replicated_state, [], NODE)
+    selector.override_active = True
+    status = selector.raft_status()
+    assert not status.clock_wrong and not status.clocks_disagree

@@ -1,10 +1,11 @@
 """The conductor's actor sends the frames that its core asks for."""
 
 import asyncio
-from unittest.mock import Mock
+from unittest.mock import Mock, call
 
 import pytest
 
+from flashblocks.actors.component import fault_points
 from flashblocks.actors.conductor.stream import StreamOutput
 from flashblocks.conductor.actions import PublishAction
 from flashblocks.wire.frames import FlashblockFrame, LeadershipFrame, RewindFrame, SealedFrame
@@ -50,3 +51,21 @@ def test_rollup_boost_learns_once_that_the_members_protocol_has_changed():
         output.send_to_rollup_boost(head)
     sent = [each.args[0] for each in link.send.mock_calls]
     assert sent == [LeadershipFrame(4, True, 2), LeadershipFrame(4, True, 1), *heads]
+
+
+def test_new_flashblock_is_sent_between_its_fault_points_and_traced_once():
+    steps, trace, frame = Mock(), Mock(), Mock()
+    output = StreamOutput(steps, Mock(), steps.reach, Mock(), trace, Mock())
+    output.on_proposing(frame)
+    output.publish(PublishAction(frame))
+    output.send_to_rollup_boost(SealedFrame(7, bytes(32), 4))
+    assert steps.mock_calls == [
+        call.reach(fault_points.BEFORE_APPEND),
+        call.reach(fault_points.BEFORE_PUBLISH),
+        call.publish(frame),
+        call.reach(fault_points.AFTER_PUBLISH),
+        call.reach(fault_points.DURING_SEAL),
+    ]
+    output.trace_published()
+    output.trace_published()
+    assert trace.on_published.call_count == output.published_count == 1

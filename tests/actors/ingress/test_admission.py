@@ -186,3 +186,21 @@ async def test_large_transactions_use_more_rate_tokens(world: World) -> None:
     await wallet.call(SEND, signed_transfer_hex(1))
     with pytest.raises(RpcRejected, match="rate limit exceeded"):
         await wallet.call(SEND, signed_transfer_hex(2, data="0x" + "00" * 70_000, gas=1_000_000))
+
+
+@pytest.mark.parametrize("limit", [{"admissions_max": 1}, {"admissions_size_bytes_max": 150}])
+@on_virtual_clock
+async def test_transaction_counts_toward_the_admission_limits_until_its_reply(
+    world: World, limit: dict[str, int]
+) -> None:
+    (pool,) = spawn_pools(world, 1)
+    ingress = await spawn_ingress(world, [pool], **limit)
+    wallet = client_of(world, ingress)
+    pool.pause()
+    first = asyncio.create_task(client_of(world, ingress).call(SEND, signed_transfer_hex()))
+    await asyncio.sleep(0.05)
+    with pytest.raises(RpcRejected, match="the ingress is busy"):
+        await wallet.call(SEND, NEWCOMER)
+    pool.wake()
+    await first
+    assert to_bytes(await wallet.call(SEND, NEWCOMER)) in pool.component.pool

@@ -30,7 +30,7 @@ NONCE_QUERY_S = 0.5
 
 
 class Harness:
-    """A tracker with one stream, and with an execution client that stays at the genesis block."""
+    """A tracker with one stream, and with an execution client whose `head` is the genesis block."""
 
     @classmethod
     async def start(cls, world, *, is_dev_chain=False):
@@ -38,12 +38,12 @@ class Harness:
         log = structlog.get_logger()
         self.listener = Mock(get_queued=lambda tx_hash: None)
         self.read_blocks = []
-        head = {"number": "0x0", "hash": data(GENESIS), "gasLimit": "0x1", "baseFeePerGas": "0x1"}
+        self.head = {"number": "0x0", "hash": data(GENESIS), "gasLimit": "0x1", "baseFeePerGas": "0x1"}
         results = {
             "eth_chainId": "0x1",
             "eth_blockNumber": "0x0",
             "eth_getBalance": "0x9",
-            "eth_getBlockByNumber": head,
+            "eth_getBlockByNumber": self.head,
             "eth_getTransactionReceipt": None,
         }
         methods = {name: responding(result) for name, result in results.items()}
@@ -162,3 +162,51 @@ async def test_reads_that_a_rewind_overtakes_prove_no_nonce_used(world):
     with pytest.raises(RpcNoResponse, match="no sealed block"):
         await lookup
     assert await account is None
+
+
+@on_virtual_clock
+async def test_era_is_unknown_without_a_stream_that_would_announce_the_next_revert(world):
+    harness = await Harness.start(world, is_dev_chain=True)
+    await harness.publish(RewindFrame(2, 0, GENESIS, 1, "revert"), SealedFrame(1, OTHER_HASH, 2))
+    await harness.tracker.set_urls([], [])
+    assert harness.tracker.era == UNKNOWN_ERA
+
+
+@on_virtual_clock
+async def test_sealed_block_sets_the_fee_unless_the_stream_is_ahead(world):
+    harness = await Harness.start(world)
+    await harness.publish(frame_of(flashblock(1, 0, GENESIS)))
+    harness.head.update(number="0x1", hash=data(OTHER_HASH), parentHash=data(GENESIS), baseFeePerGas="0x5")
+    await asyncio.sleep(1)
+    assert harness.tracker.block_parameters == BlockParameters(1, 1, 5)
+
+
+@on_virtual_clock
+async def test_flashblock_may_arrive_before_any_execution_client_has_responded(world):
+    harness = await Harness.start(world)
+    harness.tracker.block_parameters = None
+    await harness.publish(frame_of(flashblock(1, 0, GENESIS)))
+    harness.listener.on_preconfirmed.assert_called_once()
+    assert await harness.tracker.get_block_parameters() == BlockParameters(1, 1, 1)
+
+
+@on_virtual_clock
+async def test_accounts_are_read_at_the_newest_sealed_block_that_a_revert_keeps(world):
+    harness = await Harness.start(world, is_dev_chain=True)
+    kept = on_demand(1, GENESIS)
+    target = kept.diff.block_hash
+    await harness.publish(frame_of(kept), frame_of(on_demand(2, target)))
+    await harness.publish(RewindFrame(2, 1, target, 1, "revert"), SealedFrame(2, OTHER_HASH, 2))
+    await harness.tracker.fetch_account(SENDER)
+    assert harness.read_blocks == [{"blockHash": data(target)}]
+
+
+@on_virtual_clock
+async def test_rewinds_target_and_a_later_flashblocks_parent_count_as_committed(world):
+    harness = await Harness.start(world, is_dev_chain=True)
+    target = b"\x55" * 32
+    frame = replace(frame_of(flashblock(8, 0, OTHER_HASH)), epoch=2)
+    await harness.publish(RewindFrame(2, 5, target, 1, "revert"), frame, frame)
+    position = harness.tracker.dev_chain_position()
+    assert position.is_committed(5, target) and position.is_committed(7, OTHER_HASH)
+    harness.listener.on_streamed.assert_called_once_with(2, frame.payload_id)

@@ -209,3 +209,20 @@ async def test_stream_continues_from_the_upstreams_that_replace_the_old_one(worl
     for number, upstream in enumerate(new, 7):
         await publish(upstream, *blocks(number))
     assert (live, old.peers) == (blocks(7, 8), [])
+
+
+@on_virtual_clock
+async def test_proxy_is_ready_only_while_a_connected_upstream_delivers_flashblocks(world):
+    upstream = await start_proxy(world)
+    status = world.network.slots["proxy"].component.status
+    stale_s = Settings(upstream_ws=["ws://upstream"]).stale_after_ms / 1000
+    assert not status()["ready"]
+    await publish(upstream, *blocks(7), wait_s=stale_s - DELIVERY_S)
+    assert status()["ready"]
+    await asyncio.sleep(2 * DELIVERY_S)
+    assert not status()["ready"]
+    await publish(upstream, *blocks(8), wait_s=DELIVERY_S)
+    assert status()["ready"]
+    await upstream.close()
+    await asyncio.sleep(DELIVERY_S)
+    assert not status()["ready"]
