@@ -157,6 +157,12 @@ class TestStalls:
         meter.record(STARVED_FOR_S, 0.4)
         assert meter.is_starved_alone == is_alone
 
+    @pytest.mark.parametrize(("peers_s", "shared_s"), [((0.3, 0.0), 0), ((0.3, 0.1), 0.1), ((0.9,), 0.4), ((), 0)])
+    def test_stall_is_shared_only_as_far_as_most_peers_have_it(self, peers_s, shared_s):
+        meter = meter_with(0.4, 0.4, 0.4)
+        meter.peer_stalls_s = peers_s
+        assert meter.shared_stall_s == shared_s
+
     def test_own_stall_extends_the_timeouts_and_a_peers_does_not(self, member):
         exchange(member, "a", 0.0, stall_s=0.5)
         assert (timeouts_ms(member), member.consensus.stalls.peer_stalls_s) == ((0, 300), [0.5])

@@ -8,7 +8,7 @@ import pytest
 
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cli import Selection, run_seed
-from flashblocks.chaos.simulation.cluster import SHAPES, SimulatedCluster, SimulationOptions
+from flashblocks.chaos.simulation.cluster import SHAPES, SimulatedCluster, SimulationOptions, simulate
 from flashblocks.chaos.simulation.components import RAFT_PORT
 from flashblocks.chaos.simulation.schedule import FaultPlan
 from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
@@ -94,3 +94,39 @@ def test_leader_hands_over_again_to_a_peer_that_has_recovered():
 @pytest.mark.long
 def test_stuck_leader_of_two_groups_hands_over_when_its_op_node_dies():
     assert run_seed(97_000_456, Selection()).rules == ()
+
+
+def test_leadership_does_not_spin_after_the_leader_loses_its_disk_on_an_invalid_block():
+    schedule = (
+        FaultPlan(2.5642, faults.POISON, faults.LEADER, "", 2.687, 0.4),
+        FaultPlan(2.6922, faults.BREAK_CONNECTIONS, "sequencer-4", "builder", 0.572, 0.5),
+        FaultPlan(2.7081, faults.REPLACE_DISK, faults.LEADER, faults.GROUP, 0.02, 0.3),
+    )
+    run = simulate(31_000_092, SimulationOptions(shape=SHAPES[3], schedule=schedule, small_limits=True))
+    assert run.report.violations == ()
+
+
+@pytest.mark.parametrize(
+    "of_leader", [(faults.BLOCKED_LOOP, ""), (faults.CRASH, "conductor"), (faults.CRASH, "op-node")], ids="-".join
+)
+def test_successor_whose_event_loop_has_just_blocked_gives_way_too(of_leader):
+    with Scenario(5) as s:
+        leader, followers, since = s.leader, s.followers, s.clock.now
+        for group in followers[0], followers[-1]:
+            s.inject(faults.BLOCKED_LOOP, group)
+        s.inject(of_leader[0], leader, of_leader[1])
+        s.wait(2.5)
+        assert s.longest_silence(since) < 2
+
+
+def test_leader_resumes_after_every_event_loop_was_blocked():
+    with Scenario() as s:
+        leader = s.leader
+        raft = s.conductor(leader).raft
+        term = raft.term
+        for group in *s.followers, leader:
+            s.inject(faults.BLOCKED_LOOP, group)
+            s.wait(0.3)
+        s.wait(2.0)
+        assert (raft.is_leader, raft.term) == (True, term)
+        assert s.finish() == {}
