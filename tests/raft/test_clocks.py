@@ -174,3 +174,13 @@ def test_member_drops_the_wrong_reading_of_a_peer_whose_link_has_closed(make_mem
     member.disconnect("a")
     member.tick(0.0)
     assert member.consensus.clocks.spread_s("abc") == 0
+
+
+@pytest.mark.parametrize("known", ["c", "bc", "bcde"])
+def test_every_lost_reading_is_dropped_unless_a_quorum_confirms_it(known):
+    members = Members(0, 0, 300, 0, 300)
+    members.exchange("a", known)
+    clocks = members.clocks["a"]
+    assert round(clocks.spread_s("abcde")) == 300
+    clocks.drop_wrong_readings("a", "abcde", connected="")
+    assert round(clocks.spread_s("abcde")) == 0

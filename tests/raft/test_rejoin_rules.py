@@ -393,3 +393,35 @@ def test_compacted_log_without_its_snapshot_is_damage(member, tmp_path):
     (member.directory / "snapshot").unlink()
     with pytest.raises(JournalDamaged, match="there is no snapshot"):
         member.start()
+
+
+def test_rejoin_after_a_damaged_snapshot_ends_exactly_at_the_former_end_of_the_log(member, tmp_path):
+    snapshot = snapshot_up_to(tmp_path, 8, 2)
+    member.send_snapshot(2, snapshot)
+    member.append(2, (8, 2), entry(9, 2))
+    restart_damaged(member, "snapshot")
+    member.send_snapshot(2, snapshot, commit=20)
+    assert is_rejoining(member)
+    member.append(2, (8, 2), entry(9, 2), commit=20)
+    assert not is_rejoining(member)
+
+
+def test_empty_logs_are_no_first_start_if_the_cluster_has_grown(member):
+    member.journal.add(encode_change(MemberChange("d", address_of("d"))), 5, 2)
+    restart_damaged(member, "log-*")
+    tell(member, "acd", term=0, last=1, is_whole=False)
+    assert is_rejoining(member)
+
+
+def test_intact_peers_must_intersect_the_quorums_of_the_reported_voters_too(make_member):
+    member = make_member("ab")
+    member.start()
+    member.receive("a", "memory", **status("abc"))
+    member.receive("c", "memory", **status("abc", (0, 1), is_whole=False))
+    assert not member.journal.has_stored_vote
+
+
+def test_no_log_is_known_to_be_complete_while_one_peer_runs_an_earlier_release(wiped):
+    wiped.receive("a", "memory", **status("abc"))
+    tell(wiped, "c", last=10)
+    assert not votes_for(wiped, (5, 9))
