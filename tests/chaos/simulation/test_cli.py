@@ -84,4 +84,4 @@ def test_summary_tells_safety_from_liveness(monkeypatch, capsys):
     assert (summary.failed_liveness, summary.failed_safety) == ([1], [2])
     assert "seed 1: " in capsys.readouterr().err
     assert app(["simulate", "--seeds", "1"]) == 0
-    assert "failed seeds: safety 1, liveness 1" in capsys.readouterr().out
+    assert "PASS: 1 seeds" in capsys.readouterr().out

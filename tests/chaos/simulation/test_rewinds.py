@@ -27,8 +27,7 @@ from flashblocks.chaos.simulation.wallets import (
     VANISHED_TRANSACTION,
     Wallets,
 )
-from flashblocks.conductor import core as conductor_core
-from flashblocks.conductor import transfers
+from flashblocks.conductor import transfers, watchdog
 from flashblocks.conductor.override import OverrideState
 from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.replicated_state.commands import Rewind
@@ -381,22 +380,23 @@ def test_short_block_that_upstreams_rollup_boost_continues_is_not_served_as_seal
 # The conductors
 
 
-def rewind_while_every_op_node_resets():
+def test_leadership_does_not_spin_while_no_group_can_build():
     power_loss = FaultPlan(13.0, faults.POWER_LOSS, LEADER, "", 0.3, 0.0)
     scenario = Scenario(power_loss, groups=5, **SLOW_RESETS)
     scenario.until(lambda: scenario.clock.now > 14.5)
     assert not any(scenario.slots[f"{group}/op-node"].component.head for group in scenario.cluster.groups)
     scenario.rewind(scenario.state.head_number - 2)
-    return scenario.finish()
-
-
-def test_leadership_does_not_spin_while_no_group_can_build():
-    assert rewind_while_every_op_node_resets() == set()
+    assert scenario.finish() == set()
 
 
 def test_catches_leaders_that_hand_over_to_groups_that_cannot_build_either(monkeypatch):
-    monkeypatch.setattr(transfers, "_is_better", lambda readiness, fault: True)
-    assert LEADERSHIP_SPIN in rewind_while_every_op_node_resets()
+    scenario = Scenario()
+    scenario.until(lambda: scenario.clock.now > 3.0)
+    scenario.act("kill", *(f"{group}/rollup-boost" for group in scenario.cluster.groups))
+    with monkeypatch.context() as patch:
+        patch.setattr(transfers, "_is_better", lambda readiness, fault: True)
+        scenario.wait(0.5)
+    assert LEADERSHIP_SPIN in scenario.finish()
 
 
 def test_leadership_goes_round_once_at_most_while_an_invalid_block_halts_the_chain():
@@ -441,7 +441,7 @@ def test_groups_do_not_each_reset_in_turn_after_an_l1_reorg_that_their_conductor
 
 
 def test_catches_groups_that_each_reset_in_turn(monkeypatch):
-    monkeypatch.setattr(conductor_core, "RESET_WAIT_S_MAX", conductor_core.RECOVERY_WAIT_S_MAX)
+    monkeypatch.setattr(watchdog, "BACKOFF_MAX", 1)
     assert STALLED in miss_an_l1_reorg()
 
 
