@@ -116,6 +116,15 @@ def test_failure_of_the_edge_moves_nothing(fail, recover, seconds):
         assert_undisturbed(s, 2.0)
 
 
+@pytest.mark.parametrize("component", ["conductor", "builder"])
+def test_hang_or_restart_within_the_group_is_no_cut(component):
+    with Scenario() as s:
+        group = s.leader
+        for action in ("pause", "wake", "kill", "start"):
+            s.act(action, group, component=component)
+            assert not s.until(lambda: s.conductor(group) and s.conductor(group).edge.cuts, 1.5)
+
+
 def test_edge_may_return_to_the_leader_last():
     with Scenario() as s:
         cut(s, *s.groups)
