@@ -356,3 +356,83 @@ def test_steady_state_yields_no_operation(leader: bool, active: bool, faults: tu
     control.on_active(active)
     set_faults(control, *faults)
     assert control.is_steady == (control.next_operation(0.0, "b") is None)
+
+
+def fail_starts(control: ControlState, count: int, now: float = 0.0) -> float:
+    """Fail each start as soon as its doubling backoff allows, and return the time of the last one."""
+    for attempt in range(count):
+        if attempt:
+            now += RETRY_S_FIRST * 2 ** (attempt - 1)
+            assert control.next_operation(now - 0.001, None) is None
+        assert control.next_operation(now, None) == PlannedOperation(Operation.START)
+        control.on_operation_finished(now, False)
+        set_faults(control)
+        control.on_active(False)
+    return now
+
+
+@pytest.mark.parametrize("ending", ["success", "election", "forgetting"])
+def test_failed_starts_are_counted_from_zero_again(ending) -> None:
+    control = leader(active=False)
+    now = fail_starts(control, 3)
+    if ending == "success":
+        now += RETRY_S_MAX
+        control.next_operation(now, None)
+        control.on_operation_finished(now, True)
+        control.on_active(False)
+    elif ending == "election":
+        control.on_leadership(True)
+        control.on_claimed()
+    else:
+        control.forget_failures()
+    fail_starts(control, 1, now)
+    assert not control.has_failed_to_start
+    assert control.next_operation(now + RETRY_S_FIRST, None) is not None
+
+
+def test_claim_and_a_sequencer_that_started_after_all_end_the_backoff() -> None:
+    control = leader(active=False)
+    fail_starts(control, 1)
+    control.on_claimed()
+    fail_starts(control, 1)
+    control.on_active(True)
+    assert not control.has_failed_to_start
+    control.on_active(False)
+    assert control.next_operation(0.0, None) is not None
+
+
+def test_sequencer_does_not_start_after_a_failed_claim() -> None:
+    control = leader(active=False)
+    control.on_claim_failed()
+    assert control.next_operation(0.0, None) is None
+
+
+def test_failed_transfer_does_not_delay_the_start_and_both_outdate_a_poll() -> None:
+    control = leader(Fault.DISK_SLOW, active=False)
+    before = control.operation_count
+    control.next_operation(0.0, "b")
+    control.on_operation_finished(0.0, False)
+    assert control.next_operation(0.0, None) == PlannedOperation(Operation.START)
+    assert control.operation_count == before + 2
+
+
+def test_earlier_fault_does_not_hide_one_that_stops_the_sequencer() -> None:
+    assert leader(Fault.DISK_SLOW, Fault.OTHER_FORKS).prescribe(None).operation is Operation.STOP
+
+
+def test_pause_during_a_start_leaves_only_that_leadership_to_the_operator() -> None:
+    control = leader(Fault.PAUSED, active=False)
+    control.next_operation(0.0, None)
+    control.paused = True
+    assert control.is_left_to_operator
+    control.on_operation_finished(0.0, True)
+    control.on_leadership(True)
+    assert control.is_left_to_operator and control.is_steady, "its sequencer still runs"
+    control.on_active(False)
+    assert not control.is_left_to_operator
+
+
+def test_stopped_conductor_is_unable_before_its_faults_are_updated() -> None:
+    control = leader()
+    control.stopped = True
+    assert control.readiness is Readiness.UNABLE

@@ -11,12 +11,18 @@ from flashblocks.conductor.epoch_claim import (
     STANDALONE_PRIORITY_S_MAX,
     EpochClaimer,
 )
-from flashblocks.conductor.events import RaftStatus
+from flashblocks.conductor.events import (
+    ConductorPausedEvent,
+    ConductorStoppedEvent,
+    LeadershipChangedEvent,
+    RaftStatus,
+    TickEvent,
+)
 from flashblocks.conductor.health import Readiness
 from flashblocks.conductor.outages import OutageDetector
 from flashblocks.conductor.successors import PeerReport, PeerReports, Voter
 from tests.conductor.chain_builder import NODE, ChainBuilder
-from tests.conductor.core_harness import OTHER, CoreHarness
+from tests.conductor.core_harness import OTHER, CoreHarness, rewind
 
 
 @pytest.mark.parametrize(
@@ -139,3 +145,19 @@ def test_failed_transfer_to_a_standalone_peer_is_repeated_until_the_deadline():
         harness.dispatch(events.PeerReportEvent(OTHER, harness.report(Readiness.READY, standalone=True)))
         harness.dispatch(events.TickEvent())
     assert harness.last_action(ProposeAction).command.epoch == 4
+
+
+@pytest.mark.parametrize("switch", [TickEvent, ConductorPausedEvent, ConductorStoppedEvent])
+@pytest.mark.parametrize("activity", ["none", "sequencing", "rewind"])
+def test_only_an_idle_leader_that_is_switched_off_withholds_its_claim_for_a_silent_peer(switch, activity):
+    harness = CoreHarness()
+    harness.dispatch(switch())
+    harness.peer_readiness[OTHER] = None
+    harness.op_node_active = activity == "sequencing"
+    harness.poll_op_node(active=harness.op_node_active)
+    harness.elected = True
+    harness.dispatch(LeadershipChangedEvent(True, True))
+    harness.run(0.5)
+    if activity == "rewind":
+        rewind(harness, 0)
+    assert harness.core.withholds_claim is (switch is not TickEvent and activity == "none")

@@ -14,9 +14,13 @@ from flashblocks.conductor.actions import (
     ScheduleTickAction,
     StartBuildAction,
     StartSequencerAction,
+    TransferLeadershipAction,
     ValidatePayloadAction,
 )
+from flashblocks.conductor.control_table import Operation
 from flashblocks.conductor.events import (
+    BuilderState,
+    BuilderStateEvent,
     CommitRequestedEvent,
     ConductorPausedEvent,
     EngineFailure,
@@ -25,6 +29,7 @@ from flashblocks.conductor.events import (
     FlashblockSubmittedEvent,
     GetPayloadResultEvent,
     LeadershipChangedEvent,
+    OpNodeConnectionEvent,
     ProposalResultEvent,
     RollupBoostConnectionEvent,
     RollupBoostHealthEvent,
@@ -519,3 +524,33 @@ def test_new_upstream_leader_syncs_an_engine_that_lacks_the_parent_and_builds_ag
     harness.dispatch(StartBuildResultEvent(harness.last_action(StartBuildAction), syncing))
     harness.report_op_node_status(harness.last_action(QueryOpNodeAction))
     assert StartBuildAction in harness.action_types()
+
+
+def test_late_result_for_the_open_block_does_not_end_the_transfer_that_replaced_the_start():
+    harness = Harness(is_upstream=True, leads=False)
+    harness.chain.add_flashblocks(1)
+    harness.elect()
+    harness.commit_claim()
+    build = harness.last_action(StartBuildAction)
+    harness.run(0)
+    harness.dispatch(OpNodeConnectionEvent(False))
+    assert TransferLeadershipAction in harness.action_types()
+    harness.dispatch(StartBuildResultEvent(build, EngineFailure(FailureKind.SYNCING, "syncing")))
+    assert harness.core.control.in_progress.operation is Operation.TRANSFER
+
+
+@pytest.mark.parametrize("is_abandoned", [False, True])
+def test_queued_job_for_the_open_block_does_not_begin_once_it_is_abandoned(is_abandoned):
+    harness = Harness(is_upstream=True)
+    harness.commit_stream(1)
+    harness.core.sealer.finish_open_block()
+    if is_abandoned:
+        harness.core.sealer.abandon_result()
+    harness.wait(0)
+    assert (StartBuildAction in harness.action_types()) is not is_abandoned
+
+
+def test_followers_excuse_for_206_does_not_cover_503_and_ends_with_a_healthy_status():
+    harness = Harness(is_upstream=True, leads=False)
+    harness.dispatch(BuilderStateEvent(BuilderState.IN_SYNC))
+    assert [harness.health_after(status) for status in (206, 206, 503, 200, 206)] == [200, 200, 503, 200, 206]

@@ -170,3 +170,17 @@ def test_rewind_forgets_the_failures():
     history = history_of(*[("b", NO_COMMIT)] * 5)
     history.on_rewind(NOW, "a")
     assert (history.backoff, history.is_halted, history.last_attempt("b")) == (1, False, None)
+
+
+def test_failed_transfer_to_one_peer_does_not_end_the_pause_for_another():
+    history = history_of()
+    for node in "bc":
+        history.on_transfer_failed(NOW, node)
+    assert isinstance(plan(Fault.OP_NODE_DOWN, history=history, b=Readiness.READY, c=Readiness.READY), Stay)
+
+
+def test_rewind_begins_a_leadership():
+    history = history_of()
+    history.on_rewind(NOW, "b")
+    history.on_claim(NOW + 1, "c")
+    assert history.suspected_until("a") < NOW < history.suspected_until("b")

@@ -148,3 +148,31 @@ def test_single_flashblock_leader_that_streams_nothing_is_stuck():
 )
 def test_fallback_blocks_count_as_progress(reason):
     assert stuck_after_fallback_blocks(**reason) is None
+
+
+@pytest.mark.parametrize("is_claim", [False, True], ids=["keepalive", "claim"])
+def test_unstreamed_block_keeps_the_deadline_until_a_keepalive_or_a_claim(is_claim: bool) -> None:
+    watchdog = leader_watchdog()
+    watchdog.on_head(100.0)
+    watchdog.on_commit(100.8, own=True, fallback=True)
+    assert watchdog.deadline == pytest.approx(100.6 + START_GRACE_S)
+    if is_claim:
+        watchdog.on_claim(101.0, own=True)
+    else:
+        watchdog.on_keepalive(101.0)
+    assert watchdog.deadline == pytest.approx(101.6 + START_GRACE_S * is_claim)
+
+
+def test_infrequent_unstreamed_block_is_progress_and_no_sign_of_load() -> None:
+    watchdog = leader_watchdog()
+    watchdog.on_head(100.0)
+    watchdog.on_commit(100.0, own=True)
+    watchdog.on_commit(102.0, own=True, fallback=True)
+    assert watchdog.deadline == pytest.approx(102.6)
+
+
+def test_reset_allows_a_block_time_and_the_grace_of_a_start() -> None:
+    watchdog = leader_watchdog()
+    watchdog.on_commit(100.0, own=True)
+    watchdog.on_op_node_resetting(100.0)
+    assert watchdog.deadline == pytest.approx(102.6 + START_GRACE_S)

@@ -7,7 +7,7 @@ from flashblocks.raft.leader_loss import DISK_FULL
 from flashblocks.raft.membership import MemberChange, MemberChangeRejected
 from flashblocks.raft.syncobj import FOLLOWER, LEADER, REQUEST_DENIED, SUCCESS
 from flashblocks.replicated_state.state_machine import Accepted, Claim, encode_command
-from tests.raft.scripted_member import STEP_S, address_of, entry
+from tests.raft.scripted_member import STEP_S, address_of, entry, snapshot_up_to
 
 
 def propose(member, epoch=100):
@@ -289,3 +289,16 @@ def test_new_leader_knows_whether_it_had_applied_its_whole_log(member, commit, h
     member.append(2, (4, 2), commit=commit)
     member.lead()
     assert member.consensus.had_applied_log is had_applied_log
+
+
+def test_member_change_that_a_snapshot_has_replaced_does_not_block_the_next(member, tmp_path):
+    change = MemberChange("d", address_of("d"), voter=False)
+    member.lead()
+    change_member(member, change)
+    member.send_snapshot(4, snapshot_up_to(tmp_path, 20, 4), commit=20)
+    assert "d" not in member.consensus.membership.addresses
+    member.lead()
+    member.acknowledge("a")
+    member.tick()
+    change_member(member, change)
+    assert "d" in member.consensus.membership.addresses

@@ -4,6 +4,7 @@ import pytest
 
 from flashblocks.raft.elections import LOW_PRIORITY_DELAY_S
 from flashblocks.raft.leader_loss import LOOP_BLOCKED
+from flashblocks.raft.loop_watch import LoopWatch
 
 HEADS = {"a": (7, bytes(32)), "c": None}
 
@@ -57,3 +58,14 @@ def test_follower_reports_no_head_and_declines_a_transfer(blocked):
 def test_follower_campaigns_late_because_it_may_have_the_only_complete_log(blocked):
     blocked.disconnect("a", has_died=True)
     assert blocked.run_until_sent("pre_vote") >= LOW_PRIORITY_DELAY_S
+
+
+def test_blockage_is_announced_only_with_a_successor_and_withdrawn_only_once():
+    calls = []
+    watch = LoopWatch(calls.append, calls.append)
+    for successors in ([], ["a"]):
+        watch.hand_over(0.0, successors, 1.0)
+    for _ in range(2):
+        watch.keep_alive(1.0)
+        watch.observe(0.1)
+    assert calls == [LOOP_BLOCKED, "a", None]

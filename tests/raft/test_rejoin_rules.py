@@ -425,3 +425,41 @@ def test_no_log_is_known_to_be_complete_while_one_peer_runs_an_earlier_release(w
     wiped.receive("a", "memory", **status("abc"))
     tell(wiped, "c", last=10)
     assert not votes_for(wiped, (5, 9))
+
+
+def test_entry_that_was_acknowledged_just_before_the_rejoin_could_end_is_remembered(member, tmp_path):
+    snapshot = snapshot_up_to(tmp_path, 8, 2)
+    member.send_snapshot(2, snapshot)
+    restart_damaged(member, "snapshot")
+    member.consensus.rejoin.finish_if_caught_up = lambda message: None  # the process dies before this step
+    member.send_snapshot(2, snapshot)
+    member.append(2, (8, 2), entry(9, 2))
+    restart_damaged(member, "snapshot")
+    assert (votes_for(member, (2, 8)), votes_for(member, (2, 9))) == (False, True)
+
+
+def test_configured_peers_do_not_replace_the_stored_voters_of_a_damaged_log(member):
+    member.restart_after_power_loss()
+    for name in "ac":
+        del member.settings.peers[name]
+    restart_damaged(member, "log-*")
+    member.consensus.rejoin.store_configuration()
+    member.run_until_sent("nothing", 1.0)
+    assert (is_rejoining(member), member.roles) == (True, [])
+
+
+def test_competing_change_of_the_same_version_replaces_the_stored_voters_during_a_rejoin(member):
+    member.append(2, (4, 2), (encode_change(MemberChange("d", address_of("d"))), 5, 2))
+    restart_damaged(member, "log-*")
+    initial = Membership(member.settings.peers).initial_members_entry()
+    change = encode_change(MemberChange("e", address_of("e")))
+    member.append(3, (1, 0), (initial, 2, 1), entry(3, 1), entry(4, 2), (change, 5, 3), commit=9)
+    assert read_sector_if_intact(member.directory / MEMBERS_FILE, Configuration).voters == tuple("abce")
+
+
+def test_first_start_forfeits_the_vote_in_a_higher_term_that_the_last_member_reports(make_member):
+    member = make_member("abcde")
+    member.start()
+    for names, term in (("acd", 3), ("e", 5)):
+        tell(member, names, term=term, last=1)
+        assert (member.journal.getCurrentTerm(), member.journal.getVotedForNodeId()) == (term, "b")

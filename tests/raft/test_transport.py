@@ -538,3 +538,26 @@ def test_handshake_accepts_a_member_whose_log_has_another_change(harness):
     a.transport.dropNode(B)
     assert a.transport.connected() == set()
     accepted.close()
+
+
+def test_password_that_is_rotated_out_during_a_handshake_is_rejected(harness, caplog):
+    passwords = [keys_of(b"p" * 32)]
+    a = harness.open("a", password=lambda: passwords[-1])
+    sock, _ = connect_with_handshake(harness, handshake("b", "a"))
+    with sock:
+        passwords.append(keys_of(b"q" * 32))
+        a.transport._follow_password()
+        harness.until(lambda: a.events or a.transport.rejected_connections)
+    assert not a.events and "rotated out" in caplog.text
+
+
+def test_connected_non_member_is_reported_as_connected_when_it_becomes_a_member(harness):
+    a = harness.open("a")
+    a.transport.dropNode(B)
+    a.transport._create_non_member = lambda name: SimpleNamespace(id=name)
+    sock, _ = connect_with_handshake(harness, handshake("b", "a"))
+    with sock:
+        harness.until(a.transport.connected)
+        a.events.clear()
+        a.transport.addNode(SimpleNamespace(id="b", address=harness.peers["b"]))
+    assert a.events == [("up", "b")]

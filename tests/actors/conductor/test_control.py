@@ -1,6 +1,7 @@
 """The control loop carries out the core's requests, and reports their results and Raft's changes as they are."""
 
 import asyncio
+import math
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -12,12 +13,14 @@ from flashblocks.actors.conductor.settings import Settings
 from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.conductor import actions, events
 from flashblocks.conductor.outages import OUTAGE_S_MIN
+from flashblocks.conductor.sealing_strategies import UpstreamStrategy
 from flashblocks.raft.leader_loss import NO_HEARTBEAT, QUORUM_LOST
 from flashblocks.replicated_state.commands import ChainRewound, EpochClaimed
 from flashblocks.replicated_state.standalone import StandaloneStateMachine
 from flashblocks.wire.engine import envelope_to_bytes
+from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.jsonrpc import RpcError
-from tests.conductor.chain_builder import GENESIS, NODE, ChainBuilder
+from tests.conductor.chain_builder import GENESIS, NODE, ChainBuilder, flashblock
 from tests.virtual_clock import on_virtual_clock
 
 OTHER_HASH = b"\x99" * 32
@@ -228,3 +231,65 @@ async def test_override_has_no_effect_if_the_leader_does_not_step_down(world, co
     await harness.execute(request)
     await asyncio.sleep(wait_s)
     assert harness.events == [events.StandaloneOpenedEvent(request, False)] and harness.selector.standalone is None
+
+
+@on_virtual_clock
+async def test_raft_thread_hears_of_each_step_but_only_while_the_ticker_runs(world):
+    harness = Harness()
+    harness.loop.core.configure_mock(tick_due_at=asyncio.get_running_loop().time() + 60, step_timeout_s=1.5)
+    harness.loop._diagnosis = Mock(probe_due_at=math.inf)
+    ticker = asyncio.create_task(harness.loop.run_ticker())
+    harness.loop.dispatch(events.TickEvent())
+    await asyncio.sleep(1)
+    harness.loop.dispatch(events.TickEvent())
+    ticker.cancel()
+    harness.raft.keep_alive.assert_called_once_with(1.5)
+
+
+@on_virtual_clock
+async def test_bug_in_a_tick_crashes_the_conductor(world):
+    harness = Harness()
+    harness.loop.core.configure_mock(tick_due_at=0.0, step=Mock(side_effect=ZeroDivisionError))
+    ticker = asyncio.create_task(harness.loop.run_ticker())
+    fail = harness.loop.tasks.fail = Mock()
+    await asyncio.sleep(1)
+    ticker.cancel()
+    assert isinstance(fail.call_args.args[0], ZeroDivisionError)
+
+
+@on_virtual_clock
+async def test_cancelled_stop_does_not_continue(world):
+    harness = Harness()
+    harness.op_node.stop = lambda: asyncio.sleep(1.5, True)
+    await harness.execute(actions.StopSequencerAction())
+    assert await harness.execute(actions.CancelStopSequencerAction()) == []
+
+
+@pytest.mark.parametrize("still_leads", [False, True])
+@on_virtual_clock
+async def test_announcement_of_a_transfer_is_withdrawn_if_the_leader_stays(world, still_leads):
+    harness = Harness()
+    harness.raft.configure_mock(is_leader=still_leads, transfer_leadership=AsyncMock(), members=list)
+    request = actions.TransferLeadershipAction("other", 0.5, before_claim=True)
+    assert await harness.execute(request) == [events.TransferResultEvent(request, not still_leads)]
+    assert (harness.raft.announce.call_args.args == (None,)) is still_leads
+
+
+@on_virtual_clock
+async def test_only_the_flashblocks_of_upstreams_stream_are_submitted(world):
+    harness = Harness()
+    for message in ("", "not a flashblock", encode_json(flashblock(4, 0, harness.state.head_hash))):
+        harness.loop.on_rollup_boost_json(message)
+    assert [each.frame.key for each in harness.events] == [(4, 0)]
+
+
+@on_virtual_clock
+async def test_core_learns_upstreams_execution_mode_and_engine_head(world):
+    harness = Harness()
+    harness.loop.core.sealer.strategy = UpstreamStrategy(Mock(), Mock())
+    client = harness.loop._rollup_boost = AsyncMock(is_upstream=True)
+    client.execution_mode.return_value = "dry_run"
+    client.engine_head_number.return_value = 2
+    assert events.ExecutionModeEvent("dry_run") in await harness.execute(actions.QueryRollupBoostAction())
+    request = actions.QueryEngineHeadAction()
+    assert await harness.execute(request) == [events.EngineHeadEvent(request, 2)]

@@ -79,3 +79,19 @@ def test_wrong_clock_does_not_stop_an_override():
     selector.override_active = True
     status = selector.raft_status()
     assert not status.clock_wrong and not status.clocks_disagree
+
+
+@pytest.mark.parametrize("is_adopted", [False, True])
+async def test_only_a_standalone_block_is_exempt_from_the_check_of_this_hosts_clock(is_adopted):
+    selector = new_selector()
+    if is_adopted:
+        selector.standalone = StandaloneStateMachine(selector.replicated_state, [], NODE)
+    await selector.propose(BLOCK, 1.0)
+    selector._clock.check.assert_called_once_with(BLOCK, is_adopted=is_adopted)
+
+
+def test_status_tells_a_shared_stall_from_this_hosts_own():
+    selector = new_selector()
+    selector.raft.configure_mock(stall_s=0.5, shared_stall_s=0.1, is_starved_alone=True)
+    status = selector.raft_status()
+    assert (status.stall_s, status.shared_stall_s, status.starved_alone) == (0.5, 0.1, True)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import structlog
@@ -145,3 +146,23 @@ async def test_nonces_stay_used_while_a_client_still_serves_the_rewound_blocks(
     assert ingress.component.status()["held"] == (0 if rewindable else 3), "the client's block is not taken as sealed"
     sender = data(decode_with_sender(to_bytes(raws[0])).sender)
     assert await client.call("ingress_nextNonce", sender, "0x0") == expected
+
+
+@pytest.mark.parametrize("change", ["none", "rewind", "reorg"])
+@on_virtual_clock
+async def test_block_is_not_taken_as_sealed_if_the_chain_has_changed_below_it(world: World, change: str) -> None:
+    listener = Mock()
+    tracker = ChainTracker([], [], listener, structlog.get_logger(), world.platform)
+    tracker._record_sealed(5, "fifth", [])
+    listener.reset_mock()
+
+    async def read_head() -> tuple[str, dict[str, str]]:
+        if change == "rewind":
+            tracker._on_frame(rewind(5, epoch=2))
+        return "", {"number": "0x6", "hash": "sixth", "parentHash": "other" if change == "reorg" else "fifth"}
+
+    tracker._read_committed_head = read_head
+    tracker._peers.call = AsyncMock(return_value={"parentHash": "fourth"})
+    await tracker._read_new_blocks()
+    assert listener.on_sealed.called is (change == "none")
+    assert [each.args for each in listener.on_reorg.mock_calls] == ([(4,)] if change == "reorg" else [])

@@ -10,6 +10,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, Rp
 from flashblocks.actors.rollup_boost.switches import RETRY_S, MinerSettings, RollupBoostSwitches
 from flashblocks.rollup_boost.events import EngineTarget
 from flashblocks.rollup_boost.selection import ExecutionMode
+from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
 from tests.actors.rollup_boost.boost_harness import BoostHarness, running_harness
 from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
@@ -74,3 +75,23 @@ async def test_miner_setting_is_repeated_until_the_builder_responds(world: World
         async with asyncio.timeout(3 * RETRY_S):
             await settings.run(EngineTarget.BUILDER)
     assert [each.args for each in send.mock_calls] == [("miner_setGasLimit", "0x1")] * 2
+
+
+@on_virtual_clock
+async def test_miner_setting_is_not_repeated_without_a_pause(world: World) -> None:
+    send = AsyncMock(side_effect=[RpcNoResponse("refused"), True])
+    clients = {EngineTarget.FALLBACK_EL: Mock(), EngineTarget.BUILDER: Mock(rpc=Mock(call=send))}
+    settings = MinerSettings(SwitchStore(RollupBoostSwitches, "", "rollup-boost", Mock()), clients, Mock())
+    await settings.set("miner_setMaxDASize", ["0x0", "0x1"], AsyncMock())
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(settings.run(EngineTarget.BUILDER), RETRY_S / 2)
+    assert (send.call_count, settings.describe()) == (1, {"miner_setMaxDASize": ["0x0", "0x1"]})
+
+
+@on_virtual_clock
+async def test_unknown_execution_mode_is_rejected_and_changes_nothing(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, platform=world.platform, scripted=True) as harness:
+        await harness.boost._set_mode({"execution_mode": "dry_run"})
+        with pytest.raises(RpcError) as raised:
+            await harness.boost._set_mode("off")
+        assert (raised.value.code, harness.boost.core.mode) == (INVALID_PARAMS, ExecutionMode.DRY_RUN)

@@ -1,9 +1,11 @@
 """Each kind of frame from the conductor takes effect at rollup-boost."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
+from flashblocks.rollup_boost.events import RewindEvent
 from flashblocks.rollup_boost.get_payload import COMMIT_WAIT_S_MAX
 from flashblocks.wire.frames import LeadershipFrame, RejectedFrame, RewindFrame, SealedFrame, frame_for_protocol
 from tests.actors.rollup_boost.boost_harness import SimulatedSubscriber, running_harness
@@ -78,3 +80,14 @@ async def test_every_direct_subscriber_gets_a_flashblock_only_after_its_commit(w
         await asyncio.sleep(0.1)
         assert [each.index for each in second] == [0]
         assert harness.streamed == second
+
+
+@pytest.mark.parametrize("rewindable", [False, True])
+@on_virtual_clock
+async def test_rewind_empties_the_pools_only_on_a_development_chain(world, tmp_path, rewindable):
+    async with running_harness(tmp_path, platform=world.platform, scripted=True, rewindable=rewindable) as harness:
+        await until(lambda: harness.boost.core.leading, "it leads")
+        dispatch = harness.boost.dispatch = Mock(wraps=harness.boost.dispatch)
+        harness.conductor.link.send(RewindFrame(2, 0, b"\1" * 32, 1, "why"))
+        await asyncio.sleep(0.1)
+        dispatch.assert_any_call(RewindEvent(2, 0, 1, b"\1" * 32 if rewindable else b""))

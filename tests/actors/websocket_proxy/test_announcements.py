@@ -28,10 +28,10 @@ def blocks(*numbers, epoch=1):
     return [flashblock_frame(number, index, epoch=epoch) for number in numbers for index in range(last_index + 1)]
 
 
-async def start_proxy(world):
+async def start_proxy(world, **options):
     """Start a proxy on the virtual clock, and return its upstream, which replays nothing."""
     upstream = await world.start(world.platform.frame_server("127.0.0.1", 0))
-    settings = Settings(port=PUBLIC_PORT, upstream_ws=[f"ws://127.0.0.1:{upstream.port}"])
+    settings = Settings(port=PUBLIC_PORT, upstream_ws=[f"ws://127.0.0.1:{upstream.port}"], **options)
 
     def create(platform):
         return WebsocketProxy(settings, structlog.get_logger(), platform, partial(Subscribers, running_process()))
@@ -226,3 +226,38 @@ async def test_proxy_is_ready_only_while_a_connected_upstream_delivers_flashbloc
     await upstream.close()
     await asyncio.sleep(DELIVERY_S)
     assert not status()["ready"]
+
+
+@on_virtual_clock
+async def test_history_of_the_chain_before_a_restart_is_no_longer_fetched(world):
+    upstream = await start_proxy(world, history_wait_ms=60_000, resume_wait_ms=60_000)
+    await publish(upstream, *blocks(100, epoch=9))
+    live, _ = upstream.peers
+    for number in range(1, 6):
+        await publish(upstream, *blocks(number), wait_s=2)
+    assert upstream.peers == [live]
+
+
+@on_virtual_clock
+async def test_change_of_addresses_keeps_the_links_that_stay_and_closes_the_others(world):
+    servers = [
+        await start_proxy(world),
+        *[await world.start(world.platform.frame_server("127.0.0.1", 0)) for _ in range(2)],
+    ]
+    urls = [f"ws://127.0.0.1:{each.port}" for each in servers]
+    slot = world.network.slots["proxy"]
+    peers = []
+    for count in (3, 2):
+        slot.process.spawn(slot.component.update_addresses(Settings(upstream_ws=urls[:count])))
+        await asyncio.sleep(1)
+        peers.append([peer for each in servers for peer in each.peers])
+    assert len(peers[0]) == 3 and peers[1] == peers[0][:2]
+
+
+@on_virtual_clock
+async def test_subscriber_whose_position_may_be_on_a_discarded_branch_is_not_kept_waiting(world):
+    upstream = await start_proxy(world, resume_wait_ms=60_000)
+    await publish(upstream, *blocks(7, 8, 9), REWIND, *blocks(8, epoch=2))
+    received = await subscribe(world, (9, 2))
+    await publish(upstream, flashblock_frame(9, 0, epoch=2))
+    assert received[-1] == flashblock_frame(9, 0, epoch=2)

@@ -72,3 +72,10 @@ async def test_mistyped_parameters_are_rejected_and_unrelated_ones_are_not():
         for query in unrelated:
             async with connect(f"{cluster.url}?{query}") as client:
                 assert client.response.status_code == 101
+
+
+async def test_faults_are_forbidden_by_default_on_a_public_address(monkeypatch):
+    monkeypatch.setattr("flashblocks.actors.websocket_proxy.subscribers.is_loopback", lambda host: False)
+    async with ProxyHarness() as cluster:
+        with pytest.raises(InvalidStatus, match="403"):
+            await connect(f"{cluster.url}?faults=gaps")
