@@ -2,7 +2,8 @@
 
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock, call
+from unittest import mock
+from unittest.mock import Mock
 
 import pytest
 
@@ -216,6 +217,6 @@ def test_step_is_reported_before_its_change_and_a_quorum_ends_the_standalone_sta
     selector = Mock(standalone=standalone, override_active=was_active, notify=steps.notify)
     change = EpochClaimed(2, NODE)
     OverrideExecutor(selector, steps.dispatch, Mock(), Mock()).select_state(SelectStateAction(transition, change))
-    assert steps.mock_calls == [*map(call.dispatch, reported), call.notify(change, False)]
+    assert steps.mock_calls == [*map(mock.call.dispatch, reported), mock.call.notify(change, False)]
     assert selector.override_active is (transition is OverrideTransition.STARTED)
     assert selector.standalone is (standalone if keeps_state else None)

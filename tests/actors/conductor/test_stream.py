@@ -1,7 +1,8 @@
 """The conductor's actor sends the frames that its core asks for."""
 
 import asyncio
-from unittest.mock import Mock, call
+from unittest import mock
+from unittest.mock import Mock
 
 import pytest
 
@@ -60,11 +61,11 @@ def test_new_flashblock_is_sent_between_its_fault_points_and_traced_once():
     output.publish(PublishAction(frame))
     output.send_to_rollup_boost(SealedFrame(7, bytes(32), 4))
     assert steps.mock_calls == [
-        call.reach(fault_points.BEFORE_APPEND),
-        call.reach(fault_points.BEFORE_PUBLISH),
-        call.publish(frame),
-        call.reach(fault_points.AFTER_PUBLISH),
-        call.reach(fault_points.DURING_SEAL),
+        mock.call.reach(fault_points.BEFORE_APPEND),
+        mock.call.reach(fault_points.BEFORE_PUBLISH),
+        mock.call.publish(frame),
+        mock.call.reach(fault_points.AFTER_PUBLISH),
+        mock.call.reach(fault_points.DURING_SEAL),
     ]
     output.trace_published()
     output.trace_published()
