@@ -117,6 +117,7 @@ class RollupBoostCore:
             case events.MalformedMessageEvent():
                 context.record_violation(self.blocks.current_block, "garbage", event.detail)
             case events.BuilderBusyEvent():
+                context.builder_silent_at_s = None
                 current = self.blocks.current_block
                 record_heartbeat(context, current, 0 if current is None else len(current.entries), from_producer=True)
             case events.ApplyResultEvent():
@@ -218,6 +219,7 @@ class RollupBoostCore:
         context = self.context
         context.count("messages_processed")
         context.builder_last_seen_s = context.now
+        context.builder_silent_at_s = None
         # The id of a superseded build is an alias of the committed block, but its flashblocks are not that block's.
         block = self.blocks.get(frame.payload_id) or self.blocks.find(frame.payload_id)
         if block is None:
@@ -366,6 +368,7 @@ class RollupBoostCore:
             wake += [client_sync.apply_next(context, target, block, parents) for target in TARGETS]
             wake.append(fallback_building.request_if_due(context, block))
         wake.append(self._get_payload.respond_to_ready())
+        wake.append(fallback_building.report_silent_builder(context))
         wake.append(context.builder.expire_violation(context.now))
         current = self.blocks.current_block
         stream_idle = current is not None and (current.is_silent or is_slow_flashblock_pending(context, current))

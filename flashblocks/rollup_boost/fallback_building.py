@@ -15,6 +15,8 @@ from flashblocks.rollup_boost.events import FallbackBuildResultEvent
 from flashblocks.rollup_boost.slow_flashblocks import record_heartbeat
 
 BUILDER_TIMEOUT_INTERVALS = 3  # flashblock intervals by which a connected builder without violations may be late
+SILENCE_GRACE_S = 0.8
+"""How much later such a builder is reported. One on a busy machine returns sooner, and so costs no leadership."""
 BUILD_CUTOFF_S = (
     0.110  # no build starts closer than this to the block's timestamp; matches the builder's default offset
 )
@@ -32,9 +34,26 @@ def request_if_due(context: CoreContext, block: BlockState) -> float | None:
         return at_s
     if block.out_of_order:
         context.record_violation(block, "missing_flashblock", f"index {len(block.entries)} was never received")
+    if context.builder_silent_at_s is None and not _is_builder_unavailable(context, block):
+        timeout_s = BUILDER_TIMEOUT_INTERVALS * context.config.flashblock_time_s
+        # The silence may have begun near the end of the previous block, but no flashblock was due in an idle time.
+        late_since_s = max(context.builder_last_seen_s + timeout_s, block.opened_s)
+        context.builder_silent_at_s = late_since_s + SILENCE_GRACE_S
     block.fallback_requested_index = len(block.entries)
     context.actions.append(BuildFallbackFlashblockAction(block.payload_id, len(block.entries)))
     return None
+
+
+def report_silent_builder(context: CoreContext) -> float | None:
+    """Record a violation once a replaced builder has stayed silent. Return the next wake-up time, or None."""
+    block = context.blocks.current_block
+    if block is None or not context.leading:
+        context.builder_silent_at_s = None
+    elif context.builder_silent_at_s is not None and context.now >= context.builder_silent_at_s:
+        context.builder_silent_at_s = None
+        if not block.distrust_reason:
+            context.record_violation(block, "silent", "no flashblock for this payload")
+    return context.builder_silent_at_s
 
 
 def next_build_time_s(context: CoreContext, block: BlockState) -> float | None:

@@ -17,6 +17,7 @@ from flashblocks.rollup_boost.config import CoreConfig
 from flashblocks.rollup_boost.events import (
     ApplyStatus,
     BlockSealedEvent,
+    BuilderBusyEvent,
     ClientConnectionEvent,
     ClientPayloadsEvent,
     EngineCallFinishedEvent,
@@ -129,6 +130,22 @@ def test_fallback_replaces_hung_builder_after_timeout(harness: CoreHarness) -> N
     deliver_fallback_flashblock(harness, 2)
     assert requested_indices(harness.dispatch(TickEvent(), after=INTERVAL_S)) == [3]
     assert harness.core.health.status == 200, "being late is not a violation"
+
+
+@pytest.mark.parametrize(("news", "status"), [("none", 206), ("flashblock", 200), ("busy", 200), ("deposed", 200)])
+def test_builder_that_stays_silent_is_reported_within_the_block(harness: CoreHarness, news, status) -> None:
+    start_block(harness)
+    harness.receive_validate_commit(0, 1)
+    harness.dispatch(TickEvent(), after=SILENCE_S + 0.01)
+    deliver_fallback_flashblock(harness, 2)
+    harness.dispatch(TickEvent(), after=0.78)
+    assert harness.core.health.status == 200
+    if news == "flashblock":
+        harness.receive(2)
+    elif news != "none":
+        harness.dispatch(BuilderBusyEvent() if news == "busy" else LeadershipEvent(2, False))
+    harness.dispatch(TickEvent(), after=0.02)
+    assert harness.core.health.status == status
 
 
 def test_recovered_builder_takes_over_from_fallback(harness: CoreHarness) -> None:
