@@ -20,6 +20,7 @@ from flashblocks.chaos.history import (
 )
 from flashblocks.chaos.simulation.network import Network
 from flashblocks.chaos.simulation.observer import to_seen_event
+from flashblocks.conductor.override import OverrideState
 from flashblocks.conductor.proposals import appended_frame
 from flashblocks.conductor.publishing import frames_from
 from flashblocks.replicated_state.commands import (
@@ -60,6 +61,7 @@ class CommitLog:
         self._commits: dict[tuple[int, int, int | None], Commit] = {}  # by epoch, number and index
         self._flashblocks: dict[tuple[int, int], tuple[str, ...]] = {}  # the newest at each position
         self._received: dict[object, int] = {}  # the newest rewind's epoch, by process
+        self._rejoin_epochs: set[int] = set()
 
     def watch_conductor(self, conductor: Any) -> None:
         """Record what a new conductor process commits, also without a quorum."""
@@ -96,6 +98,9 @@ class CommitLog:
     def _record(self, change: StateChange) -> None:
         if isinstance(change, ChainRewound) and all(change.epoch != each.epoch for each in self.rewinds):
             self.rewinds.append(Commit(self._network.clock.now, change.epoch, change.number, ()))
+            proposer = self._network.slots[f"{change.node}/conductor"].component
+            if proposer is not None and proposer.control.core.override.state is OverrideState.REJOINING:
+                self._rejoin_epochs.add(change.epoch)
         elif isinstance(change, BlockSealed):
             self._record_seal(change.epoch, change.number, change.block_hash)
         elif isinstance(change, FlashblockAppended):
@@ -124,6 +129,14 @@ class CommitLog:
         for commit in self._commits.values():
             block = self._blocks.get(commit.block_hash)
             yield commit if block is None else commit._replace(transactions=block.transactions)
+
+    def repeated_transactions(self, commit: Commit) -> set[str]:
+        """Return those that the block had before the last rewind, if that only made room for an override's blocks."""
+        epoch = max((each.epoch for each in self.rewinds if each.epoch <= commit.epoch), default=0)
+        if epoch not in self._rejoin_epochs:
+            return set()
+        earlier = (each for each in self.commits() if each.number == commit.number and each.epoch < epoch)
+        return {tx_hash for each in earlier for tx_hash in each.transactions}
 
     def is_kept(self, commit: Commit, rewind_epoch: int) -> bool:
         """Return whether a commit has outlived the rewinds up to this epoch."""

@@ -176,8 +176,9 @@ class Wallets:
         mined: dict[str, str] = {}
         for commit in self._commit_log.commits():
             rewound_at = self._commit_log.last_rewind_at(commit.epoch)
+            repeated = self._commit_log.repeated_transactions(commit)
             for sent in filter(None, map(self._sent.get, commit.transactions)):
-                if sent.last_queued_at(commit.at) < rewound_at:
+                if sent.last_queued_at(commit.at) < rewound_at and sent.hash not in repeated:
                     text = f"is in block {commit.number}, although the rewind at {rewound_at:.3f} s dropped it"
                     mined.setdefault(sent.hash, f"{sent.description} {text}")
         return (Violation(DROPPED_TRANSACTION_MINED, text) for text in mined.values())
