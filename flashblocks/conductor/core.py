@@ -255,9 +255,10 @@ class ConductorCore:
             case events.ConductorResumedEvent(active):
                 if active is not None:
                     control.on_active(active)
+                if control.paused or control.stopped:
+                    self.watchdog.restart(self.context.now)
                 control.paused = False
                 control.stopped = False
-                self.watchdog.restart_recovery(self.context.now)
             case events.ConductorStoppedEvent():
                 control.stopped = True
             case events.RewindRequestedEvent():

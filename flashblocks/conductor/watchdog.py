@@ -52,9 +52,13 @@ class ProgressWatchdog:
         self._leading = own
         self._committed_at = math.inf
         if own:
-            self._last_progress_at = self._recovering_since = now
-            self._unstreamed_since = None
-            self._grace_s = START_GRACE_S
+            self.restart(now)
+
+    def restart(self, now: float) -> None:
+        """Give this leader the deadlines of a new one."""
+        self._last_progress_at = self._recovering_since = now
+        self._unstreamed_since = None
+        self._grace_s = START_GRACE_S
 
     def restart_recovery(self, now: float) -> None:
         """Record that this leader could not have begun a block before now."""

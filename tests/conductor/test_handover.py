@@ -137,6 +137,16 @@ def test_leader_that_was_paused_after_its_start_stays():
     assert TransferLeadershipAction in harness.action_types()
 
 
+def test_resumed_leader_gets_the_time_to_start():
+    harness = leader()
+    harness.dispatch(events.ConductorPausedEvent())
+    harness.op_node_active = False
+    harness.run(6.0)
+    harness.dispatch(events.ConductorResumedEvent(False))
+    assert StartSequencerAction in harness.action_types()
+    assert transfer_after_s(harness) == 1.15
+
+
 def test_paused_conductor_passes_on_leadership_that_it_receives():
     harness = CoreHarness(paused=True)
     harness.elect()
