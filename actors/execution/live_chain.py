@@ -50,6 +50,7 @@ T = TypeVar("T")
 BAD_BLOCKS_KEPT = 10
 MAINTENANCE_INTERVAL_S = 1.0
 EXECUTION_BUCKETS_S = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5)
+EARLY_TRANSACTIONS_MAX = 16_384  # further ones are dropped at the new era, and wait until the ingress resends them
 
 
 class ChainCallbacks(NamedTuple):
@@ -116,6 +117,7 @@ class LiveChain:
         self.store_error: str | None = None
         self.is_dev_chain = is_dev_chain
         self.era = -1  # the rewind count of the newest payload, or -1 before the first
+        self._early_eras: dict[bytes, int] = {}  # of the transactions that were forwarded before their era began here
         self._rewound_tips: set[tuple[bytes, int]] = set()
         """The payload id and last index of each followed block, if the latest head change removed blocks."""
         self._stagger = ExecutionStagger(group, LONG_RUNNING_GAS_MIN)
@@ -279,16 +281,19 @@ class LiveChain:
         return followed.flashblock(flashblock.index) == flashblock
 
     def enter_era(self, era: int) -> None:
-        """Record the current era (rewind count). On a development chain, a new era empties the pools."""
+        """Record the current era (rewind count). On a development chain, a new era drops older transactions."""
         before = self.era
         self.era = era
         if self.is_dev_chain and before not in (-1, era):
-            self.drop_by_operator([tx.hash for tx in self.pending_transactions()])
+            early, self._early_eras = self._early_eras, {}
+            self.drop_by_operator([tx.hash for tx in self.pending_transactions() if early.get(tx.hash) != era])
 
-    def accepts_era(self, era: int) -> bool:
+    def accepts_era(self, tx_hash: bytes, era: int) -> bool:
         """Return whether the pool takes a transaction that was forwarded in this era. The first one dates the pool."""
         if self.is_dev_chain and self.era == -1:
             self.era = era
+        if self.is_dev_chain and is_earlier_era(self.era, era) and len(self._early_eras) < EARLY_TRANSACTIONS_MAX:
+            self._early_eras[tx_hash] = era
         return not (self.is_dev_chain and is_earlier_era(era, self.era))
 
     async def restore_state(self, block_hash: bytes) -> None:

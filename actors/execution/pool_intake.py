@@ -31,7 +31,7 @@ class PoolIntake:
             only propose. A client that validates their proposals recovers every sender itself.
         fetch_accounts: Fetches the senders' accounts on a forked chain.
         clock: Returns the arrival time of a transaction, in Unix seconds.
-        accepts_era: Returns whether no rewind has dropped the transactions of an era.
+        accepts_era: Returns whether no rewind has dropped a transaction, given its hash and era.
     """
 
     def __init__(
@@ -43,7 +43,7 @@ class PoolIntake:
         trust_senders: bool,
         fetch_accounts: Callable[[Sequence[Transaction]], Awaitable[None]] = skip_account_fetch,
         clock: Callable[[], float] = time.time,
-        accepts_era: Callable[[int], bool] = lambda era: True,
+        accepts_era: Callable[[bytes, int], bool] = lambda tx_hash, era: True,
     ) -> None:
         self._accepts_era = accepts_era
         self._clock = clock
@@ -112,7 +112,7 @@ class PoolIntake:
 
     def _add(self, tx: Transaction, era: int) -> str | None:
         """Add the transaction to the pool. Return the rejection reason, or None if it was accepted."""
-        if not self._accepts_era(era):
+        if not self._accepts_era(tx.hash, era):
             return EARLIER_ERA_MESSAGE
         try:
             self._pool.add(tx, self._clock())

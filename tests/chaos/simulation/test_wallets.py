@@ -16,6 +16,10 @@ from flashblocks.chaos.simulation.wallets import (
     NONCE_SKIPPED,
     VANISHED_TRANSACTION,
 )
+from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.block.genesis import DEFAULT_CHAIN_ID
+from flashblocks.execution.pool.validation import decode_for_pool
+from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.keccak import keccak256
@@ -129,3 +133,16 @@ def test_revert_may_queue_again_only_what_was_waiting_at_its_snapshot():
         sealed_early = next(iter(wallets._sent))
         log._commits[0, 0, 0] = Commit(cluster.clock.now, log.rewinds[-1].epoch, 9, (sealed_early,))
         assert [each.rule for each in wallets._dropped_transactions_mined()] == [DROPPED_TRANSACTION_MINED]
+
+
+def test_pool_that_learns_of_a_rewind_late_keeps_what_was_sent_after_it():
+    with closing(cluster_with(rewindable=True)) as cluster, cluster.clock.as_running_loop():
+        cluster.clock.run(0.8)
+        live = cluster.network.slots["sequencer-1/fallback-el"].component.client.live
+        era = live.era
+        for account, sent_in in zip(TEST_ACCOUNTS[5:7], (era, era + 1), strict=True):
+            raw = sign_transaction(account.private_key, chain_id=DEFAULT_CHAIN_ID, nonce=0, to=account.address)
+            assert live.accepts_era(keccak256(raw), sent_in)
+            live.pool.add(decode_for_pool(raw, len(raw)), 0.0)
+        live.enter_era(era + 1)
+        assert [tx.hash for tx in live.pending_transactions()] == [keccak256(raw)]
