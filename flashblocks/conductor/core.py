@@ -343,6 +343,7 @@ class ConductorCore:
         self._epoch_claimer.on_leadership(leading, after_outage=after_outage)
         if leading:
             self.context.peers.on_elected(self.context.now, after_outage=after_outage)
+            self.history.on_elected(self.context.now, self.context.node)
             self.watchdog.restart_recovery(self.context.now)
         if self.context.raft_status.overridden:
             # The override takes precedence; an epoch is still claimed, so that a quorum commits the standalone blocks.
@@ -364,8 +365,8 @@ class ConductorCore:
         moved = event.ok or not self.context.raft_status.is_raft_leader
         if not moved:
             self.router.send_full_state()  # this node still leads, but submissions were rejected during the attempt
-            if event.request.target is not None:
-                self.history.on_transfer_failed(self.context.now, event.request.target)
+        if (target := event.request.target) is not None:
+            (self.history.on_elected if moved else self.history.on_transfer_failed)(self.context.now, target)
         self._operations.on_transfer_result(event, moved=moved)
 
     # Op-node

@@ -47,11 +47,22 @@ class LeadershipHistory:
         self._silence_s = silence_s
         self._attempts: deque[Attempt] = deque(maxlen=ATTEMPTS_KEPT)  # newest first
         self._leader: str | None = None
-        self._claimed_at = 0.0
+        self._claimed_at = math.inf
         self._committed_at: float | None = None
 
+    def on_elected(self, now: float, node: str) -> None:
+        """Record an election that this node knows of. Its winner may pass leadership on without a claim."""
+        if node != self._leader:
+            self._begin(now, node)
+
     def on_claim(self, now: float, node: str) -> None:
-        """Record that a node has claimed an epoch, which ends the leadership before it."""
+        """Record that a node has claimed an epoch."""
+        if node != self._leader or self._claimed_at < math.inf:
+            self._begin(now, node)
+        self._claimed_at = now
+        self._committed_at = None
+
+    def _begin(self, now: float, node: str) -> None:
         if self._leader is not None:
             if self._committed_at is None:
                 outcome = Outcome.NO_COMMIT
@@ -59,7 +70,7 @@ class LeadershipHistory:
                 outcome = Outcome.STALLED if now - self._committed_at >= self._silence_s else Outcome.SERVED
             self._attempts.appendleft(Attempt(self._leader, outcome, now, self._is_stable))
         self._leader = node
-        self._claimed_at = now
+        self._claimed_at = math.inf
         self._committed_at = None
 
     def on_rewind(self, now: float, node: str) -> None:

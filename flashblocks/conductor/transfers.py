@@ -11,7 +11,7 @@ import msgspec
 
 from flashblocks.conductor.faults import FAULT_TABLE, Evidence, Fault, Faults
 from flashblocks.conductor.health import Readiness
-from flashblocks.conductor.history import LeadershipHistory, Outcome
+from flashblocks.conductor.history import TRIAL_S, LeadershipHistory, Outcome
 from flashblocks.conductor.successors import Successor
 
 STALLS_MAX: Final = 30
@@ -103,4 +103,8 @@ def _eligible_at(peer: Successor, fault: Fault, history: LeadershipHistory) -> f
     if not _is_better(Readiness.UNKNOWN, fault):  # this leader still serves users, and so has something to lose
         return history.suspected_until(peer.node)
     last = history.last_attempt(peer.node)
-    return last.ended_at + TRANSFER_RETRY_S if last is not None and last.outcome is Outcome.NOT_ELECTED else -math.inf
+    if last is None or last.outcome is Outcome.SERVED:
+        return -math.inf
+    if peer.readiness is Readiness.UNKNOWN:  # nothing shows that it has recovered
+        return last.ended_at + TRIAL_S
+    return last.ended_at + (TRANSFER_RETRY_S if last.outcome is Outcome.NOT_ELECTED else 0.0)

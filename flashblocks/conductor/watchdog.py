@@ -33,7 +33,7 @@ class ProgressWatchdog:
 
     def __init__(self, slot_s: float, block_time_s: float) -> None:
         self._silence_s = MISSED_SLOTS_MAX * slot_s
-        self.history = LeadershipHistory(self._silence_s)
+        self.history = LeadershipHistory(self._silence_s - slot_s)  # a follower sees the last commit a little later
         self._block_time_s = block_time_s
         self._leading = False
         self._recovering_since = 0.0

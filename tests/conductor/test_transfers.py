@@ -117,6 +117,21 @@ def test_peer_that_has_just_failed_is_the_last_resort(failure):
     assert plan(Fault.BUILDER_DOWN, history=history, after_s=5, b=Readiness.READY, c=Readiness.READY).target == "b"
 
 
+def test_peer_that_does_not_report_and_has_passed_leadership_back_is_skipped():
+    history = history_of()
+    for node in "ba":
+        history.on_elected(NOW, node)
+    assert plan(Fault.PAUSED, history=history, b=Readiness.UNKNOWN) == Stay(StayReason.PEERS_FAILED, NOW + 5)
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_election_and_claim_begin_one_leadership(order):
+    history = history_of()
+    for record in (history.on_elected, history.on_claim)[::order]:
+        record(NOW, "b")
+    assert history.last_attempt("b") is None
+
+
 def test_peers_that_have_all_failed_take_turns():
     history = history_of(("c", STALLED), ("b", STALLED))
     assert plan(Fault.NO_PROGRESS, history=history, b=Readiness.READY, c=Readiness.READY).target == "c"

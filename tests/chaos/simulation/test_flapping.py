@@ -4,12 +4,12 @@ import math
 
 import pytest
 
-from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.conductor import faults as fault_table
 from flashblocks.conductor import history, transfers, watchdog
 from flashblocks.conductor.faults import FAULT_TABLE, Fault
 from flashblocks.conductor.history import LeadershipHistory
 from flashblocks.conductor.successors import PeerReports
+from flashblocks.raft.syncobj import SUCCESS
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from tests.chaos.simulation.scenario import Scenario
 
@@ -62,16 +62,24 @@ def only_peer_with_a_builder_cannot_start():
         return elections_in(s, 4.9)
 
 
-def leader_recovers_beside_a_peer_that_declines():
+def leader_recovers_while_its_transfers_fail():
     with Scenario(2) as s:
-        s.inject(faults.BLOCKED_LOOP, *s.followers)
-        s.wait(1.5)
+        s.conductor(s.leader).raft._consensus.library.transfer_leadership = lambda _, done: done(None, SUCCESS)
         since = s.clock.now
         s.act("pause", s.leader, component="rollup-boost")
         s.wait(1.0)
         s.act("wake", s.leader, component="rollup-boost")
         s.wait(4.0)
         return s.longest_silence(since)
+
+
+def no_peer_reports_its_fault():
+    with Scenario() as s:
+        for group in s.groups:
+            del s.conductor(group).server.methods["flashblocks_readiness"]
+        s.wait(1.1)
+        s.act("kill", *s.groups, component="op-node")
+        return elections_in(s, 2.0)
 
 
 def no_group_can_start():
@@ -124,7 +132,8 @@ RULES = {
         2,
         (LeadershipHistory, "suspected_until", lambda *_: -math.inf),
     ),
-    "failed peer: pause": (leader_recovers_beside_a_peer_that_declines, 2, (transfers, "TRANSFER_RETRY_S", 0.0)),
+    "failed peer: pause": (leader_recovers_while_its_transfers_fail, 2, (transfers, "TRANSFER_RETRY_S", 0.0)),
+    "failed peer: no report": (no_peer_reports_its_fault, 4, (transfers, "TRIAL_S", 0.0)),
     "backoff: deadlines": (no_group_can_start, 2, (history, "BACKOFF_MAX", 1)),
     "backoff: failed starts": (no_group_can_start, 2, (LeadershipHistory, "is_halted", False)),
     "shared stall": (all_hosts_are_starved, 0, (transfers, "STALLS_MAX", 0)),
