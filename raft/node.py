@@ -262,6 +262,11 @@ class RaftNode:
         return self._running and self._consensus is not None and self._consensus.role() == syncobj.LEADER
 
     @property
+    def is_transferring(self) -> bool:
+        """Whether a leadership transfer that this node began has yet to succeed or time out."""
+        return self._transferring
+
+    @property
     def had_applied_log(self) -> bool:
         """Whether this node had applied every entry of its log when it was last elected."""
         return self._consensus is not None and self._consensus.had_applied_log

@@ -38,6 +38,8 @@ class OverrideExecutor:
 
     async def open_standalone(self, request: OpenStandaloneAction) -> None:
         """Create the standalone state, unless it exists or the cluster has a quorum."""
+        while self._raft.is_transferring:  # its target may still take over without noticing an outage
+            await asyncio.sleep(ACTIVATION_POLL_S)
         ok = not await self._has_quorum()
         if not ok:
             self._log.error("OVERRIDE has no effect on the chain: the cluster has a quorum", leader=self._raft.leader())

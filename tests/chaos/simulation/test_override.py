@@ -303,3 +303,17 @@ def test_quorum_that_never_stopped_outvotes_an_override_in_its_own_epoch():
         await_end(s, follower)
         assert_chain_continues(s, follower)
         assert state_of(s, follower).is_canonical(*head) and not state_of(s, follower).rewinds
+
+
+def test_override_does_not_begin_while_a_transfer_may_still_succeed():
+    with Scenario() as s:
+        leader = s.leader
+        s.isolate(leader)
+        s.wait(0.1)
+        s.call(leader, "conductor_transferLeader")
+        conductor = s.conductor(leader)
+        require(s.until(lambda: not conductor.raft.is_leader, 0.3), "the leader has lost its quorum")
+        require(conductor.raft.is_transferring, "its transfer is pending")
+        s.call(leader, "conductor_overrideLeader", True)
+        assert s.until(lambda: conductor.state_selector.override_active, 1.0)
+        assert not conductor.raft.is_transferring
