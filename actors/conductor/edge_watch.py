@@ -99,7 +99,9 @@ class EdgeWatch:
             for node in reach.peers_to_probe:
                 assert probe is not None
                 tasks.create_task(self._probe_peer(kind, node, peers[node], probe.count + 1, ended_at))
-            interval_s = PROBE_S if self._raft.is_leader or reach.peers_to_probe else FOLLOWER_POLL_INTERVAL_S
+            # A leader that the edge has never reached learns of its cut only from a peer's first count.
+            is_urgent = self._raft.is_leader or reach.peers_to_probe or not self.counts.get(kind)
+            interval_s = PROBE_S if is_urgent else FOLLOWER_POLL_INTERVAL_S
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(started_at + interval_s):
                     await elected.wait()

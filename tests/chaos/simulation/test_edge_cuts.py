@@ -136,6 +136,19 @@ def test_edge_may_return_to_the_leader_last():
         assert_undisturbed(s, 2.0)
 
 
+def test_leader_that_the_edge_has_never_reached_gives_way():
+    with Scenario() as s:
+        cut(s, *s.groups)
+        s.act("kill", *s.groups)
+        s.act("start", *s.groups)
+        s.wait(0.5)
+        s.reconnect()
+        cut(s, s.leader)
+        since = s.clock.now
+        s.wait(5.0)
+        assert s.longest_silence(since) < 4.8
+
+
 def test_peers_of_an_earlier_release_are_no_evidence():
     with Scenario() as s:
         for group in s.followers:
