@@ -390,9 +390,16 @@ class SimulatedCluster:
             return violations
         random = Random(f"liveness {self.seed}")
         plans = lasting_faults(random, self._options.kinds, self.groups, operator.leader(), self.clock.now)
-        violations = self.demand_service(plans)
+        violations = self.demand_service([self._make_observable(plan) for plan in plans])
         self.injector.heal()
         return violations
+
+    def _make_observable(self, plan: FaultPlan) -> FaultPlan:
+        """Extend a cut of the builder's port to its group, if rollup-boost is upstream's and so cannot probe it."""
+        boosts = self._options.upstream_boosts
+        is_upstream = boosts[self.groups.index(plan.group) % len(boosts)] is not None
+        is_hidden = is_upstream and (plan.kind, plan.component) == (faults.EDGE_CUT, "builder")
+        return msgspec.structs.replace(plan, component=faults.GROUP) if is_hidden else plan
 
     def demand_service(self, plans: list[FaultPlan]) -> list[Violation]:
         """Inject faults now, and run until a subscriber and a sender have been served or the bound has passed."""
