@@ -38,8 +38,6 @@ class OverrideExecutor:
 
     async def open_standalone(self, request: OpenStandaloneAction) -> None:
         """Create the standalone state, unless it exists or the cluster has a quorum."""
-        while self._raft.is_transferring:  # its target may still take over without noticing an outage
-            await asyncio.sleep(ACTIVATION_POLL_S)
         ok = not await self._has_quorum()
         if not ok:
             self._log.error("OVERRIDE has no effect on the chain: the cluster has a quorum", leader=self._raft.leader())
@@ -56,12 +54,15 @@ class OverrideExecutor:
         self._dispatch(events.StandaloneOpenedEvent(request, ok))
 
     async def _has_quorum(self) -> bool:
-        """Return whether a leader with a quorum exists, giving one that just lost it time to step down."""
+        """Return whether a leader with a quorum exists, giving one that just lost it time to step down.
+
+        A pending transfer is awaited too, because its target may take over without having noticed an outage.
+        """
         now = asyncio.get_running_loop().time
         deadline = now() + ACTIVATION_WAIT_S_MAX
-        while self._raft.leader() is not None:
+        while (leader := self._raft.leader()) is not None or self._raft.is_transferring:
             voters = [member for member in self._raft.members() if member.voter]
-            if 2 * sum(voter.connected for voter in voters) > len(voters) or now() > deadline:
+            if leader is not None and (2 * sum(voter.connected for voter in voters) > len(voters) or now() > deadline):
                 return True
             await asyncio.sleep(ACTIVATION_POLL_S)
         return False
