@@ -21,6 +21,8 @@ STALL_PROBE_INTERVAL_S: Final = 0.1
 STALL_WINDOW_S: Final = 10.0
 STALLS_IGNORED: Final = 2
 """How many of the longest stalls in the window do not count: a process may have been suspended, or loaded a module."""
+STALL_GAP_S_MAX: Final = 0.5
+"""A host that lacks CPU time has stalls more often than this."""
 STALL_S_MIN: Final = 0.05
 STALL_S_MAX: Final = 1.0
 STARVED_STALL_S: Final = 0.15
@@ -55,11 +57,15 @@ class StallMeter:
 
     Attributes:
         stall_s: The delay that has recurred recently; 0 on a host that keeps up. Any thread may read it.
+        onset_stall_s: The longest stall while stalls have just begun and continue, so that the peers may have yet to
+            report theirs; otherwise 0.
         peer_stalls_s: What each connected voter has reported. The Raft thread replaces it.
     """
 
     def __init__(self) -> None:
         self.stall_s = 0.0
+        self.onset_stall_s = 0.0
+        self._calm_at = -math.inf
         self.peer_stalls_s: Collection[float] = ()
         self.is_starved_alone = False
         self._stalls: deque[tuple[float, float]] = deque()  # when each ended, and its duration
@@ -96,6 +102,10 @@ class StallMeter:
             stalls.popleft()
         counted = sorted(duration_s for _, duration_s in stalls)[:-STALLS_IGNORED]
         self.stall_s = min(counted[-1], STALL_S_MAX) if counted else 0.0
+        if not self.stall_s:
+            self._calm_at = now
+        is_onset = len(stalls) > 1 and now - stalls[-1][0] < STALL_GAP_S_MAX and now - self._calm_at < STARVED_FOR_S
+        self.onset_stall_s = max(duration_s for _, duration_s in stalls) if is_onset else 0.0
         if self.stall_s < max(STARVED_STALL_S, STARVED_RATIO * median_low(self.peer_stalls_s or (math.inf,))):
             self._worse_than_peers_since = math.inf
         else:

@@ -311,6 +311,11 @@ class RaftNode:
         return 0.0 if self._consensus is None else self._consensus.stalls.shared_stall_s
 
     @property
+    def onset_stall_s(self) -> float:
+        """A stall that continues, and is too new for the other voters to have reported theirs."""
+        return 0.0 if self._consensus is None else self._consensus.stalls.onset_stall_s
+
+    @property
     def is_starved_alone(self) -> bool:
         """Whether this node lacks CPU time, while other voters do not."""
         return self._consensus is not None and self._consensus.stalls.is_starved_alone

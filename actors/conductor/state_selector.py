@@ -73,6 +73,7 @@ class StateSelector:
             disk_slow=raft.disk_slow,
             stall_s=raft.stall_s,
             shared_stall_s=raft.shared_stall_s,
+            onset_stall_s=raft.onset_stall_s,
             starved_alone=raft.is_starved_alone,
             clock_wrong=clock_wrong,
             clocks_disagree=clock_wrong and self._clock.lacks_majority(),

@@ -525,7 +525,7 @@ class ConductorCore:
             control.faults,
             self.history,
             [each for each in ranked if not context.peers.is_outdated(each.node)],
-            raft_status.shared_stall_s,
+            max(raft_status.shared_stall_s, raft_status.onset_stall_s),
             is_pinned=control.is_left_to_operator or raft_status.overridden or self.override.holds_control_loop,
         )
 

@@ -38,6 +38,8 @@ class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
     """How long this process has recently had to wait for a CPU; 0 on a host that keeps up."""
     shared_stall_s: float = 0.0
     """As much of that stall as the other voters have too."""
+    onset_stall_s: float = 0.0
+    """A stall that continues, and is too new for the other voters to have reported theirs."""
     starved_alone: bool = False
     """Whether other voters have no such stall."""
     clock_wrong: bool = False

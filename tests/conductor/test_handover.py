@@ -178,6 +178,14 @@ def test_only_a_dead_process_costs_a_starved_cluster_its_leader_at_once(event, i
     assert (TransferLeadershipAction in harness.action_types()) == is_certain
 
 
+def test_leader_stays_only_during_the_onset_of_a_stall_that_no_peer_reports():
+    harness = leader(onset_stall_s=0.2)
+    assert transfer_after_s(harness, 2.0) is None
+    assert harness.core.step_timeout_s == 1
+    harness.raft_fields = {}
+    assert transfer_after_s(harness) == 0
+
+
 def test_leader_that_is_starved_alone_hands_over():
     harness = leader(shared_stall_s=0.05, starved_alone=True)
     assert transfer_after_s(harness) == 0

@@ -163,6 +163,16 @@ class TestStalls:
         meter.peer_stalls_s = peers_s
         assert meter.shared_stall_s == shared_s
 
+    @pytest.mark.parametrize(
+        ("count", "calm_s", "onset_s"), [(1, 0, 0), (2, 0.4, 0.1), (6, 0.5, 0), (13, 0, 0.1), (14, 0, 0)]
+    )
+    def test_stalls_count_as_an_onset_while_they_are_new_and_continue(self, count, calm_s, onset_s):
+        meter = StallMeter()
+        for number in range(1, count + 1):
+            meter.record(0.25 * number, 0.1)
+        meter.record(0.25 * count + calm_s, 0.0)
+        assert meter.onset_stall_s == onset_s
+
     def test_own_stall_extends_the_timeouts_and_a_peers_does_not(self, member):
         exchange(member, "a", 0.0, stall_s=0.5)
         assert (timeouts_ms(member), member.consensus.stalls.peer_stalls_s) == ((0, 300), [0.5])
