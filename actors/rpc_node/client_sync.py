@@ -12,6 +12,7 @@ from flashblocks.actors.links.jsonrpc.block_fetcher import BlockFetcher
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import (
     EXECUTION_RESULT_METHOD,
+    RESPONSE_S_MAX,
     BatchResponse,
     ExecutionPeers,
     call_batch,
@@ -30,7 +31,8 @@ from flashblocks.wire.jsonrpc import PRUNED_HISTORY
 
 CONFIRMING_CLIENTS = 2
 BACKFILL_BATCH_BLOCKS = 8
-BACKFILL_RESPONSE_S_MAX = 15.0  # full blocks are megabytes, and a busy client is slow
+BACKFILL_RESPONSE_S_MAX = 15.0
+"""Full blocks are megabytes, and a busy client is slow. The timeout starts lower, as a client may be unreachable."""
 BACKFILL_TRIES_MAX = 4
 EXECUTION_RESULT_S_MAX = 0.1  # executing the flashblock locally takes about as long
 
@@ -76,6 +78,7 @@ class ClientSync:
         self._tasks = tasks
         self._log = log
         self._backfill_task: asyncio.Task[None] | None = None
+        self._backfill_timeout_s = RESPONSE_S_MAX
 
     # Heads
 
@@ -123,6 +126,7 @@ class ClientSync:
         for url in self._peers.round_robin()[:BACKFILL_TRIES_MAX]:
             try:
                 if await self._fetch_from(url, request) or await self._leave_deep_fork(url, request):
+                    self._backfill_timeout_s = RESPONSE_S_MAX
                     return
             except (RpcNoResponse, RpcRejected):
                 self._peers.deprioritize(url)
@@ -146,7 +150,7 @@ class ClientSync:
         elif request.rewind_epoch and await self._hash_at(url, last) != request.tip_hash:
             return False
         numbers = range(request.first, last + 1)
-        batches = BlockFetcher(self._peers, url).batches(numbers, BACKFILL_BATCH_BLOCKS, BACKFILL_RESPONSE_S_MAX)
+        batches = BlockFetcher(self._peers, url).batches(numbers, BACKFILL_BATCH_BLOCKS, self._backfill_timeout_s)
         try:
             async for batch in batches:
                 for block in batch:
@@ -157,6 +161,9 @@ class ClientSync:
                     break
         except RpcRejected:
             return False
+        except RpcNoResponse:
+            self._backfill_timeout_s = min(1.5 * self._backfill_timeout_s, BACKFILL_RESPONSE_S_MAX)
+            raise
         return bool(numbers)
 
     async def _leave_deep_fork(self, url: str, request: BackfillAction) -> bool:

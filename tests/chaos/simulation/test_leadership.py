@@ -130,3 +130,7 @@ def test_leader_resumes_after_every_event_loop_was_blocked():
         s.wait(2.0)
         assert (raft.is_leader, raft.term) == (True, term)
         assert s.finish() == {}
+
+
+def test_sender_is_served_although_the_rpc_nodes_asked_an_unreachable_group_for_a_block():
+    assert run_seed(98_000_827, Selection()).rules == ()
