@@ -166,6 +166,10 @@ async def test_override_waits_for_a_leader_without_a_quorum_to_step_down_and_nee
     )
     assert await harness.execute(actions.OpenStandaloneAction()) == []
     harness.raft.leader.return_value = None
+    harness.raft.is_transferring = True
+    await asyncio.sleep(1)
+    assert harness.events == [], "its transfer may still succeed"
+    harness.raft.is_transferring = False
     await asyncio.sleep(1)
     assert [(each.ok, each.error is None) for each in harness.events] == [(is_readable, is_readable)]
 
