@@ -23,6 +23,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -50,15 +51,16 @@ RAY = "Ray and other processes"
 class Cluster:
     """Context manager that runs a temporary cluster."""
 
-    def __init__(self, groups: int, command: Path) -> None:
+    def __init__(self, groups: int, command: Path, options: Sequence[str] = ("--no-page",)) -> None:
         # short, because Ray's socket paths have a length limit
         self._directory = tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp")
         self._groups = groups
         self._command = command
+        self._options = options
         self.kinds: dict[int, str] = {}
 
     def __enter__(self) -> Cluster:
-        up = self._run("up", "--groups", str(self._groups), "--no-page", "--detach", "--json")
+        up = self._run("up", "--groups", str(self._groups), *self._options, "--detach", "--json")
         if up.returncode:
             raise SystemExit(up.stderr)
         self.stdout = up.stdout
@@ -77,9 +79,15 @@ class Cluster:
         return Path(self._directory.name) / NAME
 
     def _run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        with self.start(*arguments) as process:
+            stdout, stderr = process.communicate()
+        return subprocess.CompletedProcess(arguments, process.returncode, stdout, stderr)
+
+    def start(self, *arguments: str) -> subprocess.Popen[str]:
+        """Start a `flashblocks` command on this cluster."""
         environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": self._directory.name}
         command = [self._command, *arguments, "--name", NAME]
-        return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+        return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
     def _json(self, *arguments: str) -> dict[str, Any]:
         done = self._run(*arguments, "--json")
