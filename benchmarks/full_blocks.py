@@ -19,7 +19,6 @@ import math
 import os
 import shutil
 import signal
-import statistics
 import subprocess
 import sys
 import time
@@ -30,20 +29,12 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from cluster_cost import FLASHBLOCKS, LATENCY_LIMITS_MS, Cluster, format_breakdown
-from execution_workloads import create_chain
-from helpers import CpuSpeedProbe, cpu_s
+from helpers import CpuSpeedProbe, Figures, cpu_s, median_rows, print_rows
 
 from flashblocks.actors.cluster.endpoints import AccountEntry, decode_endpoints
 from flashblocks.actors.links.stream_reader import stream_messages
-from flashblocks.builder.budget import BlockLimits, flashblock_budget
-from flashblocks.builder.bundles import BundlePool
-from flashblocks.builder.flashblock_builder import FlashblockBuilder
 from flashblocks.chaos.clients.load import SWAP, LoadGenerator, LoadOptions, LoadReport, LoadTarget
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.execution.pool.pool import TransactionPool
-from flashblocks.execution.pool.validation import PoolHead
-from flashblocks.execution.primitives.transaction import decode_transaction
-from flashblocks.wire.flashblock import encode_body
 from flashblocks.wire.frames import FlashblockFrame
 from tests.ports import free_ports
 
@@ -53,12 +44,8 @@ FULL_MGAS_PER_S = 63
 STATUS_TRIES_MAX = 20
 ANVIL_CHAIN_ID = 31_337
 ANVIL_BLOCK_GAS = 30_000_000
-TRANSFERS_PER_FLASHBLOCK = 100
-FLASHBLOCKS_BUILT = 50
 THIS_RELEASE = "this release"
 SPEED = CpuSpeedProbe()
-
-Figures = dict[str, float]
 
 
 def send_swaps(
@@ -190,43 +177,13 @@ def measure_anvil(anvil: str, mgas_per_s: float, seconds: float) -> Figures:
     return {"one group: sealed Mgas/s": report.mgas_per_s_sealed, **cost_figures(cost_ms)}
 
 
-def measure_building() -> Figures:
-    """Time this release's builder from the scan of the pool to the encoded flashblock, in this process."""
-    SPEED.reset()
-    chain = create_chain()
-    took_s = []
-    for _ in range(FLASHBLOCKS_BUILT):
-        pool = TransactionPool(chain.spec, PoolHead.from_header(chain.spec, chain.head, chain.state))
-        for number in range(TRANSFERS_PER_FLASHBLOCK):
-            pool.add(decode_transaction(chain.send(number % len(TEST_ACCOUNTS), os.urandom(20), value=1)), 0.0)
-        block = chain.open()
-        budget = flashblock_budget(BlockLimits(gas_limit=block.gas_limit), 1, 1)
-        started_at = time.thread_time()
-        builder = FlashblockBuilder(bytes(8), 1, block, pool, BundlePool(), budget, time.time)
-        builder.refresh_transactions()
-        builder.run(math.inf, math.inf)
-        built = builder.assemble()
-        encode_body(built.flashblock)
-        took_s.append(time.thread_time() - started_at)
-        assert len(built.transactions) == TRANSFERS_PER_FLASHBLOCK
-        chain.head, chain.state = built.assembled.header, built.assembled.state
-    median_s = statistics.median(took_s)
-    label = f"building {TRANSFERS_PER_FLASHBLOCK} transfers"
-    return {f"{label}: CPU ms": 1000 * median_s, f"{label}: signature recoveries": median_s / SPEED.recovery_s()}
-
-
 def print_table(results: dict[str, list[Figures]]) -> None:
     """Print each figure's median by subject, and each CPU time per swap relative to anvil's."""
-    rows: dict[str, dict[str, float]] = defaultdict(dict)
-    for subject, turns in results.items():
-        for label in dict.fromkeys(label for figures in turns for label in figures):
-            rows[label][subject] = statistics.median(figures[label] for figures in turns if label in figures)
+    rows = median_rows(results)
     cost = rows["one group: CPU ms per swap"]
     if "anvil" in cost:
         rows["one group: CPU time ÷ anvil's"] = {subject: ms / cost["anvil"] for subject, ms in cost.items()}
-    print(" " * 48 + "".join(f"{subject:>14}" for subject in results))
-    for label, row in rows.items():
-        print(f"{label:48}" + "".join(f"{row[each]:14.1f}" if each in row else " " * 14 for each in results))
+    print_rows(rows, list(results))
 
 
 def main() -> None:
@@ -257,7 +214,6 @@ def main() -> None:
                 results[name].append(measure_five_groups(command, rates, options.seconds, options.overload_seconds))
         if options.anvil:
             results["anvil"].append(measure_anvil(options.anvil, options.mgas, options.seconds))
-    results[THIS_RELEASE].append(measure_building())
     print_table(results)
 
 

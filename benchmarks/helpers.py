@@ -7,7 +7,7 @@ import secrets
 import statistics
 import threading
 import time
-from collections import deque
+from collections import defaultdict, deque
 from multiprocessing.connection import Connection
 
 from flashblocks.actors.ingress.targets import PoolTarget
@@ -19,6 +19,8 @@ from flashblocks.execution.primitives.transaction import Transaction, decode_tra
 from flashblocks.ingress.target_queues import BATCH_INTERVAL_S, BATCH_TRANSACTIONS_MAX
 
 QUEUED_MAX = 20_000
+
+Figures = dict[str, float]
 
 
 class ControlClock:
@@ -154,6 +156,22 @@ def cpu_s(pid: int) -> float:
         return time.clock_gettime(~pid << 3 | 2)
     except OSError:
         return 0.0
+
+
+def median_rows(results: dict[str, list[Figures]]) -> dict[str, Figures]:
+    """Return the median of each subject's measurements, by label and then by subject."""
+    rows: dict[str, Figures] = defaultdict(dict)
+    for subject, turns in results.items():
+        for label in dict.fromkeys(label for figures in turns for label in figures):
+            rows[label][subject] = statistics.median(figures[label] for figures in turns if label in figures)
+    return rows
+
+
+def print_rows(rows: dict[str, Figures], subjects: list[str]) -> None:
+    """Print a table with a column for each subject."""
+    print(" " * 48 + "".join(f"{subject:>14}" for subject in subjects))
+    for label, row in rows.items():
+        print(f"{label:48}" + "".join(f"{row[each]:14.1f}" if each in row else " " * 14 for each in subjects))
 
 
 def quantiles(values: list[float]) -> dict[str, float]:

@@ -29,10 +29,11 @@ SHORT_RUN_ARGUMENTS = {
     "proxy_race": "--cases 5x19 --rounds 2 --turns 1",
     "rpc_port": "--calls 100 --turns 1",
     "raft_commit": "--seconds 0.2 --kills 1",
+    "stages": "--blocks 2 --swaps 2",
     "state_sync": "--blocks 1000 --entries 2000",
     "tracing_cost": "",
 }
-HELPER_MODULES = ("helpers", "execution_workloads")
+HELPER_MODULES = ("helpers", "execution_workloads", "swap_blocks")
 NEED_ROOT = ("hosts", "regions")
 
 
