@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import inspect
+import logging
 import os
 import signal
 import sys
@@ -16,6 +17,7 @@ import pytest_asyncio
 from hypothesis import HealthCheck, settings
 
 from flashblocks.actors.cluster.reaper import descendants
+from flashblocks.actors.component import open_files
 from flashblocks.tracing.context import run_name, set_run_name
 from tests.idle_clock import IdleClock
 from tests.rotation import PARTS, select_part
@@ -101,6 +103,15 @@ def run_name_is_restored() -> Iterator[None]:
     name = run_name()
     yield
     set_run_name(name)
+
+
+@pytest.fixture(autouse=True)
+def process_setup_is_undone() -> Iterator[None]:
+    """Undo what `flashblocks run` sets up, so that later tests do not write to its log."""
+    yield
+    if open_files._Process.log is not None:
+        open_files._Process.log = None
+        logging.root.handlers = [each for each in logging.root.handlers if "flashblocks" not in type(each).__module__]
 
 
 @pytest.fixture(autouse=True)

@@ -12,7 +12,6 @@ next to the pid files wakes it when a user asks for Ray access, or when the clus
 from __future__ import annotations
 
 import asyncio
-import gc
 import hashlib
 import json
 import os
@@ -141,34 +140,29 @@ class ComponentActor:
         with suppress(FileNotFoundError):
             os.environ.update(json.loads(self._pid_file.parent.with_name(VARIABLES_FILE).read_bytes()))
         skip_unneeded_imports()
-        from flashblocks.actors.component.crash_report import record_crashes
-        from flashblocks.actors.component.fault_points import install_fault_hooks
         from flashblocks.actors.component.fault_times import set_own_group
-        from flashblocks.actors.component.log_levels import parse_log_level
-        from flashblocks.actors.component.open_files import raise_open_files_limit
-        from flashblocks.actors.component.process import display_name
-        from flashblocks.tracing.logs import forward_standard_library, get_logger
+        from flashblocks.actors.component.process import create_runner, set_up_process
 
-        install_fault_hooks()
         set_own_group(self._pid_file.parent.parent, self._pid_file.stem)
-        raise_open_files_limit()
-        group = int(self._settings.get("group", 0))
-        name = display_name(self._component_name)
-        level = parse_log_level(self._settings.get("log_level", self._log_level))
-        log = get_logger(name, group, log_dir=Path(self._log_dir), level=level)
-        forward_standard_library(log)
-        record_crashes(self._settings, log)
-        if "uvloop" in sys.modules:  # Ray uses it if it is installed, but our links need asyncio's own transports
+        values = {"log_level": self._log_level, **self._settings}
+        log = set_up_process(self._component_name, values, Path(self._log_dir), stderr=False)
+        if "uvloop" in sys.modules:  # Ray uses it if it is installed, but a component needs asyncio's own loop
             asyncio.set_event_loop_policy(None)
+        runner = create_runner(log)  # not closed after a failure, because that would wait for any hung thread
         try:
-            asyncio.run(_host_component(lambda: self._create_component(log), lambda: self._on_started(log)))
+            runner.run(_host_component(lambda: self._create_component(log), lambda: self._on_started(log)))
         except BaseException as error:
+            reason = str(error) or repr(error)
+            is_new = reason != read_start_error(self._pid_file)  # a start may fail in the same way for days
             if not self._started.is_set():
-                self._write_atomically(start_error_path(self._pid_file), str(error) or repr(error))
-            log.error("component failed; exiting so that Ray restarts it", exc_info=True, pid=os.getpid())
+                self._write_atomically(start_error_path(self._pid_file), reason)
+            log.error(
+                "component failed; exiting so that Ray restarts it", error=reason, exc_info=is_new, pid=os.getpid()
+            )
             if not self._started.is_set():
                 time.sleep(RESTART_PAUSE_S)
             os._exit(1)
+        runner.close()
         log.info("ended", pid=os.getpid())
         self._stopped.set()
 
@@ -181,13 +175,12 @@ class ComponentActor:
         return self._component, self._stopping
 
     def _on_started(self, log: Logger) -> None:
-        # Modules and Ray's objects live forever. Freezing them keeps every full collection from scanning them.
-        gc.collect()
-        gc.freeze()
+        from flashblocks.actors.component.process import finish_startup
+
+        finish_startup(log)
         self._started.set()
         start_error_path(self._pid_file).unlink(missing_ok=True)
         self._write_pid_file()
-        log.info("serving", pid=os.getpid(), cpu_s=round(time.process_time(), 3))
 
 
 # These coroutines are not methods: Ray would make a class with any coroutine method an asyncio actor.
@@ -250,6 +243,14 @@ def format_pid_file(pid: int, serving: bool) -> str:
 def start_error_path(pid_file: Path) -> Path:
     """Return the path of the file in which an actor records why its component failed to start."""
     return pid_file.with_name(f"{pid_file.name}.why")
+
+
+def read_start_error(pid_file: Path) -> str:
+    """Return why an actor's component last failed to start, or an empty string if it has started since."""
+    try:
+        return start_error_path(pid_file).read_text()
+    except OSError:
+        return ""
 
 
 def read_pid_file(path: Path) -> tuple[int, bool] | None:

@@ -7,6 +7,8 @@ import gc
 import importlib
 import os
 import signal
+import threading
+import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Protocol
@@ -16,7 +18,10 @@ import msgspec
 from flashblocks.actors.component import settings as settings_loader
 from flashblocks.actors.component.chain_files import read_chain_identity, read_run_id
 from flashblocks.actors.component.crash_report import record_crashes
+from flashblocks.actors.component.event_loop import ComponentLoop
+from flashblocks.actors.component.fault_points import install_fault_hooks
 from flashblocks.actors.component.log_levels import parse_log_level
+from flashblocks.actors.component.open_files import manage_open_files
 from flashblocks.actors.component.registry import EXTERNAL_COMPONENT, PROGRAM_KEY, locate_component
 from flashblocks.actors.component.restored_data import copy_restored_data
 from flashblocks.tracing.context import set_run_name
@@ -25,6 +30,7 @@ from flashblocks.wire.chain_identity import claim_directory
 
 CLOSE_S_MAX = 3.0
 CANCEL_S_MAX = 1.0
+EXIT_S_MAX = 10.0
 
 
 class Component(Protocol):
@@ -56,6 +62,36 @@ def settings_type(component: str) -> type[msgspec.Struct]:
     module, _ = locate_component(component)
     found: type[msgspec.Struct] = importlib.import_module(module).Settings
     return found
+
+
+def set_up_process(component: str, values: Mapping[str, Any], log_dir: Path | None, *, stderr: bool) -> Logger:
+    """Prepare this process for running `component`, and return its logger.
+
+    Raises:
+        SettingsError: If the log level is invalid.
+    """
+    try:
+        level = parse_log_level(values.get("log_level", "info"))
+    except ValueError as error:
+        raise settings_loader.SettingsError(f"--log-level: {error}") from None
+    install_fault_hooks()
+    log = get_logger(display_name(component), int(values.get("group", 0)), log_dir=log_dir, level=level, stderr=stderr)
+    forward_standard_library(log)
+    manage_open_files(log)
+    record_crashes(values, log)
+    return log
+
+
+def create_runner(log: Logger) -> asyncio.Runner:
+    """Return the runner of a component's event loop."""
+    return asyncio.Runner(loop_factory=lambda: ComponentLoop(log))
+
+
+def finish_startup(log: Logger) -> None:
+    """Log that the component is serving, and exclude long-lived objects, such as modules, from garbage collection."""
+    gc.collect()
+    gc.freeze()
+    log.info("serving", pid=os.getpid(), cpu_s=round(time.process_time(), 3))
 
 
 def create_component(component: str, values: Mapping[str, Any], log: Logger) -> Component:
@@ -116,29 +152,17 @@ def run_component(component: str, values: Mapping[str, Any]) -> int:
         SettingsError: If the settings are invalid. Nothing has been started in that case.
     """
     data_dir = values.get("data_dir")
-    try:
-        level = parse_log_level(values.get("log_level", "info"))
-    except ValueError as error:
-        raise settings_loader.SettingsError(f"--log-level: {error}") from None
-    log = get_logger(
-        display_name(component),
-        int(values.get("group", 0)),
-        log_dir=Path(data_dir) / "logs" if data_dir else None,
-        level=level,
-        stderr=True,
-    )
-    record_crashes(values, log)
+    log = set_up_process(component, values, Path(data_dir) / "logs" if data_dir else None, stderr=True)
     instance = create_component(component, values, log)
-    forward_standard_library(log)
-    return asyncio.run(_run_until_signal(instance, log))
+    with create_runner(log) as runner:
+        return runner.run(_run_until_signal(instance, log))
 
 
-def _on_started(log: Logger) -> None:
-    # Freeze long-lived objects such as modules; otherwise every full garbage collection scans them and delays a
-    # request.
-    gc.collect()
-    gc.freeze()
-    log.info("serving", pid=os.getpid())
+def _limit_exit_time() -> None:
+    """End the process with status 1 after `EXIT_S_MAX`, so that a hung thread or task cannot prevent its restart."""
+    timer = threading.Timer(EXIT_S_MAX, os._exit, [1])
+    timer.daemon = True
+    timer.start()
 
 
 async def _run_until_signal(component: Component, log: Logger) -> int:
@@ -147,12 +171,14 @@ async def _run_until_signal(component: Component, log: Logger) -> int:
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stopping.set)
     try:
-        await run_until_stopped(component, stopping, lambda: _on_started(log))
+        await run_until_stopped(component, stopping, lambda: finish_startup(log))
     except OSError as error:
         log.error(f"component failed: {error}")  # for example a port in use or a full disk
         return 1
     except Exception:
         log.error("component failed", exc_info=True)
         return 1
+    finally:
+        _limit_exit_time()
     log.info("ended")
     return 0

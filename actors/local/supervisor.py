@@ -33,7 +33,7 @@ from flashblocks.actors.cluster.plan import ComponentPlan, count_needed_for_firs
 from flashblocks.actors.cluster.preparation import watching_preparations
 from flashblocks.actors.cluster.process_registry import OUT_OF_MEMORY, MemoryKills, ProcessRegistry
 from flashblocks.actors.cluster.progress import WARNING_EVENT, ProgressWriter
-from flashblocks.actors.cluster.ray_actor import create_wake_pipe, read_pid_file, start_error_path
+from flashblocks.actors.cluster.ray_actor import create_wake_pipe, read_pid_file, read_start_error, start_error_path
 from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
 from flashblocks.actors.cluster.reaper import descendants, find_descendants_by_name
 from flashblocks.actors.cluster.requests import Handler
@@ -336,7 +336,7 @@ class Supervisor:
             self._actor_exited.set()
             self._registry.record(name, pid)  # `endpoints.json` keeps the pid until there is another
             killed_for_memory = [pid] if self._memory_kills.explains_exit() else []
-            reason = "" if serving.is_set() else _read_or_empty(start_error_path(pid_file))
+            reason = "" if serving.is_set() else read_start_error(pid_file)
             reason = OUT_OF_MEMORY if killed_for_memory else reason
             self._progress.emit("component-ended", component=name, pid=pid, restarts=tries, why=reason)
             if reason and not serving.is_set() and tries >= START_TRIES_MAX:
@@ -503,13 +503,6 @@ def _with_genesis_hash(plan: ComponentPlan, genesis_hash: str) -> ComponentPlan:
     if plan.component not in NEED_GENESIS_HASH:
         return plan
     return msgspec.structs.replace(plan, settings={**plan.settings, "genesis_hash": genesis_hash})
-
-
-def _read_or_empty(path: Path) -> str:
-    try:
-        return path.read_text()
-    except OSError:
-        return ""
 
 
 def main(arguments: list[str]) -> int:

@@ -11,14 +11,13 @@ import os
 import pkgutil
 import subprocess
 import sys
-from contextlib import suppress
 from importlib import metadata
 
 import msgspec
 
+from flashblocks.actors.cluster import ray_actor
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.host_requests import HostPaths
-from flashblocks.actors.cluster.ray_actor import start_error_path
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
 from flashblocks.actors.component.registry import COMPONENTS
 from flashblocks.actors.component.version import VERSION, Version
@@ -76,9 +75,7 @@ def _describe_failure(python: str, stderr: str) -> str:
 
 def read_start_error(host: HostPaths, pid_file: str) -> str:
     """Return why the component with this pid file last failed to start, or "" if it has started since."""
-    with suppress(FileNotFoundError):
-        return start_error_path(host.run_dir / PID_FILES_DIRECTORY / pid_file).read_text()
-    return ""
+    return ray_actor.read_start_error(host.run_dir / PID_FILES_DIRECTORY / pid_file)
 
 
 def main() -> None:

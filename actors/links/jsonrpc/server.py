@@ -22,6 +22,7 @@ from aiohttp import HttpVersion11, WSCloseCode, WSMsgType, web
 from aiohttp.log import server_logger
 from prometheus_client import CollectorRegistry, Counter
 
+from flashblocks.actors.component.open_files import fit_connection_limits
 from flashblocks.actors.component.version import versioned
 from flashblocks.actors.links.http.admission import ConnectionLimiter, check_origin_and_host, same_origin
 from flashblocks.actors.links.http.aiohttp_internals import HalfCloseHandler
@@ -317,7 +318,8 @@ class RpcServer(RpcDispatcher):
             headers=tuple(f"{name}: {value}" for name, value in cors_headers(self._origins, {}).items()),
             reuses_handlers=self._secret is None,  # a JWT expires
         )
-        self._limiter = ConnectionLimiter(make_handler, service, limits.connections_max, limits.connections_per_ip_max)
+        total_max, per_ip_max = fit_connection_limits(self._name, limits.connections_max, limits.connections_per_ip_max)
+        self._limiter = ConnectionLimiter(make_handler, service, total_max, per_ip_max)
         try:
             with listen_addresses(self.host, self.port) as (hosts, port):
                 self._listener = await loop.create_server(self._limiter, hosts, port, reuse_address=True)

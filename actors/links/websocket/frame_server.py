@@ -16,6 +16,7 @@ from websockets.frames import CloseCode
 from websockets.http11 import Request, Response
 from websockets.typing import Subprotocol
 
+from flashblocks.actors.component.open_files import fit_connection_limits
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.http.admission import check_origin_and_host
 from flashblocks.actors.links.websocket.connections import (
@@ -141,7 +142,7 @@ class FrameServer:
         self._on_peer = on_peer
         self._routes: Routes = routes or {}
         self._queue_messages_max = queue_messages_max
-        self._peers_max = peers_max
+        self._peers_max, _ = fit_connection_limits("stream", peers_max, peers_max)
         self._traced = traceparent_in_metadata
         self._predecessors = PredecessorTracker()
         self._peers: dict[Peer, SubscriberConnection] = {}

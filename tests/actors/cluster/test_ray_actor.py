@@ -120,3 +120,6 @@ def test_pid_file_round_trips(tmp_path: Path, text: str, expected: tuple[int, bo
 def test_start_failure_writes_error_file(tmp_path: Path) -> None:
     run_script(tmp_path, -1)
     assert "port must be 0-65535" in start_error_path(tmp_path / "pid").read_text()
+    run_script(tmp_path, -1)
+    records = map(json.loads, (tmp_path / "logs" / "Tiny-0.jsonl").read_text().splitlines())
+    assert ["exception" in each for each in records] == [True, False], "a repeated failure has no traceback"

@@ -105,3 +105,23 @@ def test_standalone_process_exits_cleanly_on_signal(tmp_path: Path, number: sign
         assert orjson.loads(process.stderr.readline())["event"] == "ended"
     written = [orjson.loads(line) for line in (tmp_path / "logs" / "Tiny-0.jsonl").read_bytes().splitlines()]
     assert [line["event"] for line in written] == ["serving", "ended"]
+
+
+FAIL_BESIDE_A_HUNG_THREAD = """
+import asyncio, threading, tiny_component
+from flashblocks.actors.component import process
+async def run(self):
+    asyncio.get_running_loop().run_in_executor(None, threading.Event().wait)
+    raise RuntimeError("this is our own bug")
+tiny_component.Tiny.run = run
+process.EXIT_S_MAX = 0.1
+process.run_component("tiny_component:Tiny", {"port": "0"})
+"""
+
+
+@pytest.mark.extended
+def test_failed_standalone_process_exits_although_a_thread_hangs() -> None:
+    command = [sys.executable, "-c", FAIL_BESIDE_A_HUNG_THREAD]
+    done = subprocess.run(command, cwd=Path(__file__).parent, capture_output=True, check=False)
+    assert done.returncode == 1
+    assert not done.stderr.startswith(b"Traceback")
