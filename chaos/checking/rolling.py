@@ -114,9 +114,13 @@ class RollingChecker:
         """Return the outcomes of the streamed blocks that are still kept, as of the last `update`."""
         return [each.outcome for _, each in sorted(self._blocks.items()) if each.outcome is not None]
 
-    def tally(self) -> Tally:
-        """Return the counts of the whole history, as of the last `update`."""
-        last_block = self._evidence.last_block
+    def tally(self, last_block: int | None = None) -> Tally:
+        """Return the counts of the whole history, as of the last `update`.
+
+        Without a recorded end, the run ends with `last_block`, by default the last one that was streamed in full.
+        """
+        if self._evidence.last_block is not None:
+            last_block = self._evidence.last_block
         return self._dropped + total(self.outcomes(), self._streaming - 1 if last_block is None else last_block)
 
     def is_complete(self, head: int) -> bool:
@@ -125,9 +129,9 @@ class RollingChecker:
         is_read = last_block is not None and last_block <= head and not self.missing_blocks(head)
         return is_read and not self._evidence.silent
 
-    def doubts(self, *, needs_transactions: bool = True) -> list[str]:
+    def doubts(self, last_block: int | None = None, *, needs_transactions: bool = True) -> list[str]:
         """Return every reason for which the history cannot pass."""
-        return self._evidence.doubts(self.tally(), needs_transactions=needs_transactions)
+        return self._evidence.doubts(self.tally(last_block), needs_transactions=needs_transactions)
 
     def forget_above(self, number: int) -> None:
         """Forget the blocks that an announced rewind or a restore has replaced. Those that were checked still count."""

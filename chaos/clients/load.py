@@ -11,10 +11,11 @@ import contextlib
 import math
 import os
 import time
+from array import array
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from itertools import cycle
+from itertools import cycle, starmap
 from typing import Any
 
 import msgspec
@@ -186,7 +187,8 @@ class LoadGenerator:
         self._rpc = NodeClient(target.rpc_url, timeout_s=SEND_S_MAX, connections_max=connections_max)
         self._connection_slots = asyncio.Semaphore(CONNECTIONS_MAX)
         self._senders = SenderPool(target.chain_id, target.accounts, target.fees)
-        self._timings: dict[bytes, TransactionTiming] = {}
+        self._timings: dict[bytes, TransactionTiming] = {}  # until `_retire` reduces them to their latencies
+        self._accepted_ms, self._preconfirmed_ms, self._sealed_ms = array("f"), array("f"), array("f")
         self._rejected: dict[tuple[Sender, int], bytes] = {}  # raw transactions by sender and released nonce
         self._unsealed: dict[bytes, bytes] = {}  # raw transactions by hash, oldest first; only with `resends`
         self._counts: Counter[str] = Counter()
@@ -381,15 +383,18 @@ class LoadGenerator:
             self._counts["sent"] += 1
             if self._options.resends:
                 self._unsealed[transaction] = raw
-            self._record_event(history.TransactionAcknowledged(timing.sent, _hex(transaction)))
+            accepted = history.TransactionAcknowledged(timing.sent, _hex(transaction))
+            self._record_event(accepted)
+            if self._history is not None and not timing.sealed:
+                self._history.expect(accepted)
             return
 
     async def _resend_overdue(self) -> None:
         while True:
             await asyncio.sleep(RESEND_AFTER_S / 2)
             for transaction, raw in list(self._unsealed.items()):
-                timing = self._timings[transaction]
-                if timing.sealed:
+                timing = self._timings.get(transaction)
+                if timing is None or timing.sealed:
                     del self._unsealed[transaction]
                 elif time.time() - timing.sent > RESEND_AFTER_S:
                     with contextlib.suppress(RpcNoResponse, RpcRejected):
@@ -398,8 +403,6 @@ class LoadGenerator:
     def _record_event(self, event: history.HistoryEvent) -> None:
         if self._record is not None:
             self._record(event)
-        elif self._history is not None and isinstance(event, history.TransactionAcknowledged):
-            self._history.record(event)
 
     async def _watch_stream(self) -> None:
         on_error = partial(setattr, self, "_stream_error")
@@ -476,6 +479,23 @@ class LoadGenerator:
                 timing.sealed = at
                 timing.number = self._sealed_up_to
                 self._record_event(history.TransactionIncluded(at, text, self._sealed_up_to))
+        if self._record is None:  # a drill also records a transaction that is sealed again after a rewind
+            self._retire([key for key, each in self._timings.items() if self._is_finished(each)])
+
+    def _is_finished(self, timing: TransactionTiming) -> bool:
+        is_streamed = timing.seen or not self._target.streams or timing.number < self._streamed_up_to
+        return bool(timing.sent and timing.sealed and is_streamed)
+
+    def _retire(self, transactions: Sequence[bytes]) -> None:
+        """Forget transactions, and keep only the latencies for the report."""
+        for timing in map(self._timings.pop, transactions):
+            for latencies_ms, at in (
+                (self._accepted_ms, timing.sent),
+                (self._preconfirmed_ms, timing.seen),
+                (self._sealed_ms, timing.sealed),
+            ):
+                if at and self._options.duration_s:
+                    latencies_ms.append((at - timing.due) * 1000)
 
     async def _wait_until_sealed(self) -> None:
         """Wait until all sent transactions are sealed and streamed, or until that has stalled for SETTLE_S_MAX."""
@@ -502,9 +522,8 @@ class LoadGenerator:
         }
         return [text.rstrip(". ") for text, applies in doubts.items() if applies]
 
-    async def _explain(self, transaction: bytes) -> NeverSeen:
+    async def _explain(self, transaction: bytes, timing: TransactionTiming) -> NeverSeen:
         """Find out why an accepted transaction was never seen."""
-        timing = self._timings[transaction]
         missing = timing.sender.lowest_released_nonce
         if missing is not None and missing < timing.nonce:
             reason = f"waits for nonce {missing}, which was rejected"
@@ -523,13 +542,13 @@ class LoadGenerator:
         return "still queued" if number is None else f"in block {int(number, 16)}, outside this run"
 
     async def _report(self, duration_s: float) -> LoadReport:
-        never_seen = [key for key, each in self._timings.items() if each.sent and not each.seen and not each.sealed]
-        timings = list(self._timings.values())
-        sealed = [timing for timing in timings if timing.sealed]
-        seen = [timing for timing in timings if timing.seen]
         gas = await self._gas_meter.total(SEND_S_MAX)
         unknown = self._counts["due"] - sum(self._counts[each] for each in ("sent", "refused", "not_sent_in_time"))
         verdict = {} if self._history is None else self._history.conclude(self._doubts(unknown), self._node_error)
+        never_seen = [
+            (key, each) for key, each in self._timings.items() if each.sent and not (each.seen or each.sealed)
+        ]
+        self._retire(list(self._timings))
         return LoadReport(
             **verdict,
             due=self._counts["due"],
@@ -537,19 +556,19 @@ class LoadGenerator:
             refused=self._counts["refused"],
             unknown=unknown,
             not_sent_in_time=self._counts["not_sent_in_time"],
-            preconfirmed=len(seen),
-            sealed=len(sealed),
+            preconfirmed=len(self._preconfirmed_ms),
+            sealed=len(self._sealed_ms),
             tps_wanted=self._options.tps,
-            tps_sealed=round(len(sealed) / duration_s, 2) if duration_s else 0.0,
+            tps_sealed=round(len(self._sealed_ms) / duration_s, 2) if duration_s else 0.0,
             gas_sealed=gas,
             mgas_per_s_sealed=round(gas / 1e6 / duration_s, 2) if duration_s else 0.0,
-            accepted_ms=quantiles([(timing.sent - timing.due) * 1000 for timing in timings if timing.sent]),
-            preconfirmed_ms=quantiles([(timing.seen - timing.due) * 1000 for timing in seen]),
-            sealed_ms=quantiles([(timing.sealed - timing.due) * 1000 for timing in sealed]),
+            accepted_ms=quantiles(self._accepted_ms),
+            preconfirmed_ms=quantiles(self._preconfirmed_ms),
+            sealed_ms=quantiles(self._sealed_ms),
             errors=dict(self._errors.most_common(10)),
             never_seen=len(never_seen),
             never_seen_transactions=tuple(
-                await asyncio.gather(*map(self._explain, never_seen[:NEVER_SEEN_LISTED_MAX]))
+                await asyncio.gather(*starmap(self._explain, never_seen[:NEVER_SEEN_LISTED_MAX]))
             ),
         )
 

@@ -1,29 +1,49 @@
-"""The history of a load that is not part of a drill, and the checker's verdict on it."""
+"""The checker's verdict on a load that is not part of a drill. Its memory does not grow with the load's duration."""
 
 from __future__ import annotations
 
 import math
 import time
+from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
-from flashblocks.chaos.checking.checker import check
 from flashblocks.chaos.checking.evaluation import check_accepted_included
 from flashblocks.chaos.checking.evidence import verdict_of
-from flashblocks.chaos.history import FlashblockSeen, HistoryEvent, RecordingEnded, RewindAnnounced
+from flashblocks.chaos.checking.rolling import RollingChecker
+from flashblocks.chaos.history import (
+    FlashblockSeen,
+    HistoryEvent,
+    ObservedBlock,
+    RecordingEnded,
+    RewindAnnounced,
+    TransactionAcknowledged,
+)
 
 VIOLATIONS_LISTED_MAX = 100
+CHECK_EVERY_EVENTS = 128
+RECENT_BLOCKS_MAX = 64
+"""Another load on the same accounts signs the same transactions, so one can be sealed before this load sends it."""
 
 
 class LoadHistory:
-    """Collects the events of one load, whose transactions can only be in blocks after `first_head`."""
+    """Checks the events of one load, whose transactions can only be in blocks after `first_head`."""
 
     def __init__(self, first_head: int, *, has_stream: bool) -> None:
         self._first_head = first_head
         self._has_stream = has_stream
-        self._events: list[HistoryEvent] = []
-        self._epoch = 0
-        self._rewound_at: int | None = None  # the position in `_events`
+        self._checker = RollingChecker()
+        self._event_count = self._epoch = 0
+        self._last_block = -1
+        self._is_rewound = False
+        self._violations: list[str] = []
+        self._unsealed: dict[str, TransactionAcknowledged] = {}
+        self._recent_blocks = deque[frozenset[str]](maxlen=RECENT_BLOCKS_MAX)
+
+    def expect(self, accepted: TransactionAcknowledged) -> None:
+        """Require that an accepted transaction is sealed before the load ends."""
+        if not any(accepted.transaction in block for block in self._recent_blocks):
+            self._unsealed[accepted.transaction] = accepted
 
     def record(self, event: HistoryEvent) -> None:
         """Take one observation."""
@@ -31,30 +51,51 @@ class LoadHistory:
             self._epoch = event.epoch
             if event.number <= self._first_head:
                 return
-        elif isinstance(event, RewindAnnounced) and 0 < self._epoch < event.epoch and self._rewound_at is None:
-            self._rewound_at = len(self._events)  # the load does not read the replaced blocks again
-        self._events.append(event)
+        elif isinstance(event, RewindAnnounced) and 0 < self._epoch < event.epoch:
+            self._is_rewound = True
+        elif isinstance(event, ObservedBlock):
+            self._recent_blocks.append(frozenset(event.transactions))
+            for transaction in event.transactions:
+                self._unsealed.pop(transaction, None)
+        if self._is_rewound:  # the load does not read the replaced blocks again
+            return
+        if isinstance(event, ObservedBlock):
+            self._last_block = event.number
+        self._checker.record(event)
+        self._event_count += 1
+        if self._event_count % CHECK_EVERY_EVENTS == 0:
+            self._check()
+
+    def _check(self) -> None:
+        self._violations += [f"{each.rule}: {each.text}" for each in self._checker.update()]
+        del self._violations[VIOLATIONS_LISTED_MAX:]
 
     def conclude(self, doubts: Sequence[str], node_error: str) -> dict[str, Any]:
         """Return the verdict's fields of a `LoadReport`. `doubts` are the load's own.
 
         `node_error` is why the last attempt to read the new blocks failed, if it did.
         """
-        forgotten = check_accepted_included(self._events, math.inf)
+        forgotten = check_accepted_included(list(self._unsealed.values()), math.inf)
         # After the last sealed transaction, the stream goes on with blocks that are no part of the load.
-        report = check([*self._events[: self._rewound_at], *([RecordingEnded(time.time())] if forgotten else [])])
+        if forgotten:
+            self._checker.record(RecordingEnded(time.time()))
+        self._check()
+        tally = self._checker.tally(self._last_block)
         if forgotten and node_error:
             forgotten, doubts = [], [*doubts, f"the node no longer serves its blocks: {node_error}"]
-        violations = forgotten + [f"{each.rule}: {each.text}" for each in report.violations]
-        doubts = [*doubts, *(report.doubts if self._has_stream and not doubts and not forgotten else [])]
-        if self._rewound_at is not None:
+        violations = forgotten + self._violations
+        doubts = [
+            *doubts,
+            *(self._checker.doubts(self._last_block) if self._has_stream and not doubts and not forgotten else []),
+        ]
+        if self._is_rewound:
             doubts.append("the chain was rewound, and the blocks after that were not checked")
         return {
             "verdict": verdict_of(violations, doubts),
             "violations": tuple(violations[:VIOLATIONS_LISTED_MAX]),
             "doubts": tuple(doubts),
-            "preconfirmations": report.tally.seen,
-            "honoured": report.tally.honoured,
-            "broken": report.tally.broken,
-            "unchecked": report.tally.unchecked,
+            "preconfirmations": tally.seen,
+            "honoured": tally.honoured,
+            "broken": tally.broken,
+            "unchecked": tally.unchecked,
         }

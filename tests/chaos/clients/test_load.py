@@ -245,3 +245,19 @@ async def test_waiting_for_connection_does_not_count_towards_timeout(
     async with serving(SlowNode()) as endpoints:
         report = await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=1000, duration_s=0.015)).run()
     assert (report.due, report.sent, report.errors) == (15, 15, {})
+
+
+@pytest.mark.usefixtures("short_timeouts")
+async def test_sealed_transactions_are_released_while_the_load_runs() -> None:
+    kept = []
+
+    class WatchingNode(FakeNode):
+        async def transaction(self, raw: Any) -> str:
+            kept.append(len(generator._timings))
+            return await super().transaction(raw)
+
+    async with serving(WatchingNode()) as endpoints:
+        generator = LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=20, duration_s=1))
+        report = await generator.run()
+    assert report.sealed == 20
+    assert max(kept) < 10
