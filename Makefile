@@ -118,8 +118,9 @@ $(COMPILED_STAMP): $(TESTS_STAMP)
 	@$(BIN)/pytest --collect-only -qq --no-header -m "long and not long" || test $$? = 5
 	@touch $@
 
-bench: tools  ## print the benchmarks as ratios (minutes); run hosts.py and regions.py separately, as root
-	for file in $(filter-out %/hosts.py %/regions.py,$(wildcard benchmarks/*.py)); do $(BIN)/python $$file || exit 1; done
+bench: tools  ## print the benchmarks as ratios (minutes); run hosts.py, regions.py and long_run.py separately
+	for file in $(filter-out %/hosts.py %/regions.py %/long_run.py,$(wildcard benchmarks/*.py)); \
+		do $(BIN)/python $$file || exit 1; done
 
 drill: setup  ## kill the leader ten times and check what subscribers saw
 	$(BIN)/flashblocks drill kill-leader --count 10

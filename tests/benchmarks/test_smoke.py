@@ -14,6 +14,7 @@ SHORT_RUN_ARGUMENTS = {
     "fork": "--delay-ms 1 --groups 1",
     "full_blocks": "--mgas 2 --rates 1 --seconds 2",
     "idle": "--block-times 0.2 --groups 1 --seconds 3",
+    "long_run": "--blocks 100 --tps 5",
     "long_transactions": "--groups 1 --tps 5 --duration 12",
     "receipts": "--groups 1 --tps 1 --count 2 --only web3.py --block-times 0.2",
     "archive": "--blocks 240",
@@ -30,10 +31,11 @@ SHORT_RUN_ARGUMENTS = {
     "rpc_port": "--calls 100 --turns 1",
     "raft_commit": "--seconds 0.2 --kills 1",
     "stages": "--blocks 2 --swaps 2",
+    "sizing": "--seconds 1 --loads transfer:1",
     "state_sync": "--blocks 1000 --entries 2000",
     "tracing_cost": "",
 }
-HELPER_MODULES = ("helpers", "execution_workloads", "swap_blocks")
+HELPER_MODULES = ("helpers", "execution_workloads", "resource_growth", "swap_blocks")
 NEED_ROOT = ("hosts", "regions")
 
 
