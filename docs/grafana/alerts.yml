@@ -1,5 +1,5 @@
 # Prometheus alert rules. The metrics come from `flashblocks metrics --serve` (the job `flashblocks`), or from the
-# components themselves (`flashblocks-components`).
+# components themselves (`flashblocks-components`). docs/runbooks/alerts.md says what to do about each.
 groups:
   - name: flashblocks
     rules:
