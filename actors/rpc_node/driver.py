@@ -120,7 +120,9 @@ class PendingDriver:
         self._state_sync = None
         if local.persistence is not None:
             self._state_sync = StateSync(self, self.chain, local.persistence, self.peers, secret, log, platform)
-        self.sync = SyncStatus(lambda: self.chain.head.number, platform.monotonic, state_sync=self._state_sync)
+        self.sync = SyncStatus(
+            lambda: self.chain.head.number, platform.monotonic, state_sync=self._state_sync, hears_every_block=True
+        )
         self.rewind_epoch = self.machine.lineage.rewind_epoch
         self.era = self.machine.lineage.era
         self.flashblock_count = 0
@@ -240,6 +242,12 @@ class PendingDriver:
         """Return the seconds since the last flashblock, or None before the first."""
         return self.machine.stream_age_s(self._now())
 
+    async def eth_syncing(self) -> dict[str, str] | bool:
+        """eth_syncing: a node that has just started asks the execution clients before it claims to be in sync."""
+        if not self.sync.has_heard:
+            await self._clients.poll_heads()
+        return await self.sync.eth_syncing()
+
     def streams_up(self) -> int:
         """Return the number of connected proxies."""
         return self._streams.connected_count()
@@ -275,6 +283,7 @@ class PendingDriver:
                 self._log.warning("gap announced", block=frame.number, first=frame.index_from, last=frame.index_to)
                 self._enqueue(self.machine.on_gap_announced(now, frame.number, frame.index_from))
         if (head := self.machine.lineage.head) is not None:
+            self.sync.announce(head.number)
             self._clients.committed = BlockRef(head.number, head.block_hash)
 
     def on_sealed(self, block: BlockRef) -> None:
@@ -292,7 +301,7 @@ class PendingDriver:
             self._on_malformed_flashblock(error)
             return
         self._trace.on_received(frame.digest, time.time())
-        if frame.epoch >= self.machine.epoch:
+        if self.machine.lineage.head is None:  # otherwise that is the newest block, and this may be a replay
             self._announce_parent(arrival)
         self._enqueue(self.machine.on_flashblock(now, arrival))
 
@@ -398,7 +407,6 @@ class PendingDriver:
                 self._publisher.publish_head_change(await self._local.jump(install), self.chain.head)
             case actions.RewindAction(block):
                 self._log.error("chain rewound", block=block.number, hash=block.hash)
-                self.sync.announce(block.number)
                 self._publisher.publish_head_change(await self._local.rewind(block), self.chain.head)
             case _CompleteRewind(lineage):
                 self._local.lineage = lineage

@@ -18,6 +18,8 @@ class SyncStatus:
         clock: Returns the monotonic time in seconds.
         backfill_target: Returns the number of the block that a running backfill fetches up to, or None.
         state_sync: None if the client has no store to sync.
+        hears_every_block: Whether a skipped number means that the client has missed blocks. Their age is then unknown,
+            so it is syncing until it has them all.
     """
 
     def __init__(
@@ -26,6 +28,8 @@ class SyncStatus:
         clock: Callable[[], float],
         backfill_target: Callable[[], int | None] = lambda: None,
         state_sync: StateSync | None = None,
+        *,
+        hears_every_block: bool = False,
     ) -> None:
         self._head = head
         self._clock = clock
@@ -34,14 +38,20 @@ class SyncStatus:
         self._history = HeadHistory()
         self._announced = self._starting = head()
         self._announced_at = float("-inf")
+        self._hears_every_block = hears_every_block
+        self._missed_up_to = 0
+        self.has_heard = False
+        """Whether any source has named a head."""
 
     def announce(self, number: int) -> None:
         """Record the chain's head according to a source that is in order. A lower number means a rewind."""
+        self.has_heard = True
         self._announced_at = self._clock()
         self._record(number)
 
     def on_peer_head(self, number: int) -> None:
         """Record a peer's head. The peer may lag or have missed a rewind, so recent announcements take precedence."""
+        self.has_heard = True
         if number > self._announced and not is_in_sync(self._clock() - self._announced_at):
             self._record(number)
 
@@ -50,6 +60,8 @@ class SyncStatus:
             return
         if self.highest_block() is None:
             self._starting = self._head()
+        has_missed = self._hears_every_block and number > max(self._announced, self._head()) + 1
+        self._missed_up_to = number if has_missed else min(self._missed_up_to, number)
         self._announced = number
         self._history.record(self._clock(), number)
 
@@ -57,7 +69,7 @@ class SyncStatus:
         """Return the number of the block that the client is syncing to, or None if it is in sync."""
         head = self._head()
         target = self._backfill_target()
-        if target is None and is_in_sync(self._history.lag_s(self._clock(), head)):
+        if target is None and head >= self._missed_up_to and is_in_sync(self._history.lag_s(self._clock(), head)):
             return None
         return max(head, self._announced, target or 0)
 

@@ -16,6 +16,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.evm import backend
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 from flashblocks.wire.flashblock import decode_body
+from flashblocks.wire.frames import SealedFrame
 from flashblocks.wire.hexadecimal import data
 from tests.actors.op_node.single_sequencer import LOG, SingleSequencer
 from tests.virtual_clock import World, on_virtual_clock
@@ -138,3 +139,30 @@ async def test_receipt_waiters_are_bounded_per_client(
     assert ([task.result() for task in done], len(waiting)) == ([None], 2)
     sequencer.publish_flashblock()
     assert [receipt["status"] for receipt in await asyncio.gather(*waiting)] == ["0x1", "0x1"]
+
+
+@on_virtual_clock
+async def test_node_is_syncing_while_the_stream_replays_older_blocks(world: World, tmp_path: Path) -> None:
+    sequencer, _, client = await start(world, tmp_path, stale_after_ms=60_000)
+    sequencer.proxy.publish(SealedFrame(4, bytes(32), 1))
+    for number in range(4):
+        await asyncio.sleep(SETTLE_S)
+        progress = {"startingBlock": "0x0", "currentBlock": hex(number), "highestBlock": "0x4"}
+        assert await client.call("eth_syncing") == progress
+        await sequencer.seal()
+        sequencer.start_block()
+    await asyncio.sleep(SETTLE_S)
+    assert await client.call("eth_syncing") is False
+
+
+@on_virtual_clock
+async def test_new_node_is_syncing_before_it_has_heard_from_a_proxy(world: World, tmp_path: Path) -> None:
+    sequencer, first, _ = await start(world, tmp_path)
+    for _ in range(2):
+        await sequencer.seal()
+        sequencer.start_block()
+    await sequencer.proxy.close()
+    node = RpcNode(first.settings, LOG, world.platform)
+    world.cleanup.push_async_callback(node.close)
+    await node.start()
+    assert (await world.platform.rpc_client(node.server.url).call("eth_syncing"))["highestBlock"] == "0x2"

@@ -49,3 +49,18 @@ async def test_peer_heads_count_only_without_announcements(world: World) -> None
     client.sync.on_peer_head(500)
     client.sync.on_peer_head(3)
     assert client.sync.highest_block() == 500
+
+
+def test_client_that_missed_blocks_is_syncing_until_it_has_them_all() -> None:
+    head = 0
+    sync = SyncStatus(lambda: head, lambda: 0.0, hears_every_block=True)
+    sync.announce(17)
+    head = 16
+    assert sync.highest_block() == 17
+    head = 17
+    sync.announce(18)
+    assert sync.highest_block() is None
+    sync.announce(20)
+    assert sync.highest_block() == 20
+    sync.announce(17)
+    assert sync.highest_block() is None, "a rewind discarded the missed blocks"
