@@ -19,6 +19,8 @@ class IdleClock:
     """Replaces the clock of a selector event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, patch: pytest.MonkeyPatch) -> None:
+        self.speed = 1.0
+        """The factor by which waits are shortened, for a test without threads and processes."""
         self._now = loop.time()
         self._select = loop._selector.select
         patch.setattr(loop._selector, "select", self._select_and_advance)
@@ -31,7 +33,7 @@ class IdleClock:
         if (events := self._select(0)) or timeout_s == 0:
             return events
         started = time.monotonic()
-        events = self._select(timeout_s)
-        waited_s = time.monotonic() - started
+        events = self._select(timeout_s and timeout_s / self.speed)
+        waited_s = (time.monotonic() - started) * self.speed
         self._now += waited_s if timeout_s is None else min(waited_s, timeout_s)
         return events

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing
+from functools import partial
 
 import orjson
 from websockets.exceptions import ConnectionClosed, InvalidHandshake
 
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS
+from flashblocks.actors.links.websocket.stream_sources import Progress, StreamSources
 from flashblocks.websocket_proxy.filters import with_progress
 from flashblocks.wire.external_stream import ExternalFlashblock, ExternalStreamDecoder
 from flashblocks.wire.frames import (
@@ -39,7 +41,7 @@ async def stream_messages(
     on_error: Callable[[Exception], None] = lambda error: None,
     platform: Platform = REAL_PLATFORM,
 ) -> AsyncGenerator[StreamMessage, None]:
-    """Yield a stream's flashblocks, gaps and rewinds, reconnecting to the next URL when a connection is lost.
+    """Yield a stream's flashblocks, gaps and rewinds, moving to another URL when a connection is lost or stalls.
 
     An undecodable message is yielded as a WireError.
 
@@ -52,19 +54,27 @@ async def stream_messages(
         on_error: Called with the cause of a lost connection or a failed attempt.
     """
     position = ResumePosition()
-    for url in itertools.cycle(urls):
+    seen = ResumePosition()  # unlike `position`, it also follows a server that cannot resume
+    dial = partial(
+        platform.websocket_client,
+        subprotocols=OFFERED_SUBPROTOCOLS if frames else None,
+        max_size=4 * FRAME_SIZE_BYTES_MAX,
+        open_timeout=CONNECT_S_MAX,
+    )
+    urls = [with_progress(url) if resume else url for url in urls]
+    sources = StreamSources(urls, dial, lambda: Progress(seen.next, seen.rewind_epoch))
+    for url in sources:
         try:
-            async with platform.websocket_client(
-                position.add_to(with_progress(url)) if resume else url,
-                subprotocols=OFFERED_SUBPROTOCOLS if frames else None,
-                max_size=4 * FRAME_SIZE_BYTES_MAX,
-                open_timeout=CONNECT_S_MAX,
-            ) as connection:
+            async with (
+                dial(position.add_to(url) if resume else url) as connection,
+                aclosing(sources.read(connection)) as messages,
+            ):
                 on_link(True)
                 foreign = None if connection.subprotocol in OFFERED_SUBPROTOCOLS else ExternalStreamDecoder()
-                async for message in connection:
+                async for message in messages:
                     if message:  # upstream's proxies send empty messages as pings
                         decoded = _decode_message(message, foreign)
+                        seen.advance(decoded)
                         if foreign is None or not frames:
                             position.advance(decoded)
                         is_progress = isinstance(decoded, FlashblockFrame) and not decoded.body  # of a filter

@@ -407,7 +407,7 @@ class LoadGenerator:
     async def _watch_stream(self) -> None:
         on_error = partial(setattr, self, "_stream_error")
         urls = self._target.streams
-        await Subscriber("the stream", urls, self._on_stream_event, frames=True, resumes=False, on_error=on_error).run()
+        await Subscriber("the stream", urls, self._on_stream_event, frames=True, on_error=on_error).run()
 
     async def _wait_for_subscription(self) -> None:
         if self._history is not None:  # a drill's load also runs while the proxies are down

@@ -60,11 +60,12 @@ class Subscriber:
     async def run(self) -> None:
         """Read the stream until cancelled. A lost connection is recorded and reopened."""
         is_up = None
+        is_foreign = False  # such a server is not asked to resume
 
         def on_link(up: bool) -> None:
             nonlocal is_up
             if up != is_up:
-                self._record(ConnectionChanged(time.time(), self.name, up, self._resumes))
+                self._record(ConnectionChanged(time.time(), self.name, up, self._resumes and not is_foreign))
             is_up = up
 
         def on_error(error: Exception) -> None:
@@ -75,6 +76,7 @@ class Subscriber:
         )
         async with aclosing(messages):
             async for message in messages:
+                is_foreign |= self._frames and isinstance(message, ExternalFlashblock)
                 try:
                     self._record_message(time.time(), message)
                 except WireError as error:

@@ -149,10 +149,10 @@ class ClusterMonitor:
         streams = self._target.endpoints().stream
 
         def on_link(up: bool) -> None:
-            # A reconnect starts at the stream's head, so the checker treats it as a new subscriber.
+            # The position may have expired during a reconnect, so the checker treats it as a new subscriber.
             self._connections += up
 
-        async for frame in stream_messages(streams, on_link=on_link, platform=self._platform):
+        async for frame in stream_messages(streams, resume=True, on_link=on_link, platform=self._platform):
             at = self._clock()
             if isinstance(frame, AnnounceGapFrame):
                 self._publish(events.GapEvent(at, frame.number, frame.index_from, frame.index_to))

@@ -331,6 +331,11 @@ class LinkClientConnection(IdlePingConnection, ClientConnection):
             self.protocol.send_pong((header or "").encode())
             self.send_data()
 
+    def _check_idle(self, idle_s_max: float) -> None:
+        if self.protocol.state is State.OPEN and not self.transport.is_reading():
+            self._received_at = self.loop.time()  # the consumer is slow, so a pong would not be read
+        super()._check_idle(idle_s_max)
+
     def process_event(self, event: Event) -> None:
         """Pass a complete message to `on_message` if possible; otherwise let the library queue the frame."""
         if (

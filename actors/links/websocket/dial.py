@@ -8,9 +8,22 @@ from websockets.asyncio.client import connect
 
 from flashblocks.actors.links.websocket.connections import LinkClientConnection
 
+# The library's defaults notice a silent server after 50 s, and a proxy retains 32 s of the stream.
+OPEN_TIMEOUT_S = 5.0
+PING_INTERVAL_S = 2.0
+PONG_TIMEOUT_S = 5.0
+CLOSE_TIMEOUT_S = 1.0
+
 
 def connect_websocket(url: str, **options: Any) -> connect:
-    """Return an uncompressed connection to `url`; `options` are those of `websockets.connect`."""
+    """Return an uncompressed connection that ends if the server falls silent. `options` are those of `connect`."""
+    options = {
+        "open_timeout": OPEN_TIMEOUT_S,
+        "ping_interval": PING_INTERVAL_S,
+        "ping_timeout": PONG_TIMEOUT_S,
+        "close_timeout": CLOSE_TIMEOUT_S,
+        **options,
+    }
     if _is_on_own_network(url):
         options["proxy"] = None
     return connect(url, compression=None, create_connection=LinkClientConnection, **options)

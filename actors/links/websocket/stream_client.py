@@ -12,19 +12,20 @@ Example::
 """
 
 import asyncio
-import itertools
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
+from functools import partial
 from urllib.parse import urlencode, urlsplit
 
 import msgspec
-from websockets.asyncio.client import ClientConnection, connect
+from websockets.asyncio.client import ClientConnection
 from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidStatus
 
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.websocket.dial import connect_websocket
 from flashblocks.actors.links.websocket.frame_client import RETRY_FIRST_S
 from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS
+from flashblocks.actors.links.websocket.stream_sources import Progress, StreamSources
 from flashblocks.websocket_proxy.actions import Action, AnnounceGapAction, DeliverAction, RestartAction
 from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
 from flashblocks.websocket_proxy.events import FlashblockEvent
@@ -37,10 +38,6 @@ from flashblocks.wire.hexadecimal import WireError, to_bytes
 from flashblocks.wire.keccak import keccak256
 
 RETRY_MAX_S = 0.5
-OPEN_TIMEOUT_S = 5.0
-PING_INTERVAL_S = 2.0
-PONG_TIMEOUT_S = 10.0
-CLOSE_TIMEOUT_S = 1.0
 LOOKBACK_BLOCKS = 2
 """Blocks before the open one that `preconfirmed` searches, in case the transaction is already included."""
 SEARCH_OLDER_AFTER_S = 0.5
@@ -82,7 +79,7 @@ async def stream(
     server announces are reported.
 
     Args:
-        url: WebSocket URL of the stream, or those of several proxies, to resume at the next when one restarts.
+        url: WebSocket URL of the stream, or those of several proxies, to resume at another if one fails or stalls.
         from_: The (block number, index) to start at; by default index 0 of the open block.
         on_gap: Called with (block number, first index, last index) for flashblocks that the server no longer has.
         on_rewind: Called with (block number, reason) when the chain is rewound or restored from a backup. All later
@@ -95,12 +92,18 @@ async def stream(
     ordering = StreamMerger(start=from_)
     ordering.on_upstream_up(0, False)
     backoff = Backoff(RETRY_FIRST_S, RETRY_MAX_S)
-    for next_url in itertools.cycle([url] if isinstance(url, str) else url):
+    dial = partial(connect_websocket, subprotocols=OFFERED_SUBPROTOCOLS, max_size=FRAME_SIZE_BYTES_MAX)
+    urls = [with_progress(each) for each in ([url] if isinstance(url, str) else url)]
+    sources = StreamSources(urls, dial, lambda: Progress(ordering.next_position, ordering.lineage.rewind_epoch))
+    for next_url in sources:
         started_at = loop.time()
         try:
-            async with _connect(with_progress(next_url), ordering) as connection:
+            async with (
+                dial(_resume_url(next_url, ordering)) as connection,
+                aclosing(sources.read(connection)) as messages,
+            ):
                 reader = _MessageReader(connection, ordering, on_gap, on_rewind, is_filtered=has_filter(next_url))
-                async for message in connection:
+                async for message in messages:
                     for flashblock in reader.read(message, loop.time()):
                         yield flashblock
         except InvalidStatus as error:
@@ -162,7 +165,7 @@ def _find_preconfirmation(flashblock: Flashblock, wanted: bytes) -> Preconfirmat
     return Preconfirmation(wanted, flashblock.number, flashblock.index, receipt)
 
 
-def _connect(url: str, ordering: StreamMerger) -> connect:
+def _resume_url(url: str, ordering: StreamMerger) -> str:
     start = ordering.next_position
     if start is not None:
         parameters = {"from": f"{start[0]}.{start[1]}"}
@@ -170,15 +173,7 @@ def _connect(url: str, ordering: StreamMerger) -> connect:
             parameters["rewind_epoch"] = str(ordering.lineage.rewind_epoch)
         separator = "&" if urlsplit(url).query else "?"
         url = f"{url}{separator}{urlencode(parameters)}"
-    return connect_websocket(
-        url,
-        subprotocols=OFFERED_SUBPROTOCOLS,
-        open_timeout=OPEN_TIMEOUT_S,
-        ping_interval=PING_INTERVAL_S,
-        ping_timeout=PONG_TIMEOUT_S,
-        close_timeout=CLOSE_TIMEOUT_S,
-        max_size=FRAME_SIZE_BYTES_MAX,
-    )
+    return url
 
 
 class _MessageReader:

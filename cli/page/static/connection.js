@@ -3,6 +3,9 @@
 import { token } from './token.js';
 
 const RETRY_MS = 500;
+const PING_AFTER_MS = 2000;
+const RESPONSE_MS_FIRST = 5000;
+const RESPONSE_MS_MAX = 40000;
 
 export class Connection {
   constructor(onEvent, onChange, onCluster) {
@@ -11,6 +14,7 @@ export class Connection {
     this.onCluster = onCluster; // called with the new summary when the cluster has been scaled
     this.pending = new Map();
     this.id = 0;
+    this.responseMs = RESPONSE_MS_FIRST;
     this.open();
   }
 
@@ -19,18 +23,37 @@ export class Connection {
     this.ready = new Promise((resolve) => {
       socket.onopen = () => { resolve(socket); this.onChange(true); };
     });
-    socket.onmessage = (message) => this.receive(JSON.parse(message.data));
-    socket.onclose = () => {
-      for (const { reject } of this.pending.values()) reject(new Error('the connection to the page’s server was lost'));
-      this.pending.clear();
-      this.onChange(false);
-      setTimeout(() => this.open(), RETRY_MS);
-    };
+    socket.onmessage = (message) => { this.watch(socket); this.receive(JSON.parse(message.data)); };
+    socket.onclose = () => this.reconnect();
+    this.watch(socket);
+  }
+
+  /** Drop the socket unless a message arrives in time. A browser cannot send a ping, so a call takes its place. */
+  watch(socket) {
+    clearTimeout(this.timer);
+    this.timer = setTimeout(() => {
+      if (socket.readyState === WebSocket.OPEN) this.call('flashblocks_status').catch(() => {});
+      this.timer = setTimeout(() => {
+        this.responseMs = Math.min(2 * this.responseMs, RESPONSE_MS_MAX); // a large response on a slow link looks like silence
+        socket.onclose = null; // that event would wait for the server
+        socket.close();
+        this.reconnect();
+      }, this.responseMs);
+    }, PING_AFTER_MS);
+  }
+
+  reconnect() {
+    clearTimeout(this.timer);
+    for (const { reject } of this.pending.values()) reject(new Error('the connection to the page’s server was lost'));
+    this.pending.clear();
+    this.onChange(false);
+    setTimeout(() => this.open(), RETRY_MS);
   }
 
   receive(message) {
     if (message.method === 'page_event') return this.onEvent(message.params);
     if (message.method === 'page_cluster') return this.onCluster(message.params);
+    this.responseMs = RESPONSE_MS_FIRST;
     const caller = this.pending.get(message.id);
     this.pending.delete(message.id);
     if (message.error) caller?.reject(Object.assign(new Error(message.error.message), { data: message.error.data }));

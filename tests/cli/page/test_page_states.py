@@ -65,3 +65,36 @@ async def test_connecting_then_load_without_effect_then_disconnected(tmp_path: P
             )
     finally:
         await page.close()
+
+
+RECORD_WEBSOCKETS = """
+window.sent = [];
+window.WebSocket = class extends WebSocket {
+  constructor(url) {
+    super(url);
+    const hide = (event) => window.silent && event.stopImmediatePropagation();
+    for (const kind of ['open', 'message', 'close']) this.addEventListener(kind, hide);
+  }
+  send(text) { sent.push(JSON.parse(text).method); super.send(text); }
+};
+"""
+
+
+@pytest.mark.long
+async def test_page_notices_a_silent_server_and_reconnects(tmp_path: Path) -> None:
+    path = tmp_path / "endpoints.json"
+    path.write_bytes(orjson.dumps(ENDPOINTS | {"stream": []}))
+    page = Page(Settings(name="page-0", port=0, endpoints_path=str(path)), structlog.get_logger())
+    await page.start()
+    try:
+        async with browser() as tab:
+            await tab.call("Page.addScriptToEvaluateOnNewDocument", source=RECORD_WEBSOCKETS)
+            await tab.open(page.server.url)
+            await tab.wait_for(f"sent.includes('flashblocks_status') && !{BADGE}")
+            await tab.evaluate("window.silent = true")
+            await tab.wait_for(f"{BADGE}?.textContent.startsWith('disconnected')")
+            await tab.evaluate("window.silent = false")
+            await tab.wait_for(f"!{BADGE}")
+            assert tab.errors == []
+    finally:
+        await page.close()
