@@ -23,7 +23,7 @@ from typing import Any
 
 from helpers import CpuSpeedProbe, cpu_s
 
-from flashblocks.tracing.logs import LOG_FILE_BYTES_MAX
+from flashblocks.tracing.log_sinks import LOG_FILE_BYTES_MAX
 from flashblocks.tracing.otlp_json import FILE_SIZE_BYTES_MAX, FILES_KEPT_MAX
 
 FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import urlsplit
@@ -13,6 +14,7 @@ from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 
+SCRAPER_SILENT_S_MAX = 10.0
 SCRAPE_S_MAX = 2.0
 TEXT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 OPENMETRICS = "application/openmetrics-text"
@@ -102,6 +104,13 @@ def _serve(address: str, find_endpoints: Callable[[], Endpoints]) -> int:
     import orjson
 
     class Handler(BaseHTTPRequestHandler):
+        timeout = SCRAPER_SILENT_S_MAX  # each connection has a thread
+
+        def handle(self) -> None:
+            """Serve a connection, without a traceback if the scraper leaves early."""
+            with suppress(ConnectionError):
+                super().handle()
+
         def do_GET(self) -> None:
             """Serve /metrics or /targets."""
             try:

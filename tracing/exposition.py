@@ -1,12 +1,16 @@
-"""Merge the Prometheus expositions of several components, labelling each sample with its source."""
+"""Encode a component's Prometheus metrics, and merge the expositions of several components."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import choose_encoder
+from prometheus_client.metrics_core import CounterMetricFamily, Metric
+
+from flashblocks.tracing.log_repeats import RepeatLimiter
+from flashblocks.tracing.sink_queue import dropped
 
 SUFFIXES = ("_bucket", "_count", "_sum", "_created", "_total")
 _LABELS = r'\{(?:[^"{}]|"(?:[^"\\]|\\.)*")*\}'
@@ -15,12 +19,38 @@ _SAMPLE = re.compile(rf"([a-zA-Z_:][a-zA-Z0-9_:]*)({_LABELS})?({_NUMBERS})( ?# {
 OPENMETRICS_END = "# EOF\n"
 
 
+class _WithDrops(CollectorRegistry):
+    """A registry's metrics, followed by the counts of the lines and spans that this process has dropped."""
+
+    def __init__(self, registry: CollectorRegistry) -> None:
+        super().__init__()
+        self._registry = registry
+
+    def collect(self) -> Iterator[Metric]:
+        yield from self._registry.collect()
+        drops = CounterMetricFamily(
+            "flashblocks_telemetry_dropped", "Log lines or spans that a sink did not take", labels=["sink"]
+        )
+        for sink, count in dropped.items():
+            drops.add_metric([sink.value], count)
+        yield drops
+        yield CounterMetricFamily(
+            "flashblocks_log_lines_suppressed",
+            "Repeated warnings and errors that were not logged",
+            RepeatLimiter.suppressed_in_process,
+        )
+
+
 def encoder_for(accept: str) -> tuple[Callable[[CollectorRegistry], bytes], str]:
-    """Return the encoder and content type for an Accept header. An invalid header selects plain text."""
+    """Return the encoder and content type for an Accept header. An invalid header selects plain text.
+
+    The encoder adds the process's counts of dropped telemetry.
+    """
     try:
-        return choose_encoder(accept if accept.isascii() else "")  # the value is echoed in the response
+        encode, content_type = choose_encoder(accept if accept.isascii() else "")  # the value is echoed in the response
     except (TypeError, ValueError):  # the version is not a number
-        return choose_encoder("")
+        encode, content_type = choose_encoder("")
+    return lambda registry: encode(_WithDrops(registry)), content_type
 
 
 def merge(parts: Iterable[tuple[Mapping[str, str], str]], *, openmetrics: bool = False) -> str:

@@ -1,16 +1,16 @@
 """Structured logging: one JSON object per line, with the same keys for every actor.
 
 A component writes to `<log_dir>/<component>-<group>.jsonl`; a process that runs without Ray also writes to stderr.
-Files are rotated at a size limit, and one previous file is kept as `….jsonl.1`.
+Logging only enqueues the line (`log_sinks`). Files are rotated, and one previous file is kept as `….jsonl.1`.
 """
 
 from __future__ import annotations
 
 import logging
-import os
+import re
 import sys
+import threading
 import time
-import weakref
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -20,80 +20,20 @@ import orjson
 import structlog
 
 from flashblocks.tracing.context import parse_frame_context, transaction_root
+from flashblocks.tracing.log_repeats import RepeatLimiter
+from flashblocks.tracing.log_sinks import file_queue, queue_standard_streams, reserve_standard_descriptors, stream_queue
+from flashblocks.tracing.sink_queue import Sink
 
-LOG_FILE_BYTES_MAX = 64 * 1024 * 1024
 LINE_BYTES_MAX = 32 * 1024
 SHORTENED_LENGTH = 1024  # characters kept at each end of each value in an oversized line
 SUMMARY_LENGTH_MAX = 300
 COLLECTOR_WARNING_INTERVAL_S = 60.0
-TX_HASH_TEXT_LENGTH = 66
+TX_HASH = re.compile("0x[0-9a-fA-F]{64}")
+JSON_INTEGER_BITS_MAX = 63
 LOGGER_CLASS_NAME = "OwnLogger"
 LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40}
 
 Logger = structlog.typing.FilteringBoundLogger
-
-
-class LogFile:
-    """An append-only log file that is rotated when it reaches `bytes_max`."""
-
-    def __init__(self, path: Path, bytes_max: int = LOG_FILE_BYTES_MAX) -> None:
-        self._path = path
-        self._bytes_max = bytes_max
-        self._size = 0
-        self._descriptor = -1
-        self._finalizer: weakref.finalize[Any, Any] | None = None  # None while the file is not open
-        self._has_failed = False
-        self.write(b"")
-
-    def write(self, line: bytes) -> int:
-        """Append a line, or drop it if the file cannot be written. The first such error goes to stderr."""
-        try:
-            if self._finalizer is None:
-                self._open()
-            if self._size + len(line) > self._bytes_max:
-                self.close()
-                os.replace(self._path, self._path.with_name(self._path.name + ".1"))
-                self._open()
-            written = os.write(self._descriptor, line)
-        except OSError as error:
-            if not self._has_failed:
-                self._has_failed = True
-                with suppress(OSError):
-                    print(f"WARNING: cannot write the log {self._path}: {error.strerror}", file=sys.stderr)
-            return 0
-        self._size += written
-        return written
-
-    def flush(self) -> None:
-        """Do nothing, since writes are unbuffered."""
-
-    def close(self) -> None:
-        """Close the file. This also happens when the object is garbage-collected."""
-        if self._finalizer is not None:
-            self._finalizer()
-            self._finalizer = None
-
-    def _open(self) -> None:
-        self._path.parent.mkdir(parents=True, exist_ok=True)
-        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NONBLOCK
-        self._descriptor = os.open(self._path, flags, 0o644)
-        self._size = os.fstat(self._descriptor).st_size
-        self._finalizer = weakref.finalize(self, os.close, self._descriptor)
-
-
-class _TeeWriter:
-    """Writes each line to the file and to stderr."""
-
-    def __init__(self, file: LogFile | None) -> None:
-        self._file = file
-
-    def write(self, line: bytes) -> int:
-        if self._file is not None:
-            self._file.write(line)
-        return sys.stderr.buffer.write(line)
-
-    def flush(self) -> None:
-        sys.stderr.buffer.flush()
 
 
 def get_logger(
@@ -103,19 +43,29 @@ def get_logger(
 
     Without `log_dir` it writes only to stderr. `level` is a key of `LEVELS`; events below it cost almost nothing.
     """
-    file = LogFile(log_dir / f"{component}-{group}.jsonl") if log_dir is not None else None
-    sink: Any = file if file is not None and not stderr else _TeeWriter(file)
+    reserve_standard_descriptors()
+    queues = [] if log_dir is None else [file_queue(log_dir / f"{component}-{group}.jsonl")]
+    if stderr or log_dir is None:
+        queues.append(stream_queue(Sink.STDERR))
+
+    def enqueue(_logger: Any, _method: str, event: structlog.typing.EventDict) -> bytes:
+        line = _encode(event) + b"\n"
+        for queue in queues:
+            queue.put(line)
+        return line
+
     warnings = _LastWarning()
     filtering = structlog.make_filtering_bound_logger(LEVELS[level])
     logger: Logger = structlog.wrap_logger(
-        structlog.BytesLogger(sink),
+        structlog.ReturnLogger(),
         processors=[
             structlog.processors.add_log_level,
+            warnings,
+            RepeatLimiter(),
             structlog.processors.TimeStamper(fmt="iso", utc=True, key="time"),
             structlog.processors.format_exc_info,
             _add_trace_id,
-            warnings,
-            _encode,
+            enqueue,
         ],
         wrapper_class=type(LOGGER_CLASS_NAME, (filtering,), {"last_warning": warnings}),
         component=component,
@@ -167,12 +117,12 @@ def _add_trace_id(_logger: Any, _method: str, event: structlog.typing.EventDict)
     if isinstance(traceparent, str) and (context := parse_frame_context(traceparent)) is not None:
         event.setdefault("trace_id", f"{context.build.trace_id:032x}")
     tx_hash = event.get("tx")
-    if isinstance(tx_hash, str) and len(tx_hash) == TX_HASH_TEXT_LENGTH:
+    if isinstance(tx_hash, str) and TX_HASH.fullmatch(tx_hash):
         event.setdefault("trace_id", f"{transaction_root(bytes.fromhex(tx_hash[2:])).trace_id:032x}")
     return event
 
 
-def _encode(_logger: Any, _method: str, event: structlog.typing.EventDict) -> bytes:
+def _encode(event: structlog.typing.EventDict) -> bytes:
     """Encode a log event as one line of JSON, with bytes as 0x-hex and other unknown types as strings.
 
     If the line is too long or contains invalid UTF-8, its values are truncated and escaped instead of being dropped.
@@ -187,7 +137,9 @@ def _encode(_logger: Any, _method: str, event: structlog.typing.EventDict) -> by
 
 
 def _truncate(value: Any) -> Any:
-    if value is None or isinstance(value, bool | int | float):
+    if value is None or isinstance(value, float):
+        return value
+    if isinstance(value, int) and value.bit_length() <= JSON_INTEGER_BITS_MAX:
         return value
     text = value if isinstance(value, str) else repr(value)
     if len(text) > 2 * SHORTENED_LENGTH:
@@ -213,11 +165,26 @@ class _ForwardingHandler(logging.Handler):
                 return
             self._quiet_until = record.created + COLLECTOR_WARNING_INTERVAL_S
         write = self._logger.error if record.levelno >= logging.ERROR else self._logger.warning
-        write(record.getMessage(), logger=record.name, exc_info=record.exc_info)
+        message = str(record.msg)
+        with suppress(TypeError, ValueError, KeyError):  # the arguments do not fit the format
+            message = record.getMessage()
+        write(message, logger=record.name, exc_info=record.exc_info)
 
 
 def forward_standard_library(logger: Logger) -> None:
-    """Send warnings and errors of the standard ``logging`` module to *logger*, and nowhere else."""
+    """Send the libraries' warnings and errors, and uncaught exceptions of threads and finalizers, only to *logger*.
+
+    Anything else that Python code prints still goes to stdout or stderr, but can no longer block or fail.
+    """
+
+    def log_uncaught(details: Any) -> None:
+        if details.exc_type is not SystemExit:
+            logger.error("uncaught exception", exc_info=details.exc_value)
+
     root = logging.getLogger()
     root.handlers = [_ForwardingHandler(logger)]
     root.setLevel(logging.WARNING)
+    logging.captureWarnings(True)
+    if threading.excepthook is threading.__excepthook__:  # a debugger or a test runner keeps its own hooks
+        threading.excepthook = sys.unraisablehook = log_uncaught
+    queue_standard_streams()

@@ -6,7 +6,6 @@ Jaeger's UI can open these files directly, and `flashblocks trace` reads them to
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
@@ -20,12 +19,13 @@ from opentelemetry.trace import StatusCode
 
 from flashblocks.tracing import names
 from flashblocks.tracing.context import TraceContext
+from flashblocks.tracing.rotating_file import RotatingFile
 from flashblocks.tracing.span_record import SCOPE, Attribute, SpanRecord
 
-FILE_SIZE_BYTES_MAX = 16 * 1024 * 1024
-FILES_KEPT_MAX = 3
+FILE_SIZE_BYTES_MAX = 4 * 1024 * 1024
+FILES_KEPT_MAX = 10  # readers sort the files by name, so their numbers have one digit
 FAILOVERS_SUFFIX = ".failovers.jsonl"
-FAILOVERS_FILE_SIZE_BYTES_MAX = 512 * 1024  # about 60 failovers
+FAILOVERS_FILE_SIZE_BYTES_MAX = 160 * 1024  # about 20 failovers
 ATTRIBUTE_CACHE_SIZE = 128  # the spans of one flashblock share nearly all attributes
 NO_ERROR = {"code": StatusCode.UNSET.value, "message": ""}
 
@@ -35,15 +35,15 @@ _log = logging.getLogger("opentelemetry.flashblocks")
 class FileExporter:
     """Appends one OTLP JSON object per batch to `path`, and rotates the file to `path.1` and so on.
 
-    At most FILES_KEPT_MAX files of FILE_SIZE_BYTES_MAX each are kept. A batch that cannot be written is dropped.
-    Failovers have files of their own, so that load does not rotate them away.
+    At most `files_max` files are kept, within the disk budget. A batch that cannot be written is dropped. Failovers
+    have files of their own, so that neither load nor empty blocks rotate them away.
     """
 
     def __init__(self, path: Path, size_bytes_max: int = FILE_SIZE_BYTES_MAX, files_max: int = FILES_KEPT_MAX) -> None:
         self.path = path
         self.dropped = 0
-        self._size_bytes_max = size_bytes_max
-        self._files_max = files_max
+        self._file = RotatingFile(path, size_bytes_max, files_max)
+        self._failovers = RotatingFile(path.with_suffix(FAILOVERS_SUFFIX), FAILOVERS_FILE_SIZE_BYTES_MAX, files_max)
         with suppress(OSError):  # `export` reports it
             path.parent.mkdir(parents=True, exist_ok=True)
 
@@ -52,28 +52,15 @@ class FileExporter:
         failovers = [span for span in spans if names.CAUSE in span.attributes]
         others = [span for span in spans if names.CAUSE not in span.attributes] if failovers else spans
         try:
-            if failovers:
-                self._append(
-                    self.path.with_suffix(FAILOVERS_SUFFIX), FAILOVERS_FILE_SIZE_BYTES_MAX, resource, failovers
-                )
-            if others:
-                self._append(self.path, self._size_bytes_max, resource, others)
+            for file, own in ((self._failovers, failovers), (self._file, others)):
+                if own:
+                    file.append(orjson.dumps(spans_to_json(resource, own)) + b"\n")
         except OSError as error:
             if not self.dropped:
                 _log.warning("cannot write the traces to %s: %s", self.path, error.strerror)
             self.dropped += len(spans)
             return SpanExportResult.FAILURE
         return SpanExportResult.SUCCESS
-
-    def _append(self, path: Path, size_bytes_max: int, resource: Resource, spans: Sequence[SpanRecord]) -> None:
-        line = orjson.dumps(spans_to_json(resource, spans)) + b"\n"
-        if path.exists() and path.stat().st_size + len(line) > size_bytes_max:
-            for number in range(self._files_max - 1, 0, -1):
-                older = path if number == 1 else path.with_name(f"{path.name}.{number - 1}")
-                if older.exists():
-                    os.replace(older, path.with_name(f"{path.name}.{number}"))
-        with path.open("ab") as file:
-            file.write(line)
 
 
 def spans_to_json(resource: Resource, spans: Sequence[SpanRecord]) -> dict[str, Any]:

@@ -1,14 +1,14 @@
 """A lightweight record of a finished span, and the adapter that passes such records to an exporter.
 
-Creating an SDK span, with its contexts and links, costs more than everything else done for a span. So the SDK's batch
-processor queues plain records. Its thread converts them to SDK spans for a collector; the file exporter uses them
+Creating an SDK span, with its contexts and links, costs more than everything else done for a span. So the tracer
+queues plain records. The queue's thread converts them to SDK spans for a collector; the file exporter uses them
 directly.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, ClassVar, Protocol
+from typing import Protocol
 
 import msgspec
 from opentelemetry.sdk.resources import Resource
@@ -39,9 +39,6 @@ class SpanRecord(msgspec.Struct, frozen=True, gc=False):
     error: str | None
     links: Sequence[TraceContext]
 
-    context: ClassVar[SpanContext] = SpanContext(1, 1, is_remote=False, trace_flags=SAMPLED)
-    """A constant context: the batch processor only checks whether a span is sampled."""
-
 
 class RecordExporter(Protocol):
     """An exporter that accepts `SpanRecord` objects without conversion."""
@@ -53,18 +50,21 @@ class RecordExporter(Protocol):
 Exporter = RecordExporter | SpanExporter
 
 
-class ExporterAdapter(SpanExporter):
-    """Adapts the batch processor's records to either an SDK exporter or a `RecordExporter`."""
+class ExporterAdapter:
+    """Passes records to either an SDK exporter or a `RecordExporter`."""
 
     def __init__(self, resource: Resource, exporter: Exporter) -> None:
         self._resource = resource
         self._exporter = exporter
 
-    def export(self, spans: Sequence[Any]) -> SpanExportResult:
-        """Export a batch of records, converting them to SDK spans if the exporter requires it."""
+    def export(self, spans: Sequence[SpanRecord]) -> None:
+        """Export a batch, converted to SDK spans if the exporter requires it. Raises OSError if that fails."""
         if isinstance(self._exporter, SpanExporter):
-            return self._exporter.export([self._to_readable_span(span) for span in spans])
-        return self._exporter.export(self._resource, spans)
+            result = self._exporter.export([self._to_readable_span(span) for span in spans])
+        else:
+            result = self._exporter.export(self._resource, spans)
+        if result is SpanExportResult.FAILURE:
+            raise OSError("the spans were not exported")
 
     def shutdown(self) -> None:
         """Close the connection to the collector and stop its retries."""

@@ -10,20 +10,20 @@ import importlib
 import os
 import socket
 import tempfile
-import threading
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from random import getrandbits
 
 from opentelemetry.sdk.resources import Resource
-from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.trace import (
     SpanKind,
 )
 
 from flashblocks.tracing import exporter_config, names
 from flashblocks.tracing.context import SLOW_S, TraceContext, run_name
+from flashblocks.tracing.otlp_json import FileExporter
+from flashblocks.tracing.sink_queue import Sink, SinkQueue
 from flashblocks.tracing.span_record import Attribute, Exporter, ExporterAdapter, SpanRecord
 from flashblocks.tracing.unusable_variables import ignoring_unusable_variables
 
@@ -52,17 +52,18 @@ class Tracer:
         self._closed = False
         self._group = group
         batching = batching or exporter_config.BatchConfig()
+        self._flush_timeout_s = batching.timeout_ms / 1000
         self._adapters = [ExporterAdapter(_resource(component, group, namespace), each) for each in exporters]
         # Each exporter has its own queue, so that an unreachable collector does not hold up the file.
-        self._processors = [
-            BatchSpanProcessor(
-                adapter,
-                max_queue_size=batching.queue_spans_max,
-                max_export_batch_size=batching.batch_spans_max,
-                schedule_delay_millis=batching.delay_ms,
-                export_timeout_millis=batching.timeout_ms,
+        self._queues = [
+            SinkQueue[SpanRecord](
+                Sink.SPAN_FILE if isinstance(exporter, FileExporter) else Sink.COLLECTOR,
+                adapter.export,
+                capacity=batching.queue_spans_max,
+                batch_max=batching.batch_spans_max,
+                delay_s=batching.delay_ms / 1000,
             )
-            for adapter in self._adapters
+            for exporter, adapter in zip(exporters, self._adapters, strict=True)
         ]
 
     def apply_sampler(self, root: TraceContext) -> TraceContext:
@@ -208,31 +209,30 @@ class Tracer:
         span = SpanRecord(
             parent, recorded, name, int(start * 1e9), int(max(start, end) * 1e9), attributes, kind, error, links
         )
-        for processor in self._processors:
-            processor.on_end(span)  # type: ignore[arg-type]
+        for queue in self._queues:
+            queue.put(span)
 
-    def flush(self) -> None:
-        """Export all spans recorded so far and wait for the export."""
-        for processor in self._processors:
-            processor.force_flush(exporter_config.EXPORT_TIMEOUT_MS)
+    def flush(self, timeout_s: float | None = None) -> None:
+        """Export all spans recorded so far, and wait at most `timeout_s`, which defaults to the export timeout."""
+        deadline = time.monotonic() + (self._flush_timeout_s if timeout_s is None else timeout_s)
+        self.flush_in_background()
+        for queue in self._queues:
+            queue.flush(deadline - time.monotonic())
 
     def flush_in_background(self) -> None:
         """Export all spans recorded so far without waiting. Use it for spans that must not be lost in a crash."""
-        if self.enabled and not self._closed:
-            threading.Thread(target=self.flush, name="tracing flush", daemon=True).start()
+        for queue in self._queues:
+            queue.flush()
 
     def close(self) -> None:
         """Flush and stop, waiting at most CLOSE_S_MAX even if the collector hangs. Idempotent."""
         if self._closed:
             return
         self._closed = True
-        deadline = time.monotonic() + CLOSE_S_MAX
-        for processor, adapter in zip(self._processors, self._adapters, strict=True):
-            closing = threading.Thread(target=processor.shutdown, name="tracing shutdown", daemon=True)
-            closing.start()
-            closing.join(deadline - time.monotonic())
-            if closing.is_alive():
-                adapter.shutdown()  # stops the exporter's retries, which lets the thread exit
+        self.flush(CLOSE_S_MAX)
+        for queue, adapter in zip(self._queues, self._adapters, strict=True):
+            queue.close()
+            adapter.shutdown()  # stops the exporter's retries, which lets the thread exit
 
 
 def _resource(component: str, group: str, namespace: str) -> Resource:

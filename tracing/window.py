@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import mmap
+import os
 import re
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -61,7 +63,7 @@ def _read_from(earliest: float, directory: Path, since: float, until: float) -> 
                 break
             if ended >= earliest:
                 window.spans += roots_and_hops(parse_line(line))
-        if len(paths) >= FILES_KEPT_MAX:
+        if _has_lost_files(paths):
             whole_since = max(whole_since, ended)
     if whole_since > since:
         window.notes.append(f"Only the last {max(0, until - whole_since):.0f} s are whole; older files were deleted.")
@@ -92,11 +94,22 @@ def _files_by_component(directory: Path) -> Iterable[list[Path]]:
     return found.values()
 
 
+def _has_lost_files(paths: list[Path]) -> bool:
+    """Return whether rotation has deleted a component's oldest file, or the disk budget has left it empty."""
+    with suppress(OSError):
+        return len(paths) >= FILES_KEPT_MAX or (len(paths) > 1 and not paths[-1].stat().st_size)
+    return False
+
+
 def _batches_newest_first(paths: Iterable[Path]) -> Iterator[tuple[float, bytes]]:
     """Yield each line that has spans, with the time at which the last of them ended."""
+    inodes = set[int]()
     for path in paths:
         try:
             with path.open("rb") as file:
+                if (inode := os.fstat(file.fileno()).st_ino) in inodes:
+                    continue  # it was rotated after it was read
+                inodes.add(inode)
                 content = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
         except (OSError, ValueError):
             continue  # the file has just been rotated, or is empty

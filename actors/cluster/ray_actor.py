@@ -142,7 +142,10 @@ class ComponentActor:
         skip_unneeded_imports()
         from flashblocks.actors.component.fault_times import set_own_group
         from flashblocks.actors.component.process import create_runner, set_up_process
+        from flashblocks.tracing.disk_budget import share_budget_with_cluster
+        from flashblocks.tracing.log_sinks import flush_logs
 
+        share_budget_with_cluster(Path(self._log_dir).parent)
         set_own_group(self._pid_file.parent.parent, self._pid_file.stem)
         values = {"log_level": self._log_level, **self._settings}
         log = set_up_process(self._component_name, values, Path(self._log_dir), stderr=False)
@@ -161,9 +164,11 @@ class ComponentActor:
             )
             if not self._started.is_set():
                 time.sleep(RESTART_PAUSE_S)
+            flush_logs()
             os._exit(1)
         runner.close()
         log.info("ended", pid=os.getpid())
+        flush_logs()
         self._stopped.set()
 
     def _create_component(self, log: Logger) -> tuple[Any, asyncio.Event]:

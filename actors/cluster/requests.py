@@ -60,7 +60,8 @@ async def respond(work: Awaitable[Any]) -> tuple[Any, str]:
     except (ClusterError, OSError) as error:
         return None, str(error) or type(error).__name__
     except Exception as error:
-        traceback.print_exc()
+        with suppress(OSError):  # the log's disk is full
+            traceback.print_exc()
         return None, f"{type(error).__name__}: {error}"
 
 

@@ -6,6 +6,7 @@ from flashblocks.actors.cluster.status import Status
 from flashblocks.cli.cluster_warnings import describe_leadership_warnings, describe_stalls
 from flashblocks.cli.diagnosis import Blocker, describe_blocker, find_blocker, is_advancing
 from flashblocks.cli.status import describe_round_trip, describe_voters
+from flashblocks.tracing.log_sinks import flush_logs
 from flashblocks.tracing.logs import get_logger, last_warning
 from tests.endpoints import make_snapshot
 from tests.virtual_clock import on_virtual_clock
@@ -102,10 +103,12 @@ def test_missing_quorum_is_explained(changes, voters, component, text):
 def test_component_that_crashed_is_explained_by_its_log(tmp_path):
     log = get_logger("op-node", 1, log_dir=tmp_path / "logs")
     log.error("component failed", exc_info=OSError("address in use"))
+    flush_logs(60)
     assert last_warning(log)["text"] == "component failed: OSError: address in use"
     crashed = snapshot({"op-node": None}, data_dir=tmp_path)
     assert find_blocker(crashed, NAMES, NOW).logged == "component failed: OSError: address in use"
     log.info("serving")
+    flush_logs(60)
     assert find_blocker(crashed, NAMES, NOW).logged == ""
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import socket
 
 import structlog
 from prometheus_client import CollectorRegistry, Counter
@@ -43,7 +44,12 @@ async def test_merges_metrics_and_flags_unreachable_components() -> None:
     assert 'things_total{component="conductor",name="sequencer-0"} 3.0' in text.splitlines()
     assert text.count("# TYPE things_total counter") == 1
     assert 'flashblocks_scrape_up{component="websocket-proxy",name="proxy-0"} 0' in text.splitlines()
-    assert {family.name for family in families} == {"things", "flashblocks_scrape_up"}
+    assert {family.name for family in families} == {
+        "things",
+        "flashblocks_scrape_up",
+        "flashblocks_telemetry_dropped",
+        "flashblocks_log_lines_suppressed",
+    }
 
 
 def test_reports_scrape_status_when_all_components_are_down() -> None:
@@ -59,3 +65,19 @@ def test_fails_if_no_component_responds(monkeypatch, capsys) -> None:
     assert "no component responded" in capsys.readouterr().err
     assert main(["metrics", "--serve", "127.0.0.1:99999"]) == 1
     assert "--serve" in capsys.readouterr().err
+
+
+def test_a_silent_scraper_is_disconnected(monkeypatch) -> None:
+    received = []
+
+    def serve_one_scraper(server) -> None:
+        with socket.create_connection(server.server_address) as scraper:
+            server.handle_request()
+            received.append(scraper.recv(1))
+
+    monkeypatch.setattr("flashblocks.cli.metrics.find_cluster", lambda name: None)
+    monkeypatch.setattr("flashblocks.cli.metrics.load_endpoints", lambda run: endpoints(CLOSED_PORT))
+    monkeypatch.setattr("flashblocks.cli.metrics.SCRAPER_SILENT_S_MAX", 0.01)
+    monkeypatch.setattr("http.server.ThreadingHTTPServer.serve_forever", serve_one_scraper)
+    assert main(["metrics", "--serve", "127.0.0.1:0"]) == 0
+    assert received == [b""]

@@ -52,7 +52,9 @@ class FuzzTarget:
 
 
 @asynccontextmanager
-async def running_group(directory: Path, *, rewindable: bool = False) -> AsyncIterator[FuzzTarget]:
+async def running_group(
+    directory: Path, *, rewindable: bool = False, stderr: int | None = None
+) -> AsyncIterator[FuzzTarget]:
     """Run a group in a child process for the duration of the context."""
     with (directory / "log").open("wb") as log:
         process = await asyncio.create_subprocess_exec(
@@ -60,7 +62,7 @@ async def running_group(directory: Path, *, rewindable: bool = False) -> AsyncIt
             cwd=Path(__file__).parents[2],
             env=os.environ | ({REWINDABLE: "1"} if rewindable else {}),
             stdout=asyncio.subprocess.PIPE,
-            stderr=log,
+            stderr=log if stderr is None else stderr,
             limit=2**24,
         )
     try:

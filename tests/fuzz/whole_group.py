@@ -126,7 +126,7 @@ async def main(directory: Path, numbers: list[int]) -> None:
         "rollup-boost": {"metrics_port": of_group.rollup_boost_metrics},
         "websocket-proxy": {"metrics_addr": f"127.0.0.1:{at['proxy_metrics']}"},
     }
-    log = get_logger("whole-group", 0, stderr=True)
+    log = get_logger("whole-group", 0, log_dir=directory / "logs", stderr=True)
     forward_standard_library(log)
     waiting = set[str]()
     running = list[asyncio.Task[None]]()

@@ -1,4 +1,4 @@
-"""Tests for structured logs: line format, levels and file rotation."""
+"""Tests for structured logs: line format, levels and repeats."""
 
 import asyncio
 import logging
@@ -8,10 +8,13 @@ import orjson
 import pytest
 
 from flashblocks.tracing.context import transaction_root
-from flashblocks.tracing.logs import LINE_BYTES_MAX, LogFile, Logger, forward_standard_library, get_logger, set_level
+from flashblocks.tracing.log_repeats import LINES_PER_WINDOW_MAX, TRACEBACK_INTERVAL_S, WINDOW_S, RepeatLimiter
+from flashblocks.tracing.log_sinks import flush_logs
+from flashblocks.tracing.logs import LINE_BYTES_MAX, Logger, forward_standard_library, get_logger, set_level
 
 
 def lines(path: Path) -> list[dict[str, object]]:
+    flush_logs(60)
     return [orjson.loads(line) for line in path.read_bytes().splitlines()]
 
 
@@ -78,15 +81,6 @@ def test_exceptions_include_traceback(tmp_path: Path) -> None:
     assert "ValueError: the reason" in str(lines(tmp_path / "builder-0.jsonl")[0]["exception"])
 
 
-def test_full_file_is_rotated_once(tmp_path: Path) -> None:
-    file = LogFile(tmp_path / "log", bytes_max=10)
-    for number in range(4):
-        file.write(b"line %d\n" % number)
-    file.close()
-    assert (tmp_path / "log").read_bytes() == b"line 3\n"
-    assert (tmp_path / "log.1").read_bytes() == b"line 2\n"
-
-
 def test_an_existing_file_is_continued(tmp_path: Path) -> None:
     get_logger("a", 0, log_dir=tmp_path).info("one")
     get_logger("a", 0, log_dir=tmp_path).info("two")
@@ -96,6 +90,7 @@ def test_an_existing_file_is_continued(tmp_path: Path) -> None:
 def test_logs_to_stderr_when_requested(tmp_path: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     get_logger("a", 0, log_dir=tmp_path, stderr=True).info("both")
     get_logger("b", 0).info("only stderr")
+    flush_logs(60)
     written = [orjson.loads(line)["event"] for line in capfdbinary.readouterr().err.splitlines()]
     assert written == ["both", "only stderr"]
     assert [line["event"] for line in lines(tmp_path / "a-0.jsonl")] == ["both"]
@@ -152,27 +147,59 @@ def test_long_values_are_truncated_and_invalid_utf8_is_escaped(tmp_path: Path) -
     log.info("asked", method="m" * 10**6, params=["x" * 10**6], number=7)
     log.info("a header", value="\udcff")
     path = tmp_path / "builder-0.jsonl"
-    assert len(path.read_bytes()) < LINE_BYTES_MAX
     long, broken = lines(path)
+    assert len(path.read_bytes()) < LINE_BYTES_MAX
     assert (long["event"], long["number"]) == ("asked", 7)
     assert str(long["method"]).startswith("mmm")
     assert broken["value"] == "\\udcff"
 
 
-def test_unwritable_log_is_reported_once_and_resumes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_values_that_cannot_be_encoded_do_not_raise(tmp_path: Path) -> None:
+    log = get_logger("a", 0, log_dir=tmp_path)
+    log.info("paid", wei=10**30, tx="z" * 66)
+    (handler,) = forwarding_handlers(log)
+    handler.handle(logging.LogRecord("library", logging.ERROR, "", 0, "%d", ("text",), None))
+    paid, library = lines(tmp_path / "a-0.jsonl")
+    assert (paid["wei"], library["event"]) == (str(10**30), "%d")
+
+
+def test_unwritable_log_is_reported_once_and_resumes(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "logs").touch()
-    file = LogFile(tmp_path / "logs" / "log")
-    assert file.write(b"lost\n") == 0
-    assert capsys.readouterr().err.count("cannot write the log") == 1
+    log = get_logger("a", 0, log_dir=tmp_path / "logs")
+    for _ in range(3):
+        log.info("lost")
+        flush_logs(60)
+    assert capfd.readouterr().err.count(f"cannot write the log {tmp_path}") == 1
     (tmp_path / "logs").unlink()
-    file.write(b"kept\n")
-    assert (tmp_path / "logs" / "log").read_text() == "kept\n"
+    log.info("kept")
+    assert [line["event"] for line in lines(tmp_path / "logs" / "a-0.jsonl")] == ["kept"]
 
 
-def test_rotation_survives_a_deleted_file(tmp_path: Path) -> None:
-    file = LogFile(tmp_path / "log", bytes_max=10)
-    file.write(b"deleted\n")
-    (tmp_path / "log").unlink()
-    file.write(b"lost\n")
-    file.write(b"kept\n")
-    assert (tmp_path / "log").read_text() == "kept\n"
+def test_a_lasting_failure_logs_few_lines_and_hides_no_other(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    now = 0.0
+    monkeypatch.setattr("flashblocks.tracing.logs.RepeatLimiter", lambda: RepeatLimiter(lambda: now))
+    log = get_logger("a", 0, log_dir=tmp_path)
+
+    def fail(error: Exception) -> None:
+        try:
+            raise error
+        except Exception:
+            log.error(f"failed: {error}", exc_info=True)
+
+    for number in range(LINES_PER_WINDOW_MAX + 50):
+        fail(OSError("x" * number))
+        log.warning(f"peer 0x{number:x} left")
+        log.info("block")
+    logged = lines(tmp_path / "a-0.jsonl")
+    counts = [sum(line["level"] == level for line in logged) for level in ("error", "warning", "info")]
+    assert counts == [LINES_PER_WINDOW_MAX, LINES_PER_WINDOW_MAX, LINES_PER_WINDOW_MAX + 50]
+    assert str(logged).count("Traceback") == 1
+
+    fail(KeyError("another"))
+    now = WINDOW_S
+    fail(OSError("still"))
+    now = TRACEBACK_INTERVAL_S
+    fail(OSError("much later"))
+    other, still, later = lines(tmp_path / "a-0.jsonl")[len(logged) :]
+    assert (still["error"], still["suppressed"]) == ("OSError: still", 50)
+    assert "Traceback" in str(other) and "Traceback" in str(later) and "suppressed" not in later

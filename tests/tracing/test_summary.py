@@ -152,8 +152,8 @@ def write_transactions(tracer, times):
 
 @pytest.fixture
 def tracer(tmp_path):
-    """A tracer whose three files hold about ten batches each."""
-    tracer = Tracer("conductor", "sequencer-1", FileExporter(tmp_path / "traces" / "a.jsonl", size_bytes_max=8000))
+    """A tracer whose ten files hold about three batches each."""
+    tracer = Tracer("conductor", "sequencer-1", FileExporter(tmp_path / "traces" / "a.jsonl", size_bytes_max=2600))
     yield tracer
     tracer.close()
 

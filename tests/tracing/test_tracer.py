@@ -122,9 +122,9 @@ def test_unreachable_collector_only_loses_spans(tmp_path):
     tracer = create_tracer(
         "conductor", "s", tmp_path, {"OTEL_EXPORTER_OTLP_ENDPOINT": f"http://{CLOSED_ADDRESS}", "OTEL_BSP": "x"}
     )
+    others = set(threading.enumerate())
     for _ in range(10_000):
         tracer.record_span(TraceContext(1, 2), "span", 1.0, 2.0, {})
-    others = set(threading.enumerate())
     tracer.close()
     tracer.close()
     for ending in set(threading.enumerate()) - others:  # no thread is left retrying the export

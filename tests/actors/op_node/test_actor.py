@@ -17,6 +17,7 @@ from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.deposits import encode_user_deposit
 from flashblocks.op_node.l1 import L1_BLOCK_TIME_S
 from flashblocks.op_node.origin import select_origin
+from flashblocks.tracing.log_sinks import flush_logs
 from flashblocks.tracing.logs import get_logger
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import data
@@ -286,6 +287,7 @@ async def test_log_level_can_be_changed(tmp_path: Path) -> None:
         harness.node.log.info("after")
         with pytest.raises(RpcRejected, match="unknown level"):
             await harness.rpc.call("admin_setLogLevel", "loud")
+    flush_logs(60)
     output = (tmp_path / "logs" / "op-node-0.jsonl").read_text()
     assert '"after"' in output and '"before"' not in output
 

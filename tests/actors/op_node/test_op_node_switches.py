@@ -2,6 +2,7 @@ from pathlib import Path
 
 import pytest
 
+from flashblocks.tracing.log_sinks import flush_logs
 from flashblocks.tracing.logs import get_logger
 from tests.actors.op_node.test_actor import OpNodeHarness, running_harness
 
@@ -49,6 +50,7 @@ async def test_recover_mode_safe_lag_and_log_level_survive(tmp_path: Path) -> No
         driver = harness.node.core.driver
         assert (driver.recover_mode, driver.max_safe_lag) == (True, 32)
         harness.log.debug("a debug message")
+        flush_logs(60)
         assert "a debug message" in next((tmp_path / "second").iterdir()).read_text()
         assert harness.node.status()["switches"] == {"recover_mode": True, "max_safe_lag": 32, "log_level": "debug"}
 
