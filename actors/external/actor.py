@@ -22,6 +22,7 @@ from flashblocks.actors.component.process import CannotStart
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.external.bootstrap import BootstrapSpec, bootstrap_cluster
 from flashblocks.actors.external.jaeger_failovers import FailoverKeeper, KeeperSpec
+from flashblocks.actors.external.output import ProgramOutput
 from flashblocks.actors.external.readiness import wait_until_ready
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.tracing.logs import Logger
@@ -37,9 +38,6 @@ STOP_S_MAX = 2.0
 POLL_S = 0.05
 PREPARED_MARKER = "prepared"
 """Marker created once the prepare command has succeeded, so that it runs only once."""
-LOG_BYTES_MAX = 64 * 1024 * 1024
-LOG_TAIL_LINES = 12
-LOG_TAIL_BYTES_MAX = 4096
 
 
 class ProgramSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -91,6 +89,7 @@ class ExternalBinary:
         self._log = log
         self._platform = platform
         self._process: subprocess.Popen[bytes] | None = None
+        self._output: ProgramOutput | None = None
         self._tasks = Tasks()
         self._prepared = os.path.join(settings.data_dir, PREPARED_MARKER)
 
@@ -130,14 +129,15 @@ class ExternalBinary:
     async def close(self) -> None:
         """Stop the binary with SIGTERM, then with SIGKILL after `STOP_S_MAX`."""
         await self._tasks.close()
-        if self._process is None or self._process.poll() is not None:
-            return
-        self._process.terminate()
-        try:
-            await asyncio.to_thread(self._process.wait, STOP_S_MAX)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
+        if self._process is not None and self._process.poll() is None:
+            self._process.terminate()
+            try:
+                await asyncio.to_thread(self._process.wait, STOP_S_MAX)
+            except subprocess.TimeoutExpired:
+                self._process.kill()
+                self._process.wait()
+        if self._output is not None:
+            self._output.close()
 
     def status(self) -> dict[str, Any]:
         """Return the component's identity; any further status must be queried from the binary itself."""
@@ -163,18 +163,14 @@ class ExternalBinary:
         program = shutil.which(command[0])
         if program is None:
             raise CannotStart(f"{command[0]}: program not found or not executable")
-        log_path = Path(self._program.log_path)
-        if log_path.exists() and log_path.stat().st_size > LOG_BYTES_MAX:
-            os.replace(log_path, log_path.with_suffix(".1"))
-        wrapped = [sys.executable, "-I", "-S", "-c", PARENT_DEATH_WRAPPER, program, *command[1:]]
-        with open(log_path, "ab") as output:
-            self._process = subprocess.Popen(
-                wrapped,
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=subprocess.STDOUT,
-                env={**os.environ, **self._program.environment},
-            )
+        self._output = self._output or ProgramOutput(Path(self._program.log_path))
+        self._process = subprocess.Popen(
+            [sys.executable, "-I", "-S", "-c", PARENT_DEATH_WRAPPER, program, *command[1:]],
+            stdin=subprocess.DEVNULL,
+            stdout=self._output.descriptor,
+            stderr=subprocess.STDOUT,
+            env={**os.environ, **self._program.environment},
+        )
 
     async def _wait_until_ready(self, url: URL | None) -> None:
         """Wait until the process accepts connections at `url` or, if `url` is None, exits successfully."""
@@ -199,10 +195,8 @@ class ExternalBinary:
         return f"{command[0]} exited with status {self._process.returncode}; {self._log_tail()}"
 
     def _log_tail(self) -> str:
-        with open(self._program.log_path, "rb") as file:
-            file.seek(max(0, os.fstat(file.fileno()).st_size - LOG_TAIL_BYTES_MAX))
-            lines = file.read().decode(errors="replace").splitlines()[-LOG_TAIL_LINES:]
-        return "\n  ".join([f"last lines of {self._program.log_path}:", *lines])
+        assert self._output is not None
+        return self._output.tail()
 
 
 async def _accepts_connections(url: URL) -> bool:

@@ -12,7 +12,9 @@ from flashblocks.actors.component.process import CannotStart, create_component
 from flashblocks.actors.external import relay
 from flashblocks.actors.external.readiness import wait_until_ready
 from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.tracing.log_sinks import flush_logs
 from tests.ports import free_ports
+from tests.tracing.broken_sinks import CONDITIONS, broken_file
 
 HTTP_SERVER_CODE = (
     "import http.server as h; h.HTTPServer(('127.0.0.1', {port}), h.BaseHTTPRequestHandler).serve_forever()"
@@ -44,6 +46,7 @@ async def test_program_exit_fails_the_actor_and_prepare_runs_once(tmp_path: Path
     again = create_external(tmp_path, port, HTTP_SERVER_CODE.format(port=port), prepare="print('prepared')")
     await again.start()
     await again.close()
+    flush_logs(60)
     assert (tmp_path / "program.log").read_text().count("prepared") == 1
 
 
@@ -59,6 +62,24 @@ async def test_start_failure_includes_the_log_tail(tmp_path: Path, code: str, pr
     with pytest.raises(CannotStart, match=text):
         await external.start()
     await external.close()
+
+
+@pytest.mark.parametrize("condition", CONDITIONS)
+async def test_a_program_does_not_depend_on_its_log(tmp_path: Path, condition: str) -> None:
+    external = create_external(tmp_path, 1, "print('line\\n' * 10**6, flush=True); raise SystemExit('the end')")
+    with broken_file(tmp_path / "program.log", condition), pytest.raises(CannotStart, match="line\n  \n  the end"):
+        await external.start()
+    await external.close()
+
+
+async def test_the_log_of_a_running_program_is_rotated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flashblocks.tracing.log_sinks.LOG_FILE_BYTES_MAX", 200_000)
+    external = create_external(tmp_path, 1, "print('line\\n' * 150_000)")
+    with pytest.raises(CannotStart):
+        await external.start()
+    await external.close()
+    flush_logs(60)
+    assert [0 < path.stat().st_size <= 200_000 for path in tmp_path.glob("program.log*")] == [True, True]  # noqa: ASYNC240
 
 
 async def test_missing_executable_is_reported(tmp_path: Path) -> None:
