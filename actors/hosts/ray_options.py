@@ -178,7 +178,7 @@ def ray_start_environment(options: RayOptions) -> dict[str, str]:
         "RAY_health_check_period_ms": str(HEALTH_CHECK_PERIOD_MS),
         "RAY_health_check_timeout_ms": str(HEALTH_CHECK_TIMEOUT_MS),
         "RAY_health_check_failure_threshold": str(HEALTH_CHECK_FAILURES),
-        # Keep the last 150 MB of each Ray process's log instead of 3 GB.
+        # The watchdog trims the logs long before this limit, which only stops a flood between two trims.
         "RAY_ROTATION_MAX_BYTES": str(LOG_BYTES_MAX),
         "RAY_ROTATION_BACKUP_COUNT": str(LOG_BACKUPS),
         **PYTHON_MATCH_ENVIRONMENT,

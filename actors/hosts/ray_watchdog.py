@@ -27,6 +27,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
+from flashblocks.actors.cluster.ray_logs import TRIM_INTERVAL_S, session_of, trim_ray_logs
 from flashblocks.actors.cluster.reaper import (
     PR_SET_CHILD_SUBREAPER,
     descendants,
@@ -150,8 +151,11 @@ def is_ray_running(address: str) -> bool:
 class Watchdog:
     """Keeps Ray running on one host until it is stopped deliberately."""
 
-    def __init__(self, config: WatchdogConfig, lock: int) -> None:
+    def __init__(self, config: WatchdogConfig, lock: int, log: Path) -> None:
         self._config = config
+        self._log_path = log
+        self._sessions: list[Path] = []  # other sessions in Ray's temporary directory may be another program's
+        self._trim_at = 0.0
         self._lock = lock
         self._stopping = False
 
@@ -163,6 +167,7 @@ class Watchdog:
             signal.signal(number, self._on_stop_signal)
         while not self._stopping:
             kill_descendants()
+            self._trim_logs()
             if self._start_ray():
                 is_deliberate = self._wait_for_exit()
                 _remove_head_address(self._config.command)
@@ -197,7 +202,14 @@ class Watchdog:
             time.sleep(POLL_S)
         is_running = starting.returncode == 0 and bool(essential_children())
         self._write_state(RUNNING if is_running else STARTING)
+        if is_running and (session := session_of(essential_children())):
+            self._sessions = [*(each for each in self._sessions if each != session), session]
         return is_running
+
+    def _trim_logs(self) -> None:
+        if time.monotonic() >= self._trim_at:
+            self._trim_at = time.monotonic() + TRIM_INTERVAL_S
+            trim_ray_logs(self._sessions, self._log_path)
 
     def _write_state(self, state: str) -> None:
         with contextlib.suppress(OSError):  # a full disk must not keep Ray from being restarted
@@ -217,6 +229,7 @@ class Watchdog:
                     if self._config.again or GCS not in essential_children().values():
                         return False
                     _log("leaving the GCS running, so that it goes on restarting the actors on other hosts")
+            self._trim_logs()
             time.sleep(POLL_S)
         return True
 
@@ -362,7 +375,7 @@ def main(arguments: Sequence[str]) -> int:
         return 1
     config = msgspec.json.decode(path.read_bytes(), type=WatchdogConfig)
     try:
-        Watchdog(config, descriptor).run()
+        Watchdog(config, descriptor, files.log).run()
     finally:
         for file in (files.config, files.lock):
             file.unlink(missing_ok=True)

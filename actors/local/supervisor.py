@@ -35,6 +35,7 @@ from flashblocks.actors.cluster.process_registry import OUT_OF_MEMORY, MemoryKil
 from flashblocks.actors.cluster.progress import WARNING_EVENT, ProgressWriter
 from flashblocks.actors.cluster.ray_actor import create_wake_pipe, read_pid_file, read_start_error, start_error_path
 from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
+from flashblocks.actors.cluster.ray_logs import LATEST_SESSION, ROTATION_VARIABLE, TRIM_INTERVAL_S, trim_ray_logs
 from flashblocks.actors.cluster.reaper import descendants, find_descendants_by_name
 from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, clean_after_crash
@@ -191,6 +192,7 @@ class Supervisor:
         )
         await self._request_server.start()
         self._start_watcher(self._keep_run_files())
+        self._start_watcher(self._trim_ray_logs())
         await asyncio.sleep(0)  # it protects the files before the cluster counts as ready
         self._progress.emit("ready")
 
@@ -424,6 +426,13 @@ class Supervisor:
                         self._write_endpoints()
                         self._warn("files", text)
                 await asyncio.sleep(RUN_FILES_POLL_S)
+
+    async def _trim_ray_logs(self) -> None:
+        """Keep Ray's logs within the disk budget, unless the user has configured their rotation."""
+        sessions = [] if ROTATION_VARIABLE in os.environ else [self._directory.ray / LATEST_SESSION]
+        while True:
+            await asyncio.sleep(TRIM_INTERVAL_S)
+            trim_ray_logs(sessions, self._directory.supervisor_log)
 
     def _warn(self, subject: str, text: str) -> None:
         """Show *text* in a running ``up`` and in ``status``, where it replaces the last warning about *subject*."""
