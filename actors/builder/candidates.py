@@ -1,7 +1,7 @@
 """Build the candidates of the next flashblock, in slices that yield to the event loop every few milliseconds.
 
-Between two triggers a candidate grows as directed by `flashblocks.builder.pacing`. At the trigger the source takes the
-last assembled candidate, whatever work is in progress.
+Between two triggers a candidate grows as directed by `flashblocks.builder.pacing`. The source takes the final candidate
+at the trigger, or as soon as it is ready.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Candidate(msgspec.Struct, frozen=True):
         assembled_s: When it was assembled, in Unix seconds.
         took_s: The time spent building it, of which `execution_s` went into executing transactions.
         fees: Its priority fees, in wei.
-        builder: The builder that may have executed more since. None if it has only the forced transactions.
+        builder: The builder that made it. None if it has only the forced transactions.
     """
 
     built: BuiltFlashblock
@@ -152,6 +152,7 @@ class FlashblockFactory:
             prefetcher=live.prefetcher,
             forced=forced,
             guard=live.crash_guard,
+            cpu_time=live.platform.cpu_time,
         )
 
     def _limits(self, block: OpenBlock) -> BlockLimits:
@@ -215,7 +216,7 @@ class CandidateBuilder:
         self._task.add_done_callback(self._on_task_done)
 
     def take(self) -> Candidate:
-        """Stop improving the candidate and return it. A `CandidateBuiltEvent` must have announced it."""
+        """Return the final candidate. A `CandidateBuiltEvent` must have announced it."""
         candidate = self._candidate
         assert candidate is not None, "only an announced candidate is published"
         self._builder = self._candidate = None
@@ -238,14 +239,14 @@ class CandidateBuilder:
             self._on_bug(error)
 
     async def _build(self, build: BuildFlashblockAction, required_tx: bytes) -> None:
-        """Improve the candidate until its trigger. Ends early if the candidate is taken or discarded."""
+        """Improve the candidate until its trigger. Ends early if the candidate is discarded."""
         builder = self._builder = self._factory.create_builder(build)
         if builder is None:
             self._on_event(BuildFailedEvent(build.payload_id, build.index))
             return
         now = self._platform.schedule_time
         due_s = await self._run_long_running(builder, build.due_s) if build.may_be_late else build.due_s
-        pacer = BuildPacer(now(), due_s, self.allowance.seconds(last=build.last), self._costs, last=build.last)
+        pacer = BuildPacer(now(), due_s, self.allowance, self._costs, last=build.last, first=build.index == 1)
         announcer = CandidateAnnouncer(builder)
         while self._builder is builder:
             began_s = now()
@@ -254,7 +255,7 @@ class CandidateBuilder:
                 case FillStep(until_s, deadline_s, rescan):
                     if rescan:
                         self._scan(builder, pacer, began_s, revision)
-                    self._fill(builder, pacer, until_s, deadline_s)
+                    self._fill(builder, pacer, until_s, deadline_s, announced=not announcer.has_stopped)
                     if (frame := announcer.next_frame()) is not None:
                         self._on_candidate(frame)
                     await asyncio.sleep(0)
@@ -265,10 +266,10 @@ class CandidateBuilder:
                     return
                 case AssembleStep():
                     self._assemble(builder, pacer)
-                    self._on_event(CandidateBuiltEvent(build.payload_id, build.index))
                 case SleepStep(until_s):
                     await asyncio.sleep(max(0.0, until_s - began_s))
                 case DoneStep():
+                    self._on_event(CandidateBuiltEvent(build.payload_id, build.index))
                     return
 
     async def _run_long_running(self, builder: FlashblockBuilder, due_s: float) -> float:
@@ -290,16 +291,22 @@ class CandidateBuilder:
         return due_s
 
     def _scan(self, builder: FlashblockBuilder, pacer: BuildPacer, began_s: float, revision: int) -> None:
+        began_cpu_s = self._platform.cpu_time()
         builder.refresh_transactions()
-        ended_s = self._platform.schedule_time()
-        pacer.record_scan(began_s, ended_s, revision)
-        observe_with_gauge(self._metrics, "transaction_pool_fetch_duration", ended_s - began_s)
+        pacer.record_scan(began_s, self._platform.cpu_time() - began_cpu_s, revision)
+        observe_with_gauge(self._metrics, "transaction_pool_fetch_duration", self._platform.schedule_time() - began_s)
 
-    def _fill(self, builder: FlashblockBuilder, pacer: BuildPacer, until_s: float, deadline_s: float) -> None:
-        cpu_time = self._platform.cpu_time  # so that a busy machine does not shrink the flashblock
-        began_s = cpu_time()
+    def _fill(
+        self, builder: FlashblockBuilder, pacer: BuildPacer, until_s: float, deadline_s: float, *, announced: bool
+    ) -> None:
+        platform = self._platform
+        began_s = platform.schedule_time()
+        began_cpu_s = platform.cpu_time()
         exhausted = builder.run(until_s, deadline_s)
-        pacer.record_fill(cpu_time() - began_s, exhausted=exhausted, unassembled=builder.has_unassembled_changes)
+        cpu_s = platform.cpu_time() - began_cpu_s
+        took_s = platform.schedule_time() - began_s
+        unassembled = builder.has_unassembled_changes
+        pacer.record_fill(took_s, cpu_s, exhausted=exhausted, unassembled=unassembled, announced=announced)
 
     def _assemble(self, builder: FlashblockBuilder, pacer: BuildPacer) -> None:
         now = self._platform.schedule_time

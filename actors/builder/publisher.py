@@ -69,8 +69,8 @@ class FlashblockPublisher:
         """Adopt a candidate and stream it, unless the executor no longer expects it."""
         assert candidate.built.flashblock.index == action.index
         began = time.perf_counter()
-        built = candidate.built if candidate.builder is None else candidate.builder.freeze()
-        if built is None or not self.adopt(built):
+        built = candidate.built
+        if not self.adopt(built):
             return
         flashblock = built.flashblock
         hashes = [transaction.hash for transaction in built.transactions]

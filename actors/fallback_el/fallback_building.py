@@ -14,7 +14,6 @@ from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.wire.flashblock import Flashblock
 
 EXECUTION_S_MAX = 0.060
-SLICE_S = 0.004  # yield to the event loop after this much work
 
 
 async def build_fallback_flashblock(
@@ -22,7 +21,7 @@ async def build_fallback_flashblock(
 ) -> Flashblock:
     """Build flashblock `index` of a payload, add it to the executor and return it.
 
-    Filling takes at most EXECUTION_S_MAX. Index 1 may run a long-running transaction before that.
+    Filling takes at most EXECUTION_S_MAX, unless it waits for a CPU. Index 1 may run a long-running transaction first.
 
     Args:
         base_flashblock: Returns index 0, either built or as a builder to fill. Its exceptions propagate.
@@ -30,7 +29,6 @@ async def build_fallback_flashblock(
     Raises:
         UnexpectedIndex: If `index` is not the payload's next index.
     """
-    clock = live.platform.monotonic
     async with live.apply_lock:
         followed = live.executor.followed_block(payload_id)
         expected = 0 if followed is None else followed.last_index + 1
@@ -38,12 +36,12 @@ async def build_fallback_flashblock(
             raise UnexpectedIndex(f"cannot build flashblock {index}: the next index is {expected}")
         if followed is None:
             opened = base_flashblock()
-            built = opened if isinstance(opened, BuiltFlashblock) else await _fill_and_seal(opened, clock)
+            built = opened if isinstance(opened, BuiltFlashblock) else await _fill_and_seal(opened)
         else:
             builder = create_flashblock_builder(live, payload_id, index, followed.copy_open_block())
             if index == 1:  # early enough in the block to afford a delay
                 await run_long_running(builder)
-            built = await _fill_and_seal(builder, clock)
+            built = await _fill_and_seal(builder)
         live.executor.adopt(
             payload_id, built.flashblock, built.assembled, built.working, transactions=built.transactions
         )
@@ -59,9 +57,18 @@ def create_flashblock_builder(
     """
     limits = live.miner.restrict(BlockLimits(gas_limit=block.gas_limit))
     full_budget = flashblock_budget(limits, 1, 1)
-    clock = live.platform.monotonic
     return FlashblockBuilder(
-        payload_id, index, block, live.pool, live.bundles, full_budget, clock, live.prefetcher, forced, live.crash_guard
+        payload_id,
+        index,
+        block,
+        live.pool,
+        live.bundles,
+        full_budget,
+        live.platform.monotonic,
+        live.prefetcher,
+        forced,
+        live.crash_guard,
+        live.platform.cpu_time,
     )
 
 
@@ -72,11 +79,8 @@ async def run_long_running(builder: FlashblockBuilder) -> None:
         builder.report_to_pool()
 
 
-async def _fill_and_seal(builder: FlashblockBuilder, clock: Callable[[], float]) -> BuiltFlashblock:
+async def _fill_and_seal(builder: FlashblockBuilder) -> BuiltFlashblock:
     builder.refresh_transactions()
-    deadline_s = clock() + EXECUTION_S_MAX
-    exhausted = False
-    while not exhausted and clock() < deadline_s:
-        exhausted = builder.run(clock() + SLICE_S, deadline_s)
+    for _ in builder.fill_for(EXECUTION_S_MAX):
         await asyncio.sleep(0)
     return builder.assemble()

@@ -32,6 +32,11 @@ TRANSACTION_S_MAX = 0.200
 BUILD_LIFETIME_S = 20.0
 
 
+def _fill_without_yielding(builder: FlashblockBuilder) -> None:
+    for _ in builder.fill_for(FINAL_FILL_S, grace_s=FINAL_FILL_S):
+        pass
+
+
 class BlockBuild:
     """One block being filled. Each scan of the pool appends one flashblock, which is never reordered."""
 
@@ -53,7 +58,7 @@ class BlockBuild:
         self._payload_id = payload_id
 
     async def fill(self) -> None:
-        """Add transactions whenever the pool changes, until cancelled or `BUILD_LIFETIME_S` has passed.
+        """Add transactions whenever the pool changes, until the chain reaches this height or `BUILD_LIFETIME_S` ends.
 
         Filling is skipped while the builder's flashblocks for this payload arrive, because this block would go unused.
         """
@@ -62,6 +67,8 @@ class BlockBuild:
         deadline_s = self._live.platform.monotonic() + BUILD_LIFETIME_S
         while self._live.platform.monotonic() < deadline_s:
             await asyncio.sleep(FILL_PAUSE_S)
+            if self._live.chain.head.number >= self.block.number:
+                return
             if self._live.executor.followed_block(self._payload_id) is None and seen != pool.revision:
                 revision = pool.revision
                 exhausted = False
@@ -96,9 +103,7 @@ class BlockBuild:
         """Fill from the pool for one last short period, without yielding, just before the payload is returned."""
         if not self.uses_pool:
             return
-        builder = self._start_flashblock()
-        until_s = self._live.platform.monotonic() + FINAL_FILL_S
-        builder.run(until_s, until_s + FINAL_FILL_S)  # a transaction started in time may finish
+        _fill_without_yielding(self._start_flashblock())
 
     def _start_flashblock(self) -> FlashblockBuilder:
         """Start the next flashblock with a new snapshot of the pool."""
@@ -163,8 +168,7 @@ class SingleFlashblockBuild:
         """Fill the block from the pool for a short period and assemble it, just before the payload is returned."""
         builder = self._flashblock_builder or self.base_flashblock
         builder.refresh_transactions()
-        until_s = self._live.platform.monotonic() + FINAL_FILL_S
-        builder.run(until_s, until_s + FINAL_FILL_S)  # a transaction started in time may finish
+        _fill_without_yielding(builder)
         self._built = builder.assemble()
 
     def assembled(self) -> BuiltBlock:

@@ -19,18 +19,18 @@ class CandidateAnnouncer:
         self._builder = builder
         self._announced: tuple[bytes, ...] = ()
         self._gas_used = builder.packer.usage.gas
-        self._has_stopped = builder.index == 0
+        self.has_stopped = builder.index == 0
 
     def next_frame(self) -> CandidateFrame | None:
         """Return the frame to send now, if any."""
         builder = self._builder
-        if self._has_stopped or builder.packer.usage.gas - self._gas_used < ANNOUNCE_EVERY_GAS:
+        if self.has_stopped or builder.packer.usage.gas - self._gas_used < ANNOUNCE_EVERY_GAS:
             return None
         transactions = builder.transactions
         raws = tuple([tx.raw for tx in transactions])
         is_brief = all(tx.gas_limit < LONG_RUNNING_GAS_MIN for tx in transactions[len(self._announced) :])
         if not is_brief or raws[: len(self._announced)] != self._announced:
-            self._has_stopped = True
+            self.has_stopped = True
             return None
         self._announced = raws
         self._gas_used = builder.packer.usage.gas

@@ -18,7 +18,7 @@ class PayloadAttributesEvent(BaseEvent, frozen=True):
 
 
 class CandidateBuiltEvent(BaseEvent, frozen=True):
-    """The requested flashblock has an assembled candidate, or a better one than before."""
+    """The requested flashblock has its final candidate."""
 
     payload_id: bytes
     index: int

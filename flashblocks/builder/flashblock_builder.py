@@ -5,8 +5,8 @@ abandoned build has no effect.
 """
 
 from collections import Counter
-from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeVar
 
@@ -16,6 +16,7 @@ from flashblocks.builder.best_transactions import MergedBestTransactions, Ranked
 from flashblocks.builder.budget import BlockUsage, FlashblockBudget
 from flashblocks.builder.bundles import BundlePool
 from flashblocks.builder.crash_guard import CrashGuard
+from flashblocks.builder.pacing import FILL_S_MIN, SLICE_S
 from flashblocks.builder.packing import Executed, TransactionPacker, Unexecutable
 from flashblocks.builder.prefetch import NullPrefetcher, Prefetcher
 from flashblocks.execution.block.claimed_results import build_flashblock
@@ -39,14 +40,11 @@ REIMPORT_BYTES_MAX = 32 * 1024
 
 @dataclass(frozen=True, slots=True)
 class BuiltFlashblock:
-    """An assembled flashblock. ``working`` is the open block positioned after it, to be copied for the next one.
-
-    If ``working`` is None, the open block is reconstructed when the next flashblock starts.
-    """
+    """An assembled flashblock. ``working`` is the open block positioned after it, to be copied for the next one."""
 
     flashblock: Flashblock
     assembled: BuiltBlock
-    working: OpenBlock | None
+    working: OpenBlock
     transactions: tuple[Transaction, ...]
     counts: Counter[str] = field(default_factory=Counter)
 
@@ -61,9 +59,20 @@ class ExecutionStats(msgspec.Struct, frozen=True):
 
 
 class OpenBlockExecutor:
-    """The packer's `TransactionExecutor` on an open block. Aborts a transaction still running at ``deadline_s``."""
+    """The packer's `TransactionExecutor` on an open block.
 
-    def __init__(self, block: OpenBlock, clock: Callable[[], float], prefetcher: Prefetcher, guard: CrashGuard) -> None:
+    Aborts a transaction that is still running at ``deadline_s`` and has had `FILL_S_MIN` of CPU time. One that merely
+    started late or waited for a CPU would otherwise be taken for long-running.
+    """
+
+    def __init__(
+        self,
+        block: OpenBlock,
+        clock: Callable[[], float],
+        cpu_time: Callable[[], float],
+        prefetcher: Prefetcher,
+        guard: CrashGuard,
+    ) -> None:
         self.block = block
         self._guard = guard
         self._prefetcher = prefetcher
@@ -72,6 +81,7 @@ class OpenBlockExecutor:
         self.missing_state: list[Transaction] = []  # touched fork state that is not imported yet
         self.stats: list[ExecutionStats] = []
         self._clock = clock
+        self._cpu_time = cpu_time
         self._marks: list[BlockCheckpoint] = []  # a checkpoint before each included transaction
 
     def execute(self, ranked: RankedTransaction) -> Executed | Unexecutable:
@@ -107,8 +117,11 @@ class OpenBlockExecutor:
     def _append(self, ranked: RankedTransaction) -> Executed | Unexecutable:
         transaction = ranked.transaction
         began_s = self._clock()
+        overrun_s = None
+        if self.deadline_s is not None:
+            overrun_s = partial(_overrun_s, self._clock, self.deadline_s, self._cpu_time, self._cpu_time())
         try:
-            receipt = self.block.append(transaction, deadline=self.deadline_s, clock=self._clock)
+            receipt = self.block.append(transaction, deadline=None if overrun_s is None else 0.0, clock=overrun_s)
         except OutOfTime as error:
             self.timed_out.append(transaction)
             return Unexecutable(str(error))
@@ -156,10 +169,11 @@ class FlashblockBuilder:
     The flashblock is index 1 or later, or the only one of a single-flashblock block. In that case it also contains
     ``forced``, the forced transactions already executed in ``block``.
 
-    ``refresh_transactions`` snapshots the pool, ``run`` executes transactions from that snapshot, ``assemble`` creates
-    a candidate, and ``freeze`` returns it without anything executed since. ``run`` skips long-running transactions,
-    which need more than a flashblock interval. If the flashblock may be late, ``run_long_running`` goes first and runs
-    one of them without a deadline.
+    ``refresh_transactions`` snapshots the pool, ``run`` executes transactions from that snapshot, and ``assemble``
+    creates a candidate. ``run`` skips long-running transactions, which need more than a flashblock interval. If the
+    flashblock may be late, ``run_long_running`` goes first and runs one of them without a deadline.
+
+    Deadlines are times of ``clock``. Without ``cpu_time``, all of its time counts as work.
     """
 
     def __init__(
@@ -174,6 +188,7 @@ class FlashblockBuilder:
         prefetcher: Prefetcher | None = None,
         forced: tuple[Transaction, ...] = (),
         guard: CrashGuard | None = None,
+        cpu_time: Callable[[], float] | None = None,
     ) -> None:
         prefetcher = prefetcher or NullPrefetcher()
         self.payload_id = payload_id
@@ -184,26 +199,25 @@ class FlashblockBuilder:
         self._first_transaction = block.transaction_count - len(forced)
         self._hashes_before = frozenset([receipt.tx_hash for receipt in block.receipts])
         self._clock = clock
+        self._cpu_time = cpu_time or clock
         self._prefetcher = prefetcher
         self._guard = guard or CrashGuard()
-        self.executor = OpenBlockExecutor(block, clock, prefetcher, self._guard)
+        self.executor = OpenBlockExecutor(block, clock, self._cpu_time, prefetcher, self._guard)
         self._leading_transactions = forced  # followed by the fork state deposits
         self._imported_bytes = 0
         self.packer = TransactionPacker(
             index, budget, self._block_usage(), RankedQueue(()), self.executor, pool.is_long_running
         )
         self._import_fork_state()
-        self.candidate: BuiltFlashblock | None = None
         self._assembled_count = 0
-        self._assembled_mark: BlockCheckpoint | None = block.checkpoint()
+        self._extends_candidate = False
         self._order_pinned = False  # after a long-running transaction, higher tips no longer reorder assembled ones
         self._dropped_reported = self._timed_out_reported = 0  # entries already reported to the pool
 
     @property
     def has_unassembled_changes(self) -> bool:
         """Whether there is no candidate yet, or the block has changed since it was assembled."""
-        assembled = self.candidate is not None and self._assembled_mark is not None
-        return not assembled or len(self.packer.included) != self._assembled_count
+        return not self._extends_candidate or len(self.packer.included) != self._assembled_count
 
     @property
     def transactions(self) -> tuple[Transaction, ...]:
@@ -222,7 +236,7 @@ class FlashblockBuilder:
             # Import at once: a slot that depends on this block's hash or randomness is of no use in the next block.
             packer.rollback_to(0)
             self._import_fork_state()
-            self._assembled_mark = None
+            self._extends_candidate = False
         self._rollback_to(self._first_withdrawn())
         if packer.included:
             insert_at = self._first_outbid()
@@ -267,13 +281,27 @@ class FlashblockBuilder:
 
         Args:
             until_s: No transaction is started after this time.
-            deadline_s: A transaction still running at this time is aborted and rolled back.
+            deadline_s: A transaction still running at this time is rolled back, once it has had its CPU time.
         """
         self.executor.deadline_s = deadline_s
         stop_s = min(until_s, deadline_s)
         exhausted = self.packer.run(lambda: self._clock() >= stop_s)
         self.report_to_pool()
         return exhausted
+
+    def fill_for(self, seconds: float, grace_s: float = 0.0) -> Iterator[None]:
+        """Like ``run`` for ``seconds``, but for at least `FILL_S_MIN` of CPU time. Yields between slices.
+
+        A transaction that started in time may run for ``grace_s`` longer.
+        """
+        end_s = self._clock() + seconds
+        owed_s = FILL_S_MIN
+        while (now_s := self._clock()) < (stop_s := max(end_s, now_s + owed_s)):
+            began_cpu_s = self._cpu_time()
+            if self.run(min(now_s + SLICE_S, stop_s), stop_s + grace_s):
+                return
+            owed_s -= self._cpu_time() - began_cpu_s
+            yield
 
     def report_to_pool(self) -> None:
         """Report timed-out and dropped transactions to the pools, and missing state to the prefetcher."""
@@ -296,7 +324,7 @@ class FlashblockBuilder:
         transactions = self.transactions
         counts = Counter(packer.counts)
         try:
-            self.candidate = self.run_marked(
+            candidate = self.run_marked(
                 partial(
                     _assemble, self._block, self.payload_id, self.index, self._first_transaction, transactions, counts
                 )
@@ -304,22 +332,13 @@ class FlashblockBuilder:
         except BaseException:
             packer.rollback_to(0)  # a fallback EL survives the exception, and continues with this block
             raise
-        self._assembled_count, self._assembled_mark = len(packer.included), self._block.checkpoint()
-        return self.candidate
+        self._assembled_count = len(packer.included)
+        self._extends_candidate = True
+        return candidate
 
     def run_marked(self, work: Callable[[], T]) -> T:
         """Return ``work()``, and attribute a crash meanwhile to the transactions from the pools included so far."""
         return self._guard.run_marked([ranked.transaction for ranked in self.packer.included], work)
-
-    def freeze(self) -> BuiltFlashblock | None:
-        """Roll the block back to the candidate and return the candidate, or None before the first ``assemble``."""
-        if self.candidate is None:
-            return None
-        if self._assembled_mark is None:
-            return replace(self.candidate, working=None)
-        if len(self.packer.included) > self._assembled_count:
-            self._block.rollback(self._assembled_mark)
-        return self.candidate
 
     def _import_fork_state(self) -> None:
         """Append the deposits that import fetched fork state. The packer must not have included anything."""
@@ -349,7 +368,7 @@ class FlashblockBuilder:
 
     def _rollback_to(self, count: int) -> None:
         if count < self._assembled_count:
-            self._assembled_mark = None  # the candidate stays valid, but the open block no longer extends it
+            self._extends_candidate = False
         self.packer.rollback_to(count)
 
     def _first_withdrawn(self) -> int:
@@ -401,6 +420,13 @@ def _assemble(
     assembled = block.assemble()
     flashblock = build_flashblock(payload_id, index, assembled, block.new_account_balances(), first)
     return BuiltFlashblock(flashblock, assembled, block, transactions, counts or Counter())
+
+
+def _overrun_s(
+    clock: Callable[[], float], deadline_s: float, cpu_time: Callable[[], float], began_cpu_s: float
+) -> float:
+    """Return by how much work has exceeded both its deadline and its minimum of CPU time; negative until it has."""
+    return min(clock() - deadline_s, cpu_time() - began_cpu_s - FILL_S_MIN)
 
 
 def _nonce_of(block: OpenBlock, pool: TransactionPool, sender: bytes) -> int:

@@ -66,21 +66,19 @@ def new_builder(
     index: int = 1,
     bundles: BundlePool | None = None,
     share: FlashblockBudget = FULL_BUDGET,
+    step_s: float = 0.0,
 ) -> FlashblockBuilder:
     assert after.working is not None
     block = after.working.copy()
     return FlashblockBuilder(
-        after.flashblock.payload_id, index, block, pool, bundles or BundlePool(), share, SteppingClock()
+        after.flashblock.payload_id, index, block, pool, bundles or BundlePool(), share, SteppingClock(step_s)
     )
 
 
 def fill_and_seal(builder: FlashblockBuilder) -> BuiltFlashblock:
     builder.refresh_transactions()
     assert builder.run(NEVER, NEVER)
-    builder.assemble()
-    built = builder.freeze()
-    assert built is not None
-    return built
+    return builder.assemble()
 
 
 def test_base_flashblock_contains_forced_transactions_and_is_valid(
@@ -165,7 +163,7 @@ def test_order_does_not_depend_on_arrival_within_a_flashblock(base, pool, sign, 
         builder.refresh_transactions()
         builder.run(NEVER, NEVER)
         builder.assemble()
-    assert tips(builder.freeze()) == tips(fill_and_seal(new_builder(base, pool))) == order
+    assert tips(builder.assemble()) == tips(fill_and_seal(new_builder(base, pool))) == order
 
 
 def test_replacement_takes_the_place_of_an_unpublished_transaction(base, pool, sign):
@@ -219,8 +217,7 @@ def test_transaction_running_past_the_deadline_is_rolled_back(
 ) -> None:
     pool.add(sign(0, 0, to=SPINS, gas=30_000_000, tip=9), now=0)
     pool.add(sign(1, 0), now=0)
-    builder = new_builder(base, pool)
-    builder._clock = builder.executor._clock = SteppingClock(step_s=0.001)
+    builder = new_builder(base, pool, step_s=0.001)
     builder.refresh_transactions()
     builder.run(NEVER, deadline_s=0.02)
     built = builder.assemble()
@@ -234,8 +231,7 @@ def test_long_running_transaction_times_out_once_then_runs_without_deadline(
     long = sign(0, 0, to=SPINS, gas=LONG_RUNNING_GAS_MIN, tip=9)
     pool.add(long, now=0)
     pool.add(sign(1, 0), now=0)
-    first = new_builder(base, pool)
-    first._clock = first.executor._clock = SteppingClock(step_s=0.02)
+    first = new_builder(base, pool, step_s=0.02)
     first.refresh_transactions()
     assert first.next_long_running() is None
     first.run(NEVER, deadline_s=0.2)
@@ -393,46 +389,18 @@ def test_transaction_dropped_by_operator_leaves_the_candidate(
     pool.drop_by_operator((stuck.hash,))
     fill(builder)
     assert builder.assemble().transactions == (first, last)
-    built = builder.freeze()
-    assert built is not None and built.flashblock == fill_and_seal(new_builder(base, pool)).flashblock
+    assert builder.assemble().flashblock == fill_and_seal(new_builder(base, pool)).flashblock
 
 
-def test_freeze_excludes_transactions_executed_after_the_last_seal(
-    base: BuiltFlashblock, pool: TransactionPool, sign: Sign, validator: FlashblockExecutor
-) -> None:
+def test_an_addition_or_a_replacement_outdates_the_candidate(base, pool, sign):
     builder = new_builder(base, pool)
-    pool.add(sign(0, 0), now=0)
-    fill(builder)
-    builder.assemble()
-    assert not builder.has_unassembled_changes
-    pool.add(sign(1, 0), now=0)
-    fill(builder)
-    assert builder.has_unassembled_changes
-    built = builder.freeze()
-    assert built is not None
-    assert built.working is not None
-    assert len(built.transactions) == 1
-    assert built.working.transaction_count == len(built.assembled.transactions) == 2, (
-        "the deposit and the first transfer"
-    )
-    second = fill_and_seal(new_builder(built, pool, 2))
-    assert len(second.transactions) == 1
-    statuses = [validator.apply(each.flashblock).status for each in (base, built, second)]
-    assert statuses == ["VALID"] * 3
-
-
-def test_freeze_after_reordering_returns_candidate_without_open_block(
-    base: BuiltFlashblock, pool: TransactionPool, sign: Sign
-) -> None:
-    builder = new_builder(base, pool)
-    pool.add(sign(0, 0, tip=1), now=0)
-    fill(builder)
-    builder.assemble()
-    pool.add(sign(1, 0, tip=2), now=0)
-    fill(builder)
-    built = builder.freeze()
-    assert built is not None
-    assert (tips(built), built.working) == ([1], None)
+    for transaction in (sign(0, 0, tip=5), sign(1, 0, tip=1), sign(1, 0, tip=3, cap=2 * 10**10)):
+        pool.add(transaction, now=0)
+        fill(builder)
+        assert builder.has_unassembled_changes
+        assert builder.assemble().transactions[-1] == transaction
+        fill(builder)
+        assert not builder.has_unassembled_changes
 
 
 def test_transaction_that_does_not_fit_causes_no_reexecution_on_refresh(
