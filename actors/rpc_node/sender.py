@@ -341,8 +341,8 @@ class RpcSender:
         deadline = self._now() + GAP_GRACE_S
         while True:
             _, state = await self._view.state("pending")
-            if transaction.nonce <= state.nonce(sender):
-                return
+            if transaction.nonce <= self._sent.next_nonce(sender, state.nonce(sender)):
+                return  # without asking the ingresses, which would slow down a chain that is behind even more
             try:
                 expected = await self.pool_nonce(sender, state.nonce(sender))
             except RpcError:

@@ -268,6 +268,18 @@ async def test_sync_send_errors_use_eip_7966_codes(
     await client.close()
 
 
+async def test_sync_send_behind_transactions_of_this_node_queries_no_pool(
+    node: RpcNode, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr("flashblocks.actors.rpc_node.pool_lookup.PoolLookup.next_nonce")
+    client = RpcClient(node.server.url, timeout_s=10)
+    sequencer.start_block()
+    for nonce in range(3):
+        with pytest.raises(RpcRejected, match="was added to the mempool"):
+            await client.call("eth_sendRawTransactionSync", data(sequencer.forge.transfer(0, nonce)), 1)
+    await client.close()
+
+
 async def test_disconnect_while_waiting_for_receipt_logs_no_error(
     node: RpcNode, sequencer: SingleSequencer, caplog: pytest.LogCaptureFixture
 ) -> None:
