@@ -6,8 +6,8 @@ import asyncio
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Container, Iterator, Sequence
-from contextlib import contextmanager
-from typing import Any
+from contextlib import contextmanager, suppress
+from typing import Any, NamedTuple
 
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.fork.endpoints import ForkFetchError
@@ -53,6 +53,11 @@ GAP_POLL_S = 0.05
 SYNC_TIMED_OUT = 4  # the transaction is in the pool, but was not included in time
 SYNC_NOT_READY = 5  # the transaction is not in the pool
 SYNC_NONCE_GAP = 6  # the transaction is not in the pool because of a nonce gap
+
+
+class _Forwarding(NamedTuple):
+    checked: asyncio.Event  # for a nonce gap
+    done: asyncio.Event
 
 
 class RpcSender:
@@ -103,7 +108,7 @@ class RpcSender:
         self._overload = OverloadGuard(driver, self._pacer, platform.monotonic)
         self._lookup = PoolLookup(sent, self._ingresses, peers, driver.dev_chain_position)
         self._waiters = InclusionWaiters()
-        self._forwarding: dict[tuple[bytes, int], asyncio.Event] = {}  # by sender and nonce
+        self._forwarding: dict[tuple[bytes, int], _Forwarding] = {}  # by sender and nonce
         self._nonce_queried_at = OrderedDict[bytes, float]()  # account → time of its last nonce query
         driver.listeners.append(self._on_update)
 
@@ -161,10 +166,10 @@ class RpcSender:
             raise RpcError(SYNC_NOT_READY, text, data(transaction.hash))
         # Register the waiter before forwarding: the flashblock may arrive before the ingress responds.
         with self._waiters.reserve(client), self._waiters.watch(transaction.hash) as included:
-            with self._announce_forwarding(transaction):
-                if (previous := self._forwarding.get((transaction.sender, transaction.nonce - 1))) is not None:
-                    await previous.wait()
-                await self._reject_nonce_gap(transaction)
+            with self._announce_forwarding(transaction) as checked:
+                if not await self._follows_slow_forward(transaction):
+                    await self._reject_nonce_gap(transaction)
+                checked.set()
                 await self._forward_and_record(transaction, client, queued_s)
             location = self._view.find_transaction_for_caller(transaction.hash)
             if location is None:
@@ -325,15 +330,31 @@ class RpcSender:
         self._waiters.wake([tx_hash])
 
     @contextmanager
-    def _announce_forwarding(self, transaction: Transaction) -> Iterator[None]:
-        """Let the sender's next nonce wait for this one, instead of taking it for a gap."""
+    def _announce_forwarding(self, transaction: Transaction) -> Iterator[asyncio.Event]:
+        """Let the sender's next nonce wait for this one, instead of taking it for a gap. Yield its `checked`."""
         key = transaction.sender, transaction.nonce
-        done = self._forwarding[key] = asyncio.Event()
+        forwarding = self._forwarding[key] = _Forwarding(asyncio.Event(), asyncio.Event())
         try:
-            yield
+            yield forwarding.checked
         finally:
-            done.set()
+            forwarding.checked.set()
+            forwarding.done.set()
             self._forwarding.pop(key, None)
+
+    async def _follows_slow_forward(self, transaction: Transaction) -> bool:
+        """Wait for the outcome of the sender's previous nonce, and return whether that is still on its way to a pool.
+
+        Only the calls of a batch wait longer than `GAP_GRACE_S`. With one transaction per round trip, a sender would
+        fall further and further behind on a slow cluster.
+        """
+        previous = self._forwarding.get((transaction.sender, transaction.nonce - 1))
+        if previous is None:
+            return False
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if EARLIER_CALLS.get() else GAP_GRACE_S):
+                await previous.done.wait()
+        await previous.checked.wait()
+        return not previous.done.is_set()
 
     async def _reject_nonce_gap(self, transaction: Transaction) -> None:
         """Raise RpcError if the transaction's nonce leaves a gap, after a grace period for concurrent sends."""

@@ -280,6 +280,25 @@ async def test_sync_send_behind_transactions_of_this_node_queries_no_pool(
     await client.close()
 
 
+async def test_sync_sends_follow_a_slow_forward_but_not_a_gap(node: RpcNode, sequencer: SingleSequencer) -> None:
+    sender = node._sender
+    forwarded = []
+    responding = asyncio.Event()
+
+    async def forward(transaction, client_ip):
+        forwarded.append(transaction.nonce)
+        await responding.wait()
+
+    sender._forwarder.forward = forward
+    sequencer.start_block()
+    raws = [data(sequencer.forge.transfer(0, nonce)) for nonce in (0, 1, 2, 4, 5)]
+    sends = asyncio.gather(*(sender.send_and_wait(raw, 1) for raw in raws), return_exceptions=True)
+    await until(lambda: len(forwarded) == 3)
+    responding.set()
+    assert [error.code for error in await sends] == [4, 4, 4, 6, 6]
+    assert forwarded == [0, 1, 2]
+
+
 async def test_disconnect_while_waiting_for_receipt_logs_no_error(
     node: RpcNode, sequencer: SingleSequencer, caplog: pytest.LogCaptureFixture
 ) -> None:
