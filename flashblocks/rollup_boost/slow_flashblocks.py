@@ -24,6 +24,8 @@ FIRST_POOL_FLASHBLOCK_WAIT_S_MAX = 0.3
 
 Without this wait, the blocks that catch up after a delay would include no user transactions.
 """
+WORKING_BUILDER_WAIT_S_MAX = 0.6
+"""The same wait after each flashblock of that block: its builder is alive, and may only be short of CPU time."""
 
 
 def record_heartbeat(context: CoreContext, block: BlockState | None, index: int, *, from_producer: bool) -> None:
@@ -58,7 +60,10 @@ def get_payload_deadline_s(context: CoreContext, block: BlockState) -> float | N
     """Return the time until which getPayload must currently wait, or None if it can proceed."""
     until_s = slow_flashblock_deadline_s(context, block)
     if until_s is None and _awaits_early_flashblock(context, block):
-        until_s = block.opened_s + FIRST_POOL_FLASHBLOCK_WAIT_S_MAX
+        if block.entries and not context.is_builder_external:
+            until_s = block.last_flashblock_s + WORKING_BUILDER_WAIT_S_MAX
+        else:
+            until_s = block.opened_s + FIRST_POOL_FLASHBLOCK_WAIT_S_MAX
     return until_s if until_s is not None and context.now < until_s else None
 
 

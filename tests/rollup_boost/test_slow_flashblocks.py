@@ -25,6 +25,7 @@ from flashblocks.rollup_boost.slow_flashblocks import (
     FIRST_POOL_FLASHBLOCK_WAIT_S_MAX,
     HEARTBEAT_GAP_S_MAX,
     SLOW_FLASHBLOCK_S_MAX,
+    WORKING_BUILDER_WAIT_S_MAX,
 )
 from tests.rollup_boost.core_harness import BUILDER, EL, CoreHarness, of_type
 
@@ -111,9 +112,18 @@ def test_catch_up_block_waits_for_pool_transactions(samples: SimpleNamespace) ->
     harness.open_block()
     harness.receive_validate_commit(0)
     assert not of_type(harness.get_payload(), ReturnEnvelopeAction)
-    harness.receive(1)
-    harness.validate(1)
+    for slow_step in (harness.receive, harness.validate):
+        assert not of_type(harness.dispatch(TickEvent(), after=0.5), ReturnEnvelopeAction)
+        slow_step(1)
     assert [response.flashblocks for response in of_type(harness.commit(1), ReturnEnvelopeAction)] == [2]
+
+
+def test_catch_up_block_waits_only_briefly_for_a_silent_builder(samples: SimpleNamespace) -> None:
+    harness = CoreHarness(samples)
+    harness.now += 5
+    harness.dispatch(ClientConnectionEvent(EL, True), ClientConnectionEvent(BUILDER, True))
+    harness.open_block()
+    assert harness.get_payload() == [ScheduleTickAction(harness.now + FIRST_POOL_FLASHBLOCK_WAIT_S_MAX)]
 
 
 def test_catch_up_block_wait_is_bounded(samples: SimpleNamespace) -> None:
@@ -125,9 +135,7 @@ def test_catch_up_block_wait_is_bounded(samples: SimpleNamespace) -> None:
     harness.get_payload()
     assert [
         response.flashblocks
-        for response in of_type(
-            harness.dispatch(TickEvent(), after=FIRST_POOL_FLASHBLOCK_WAIT_S_MAX), ReturnEnvelopeAction
-        )
+        for response in of_type(harness.dispatch(TickEvent(), after=WORKING_BUILDER_WAIT_S_MAX), ReturnEnvelopeAction)
     ] == [1]
 
 
