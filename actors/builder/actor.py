@@ -232,6 +232,7 @@ class Builder:
         except RpcError:
             self.metrics.count("failed_bundles")
             raise
+        self.client.live.arrival.set()
         self.metrics.count("valid_bundles")
         self.metrics.observe("bundle_receive_duration", time.perf_counter() - began)
         return {"bundleHash": data(tx_hash)}

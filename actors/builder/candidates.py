@@ -193,6 +193,7 @@ class CandidateBuilder:
         self._costs = CostEstimates()
         self._platform = live.platform
         self._log = live.log
+        self._arrival = live.arrival
         self._factory = factory
         self._flashblock_time_s = timing.flashblock_time_ms / 1000
         self._metrics = metrics
@@ -266,11 +267,21 @@ class CandidateBuilder:
                     return
                 case AssembleStep():
                     self._assemble(builder, pacer)
+                case SleepStep(until_s, wakes_on_arrival=True):
+                    await self._wait_for_arrival(until_s - began_s)
                 case SleepStep(until_s):
                     await asyncio.sleep(max(0.0, until_s - began_s))
                 case DoneStep():
                     self._on_event(CandidateBuiltEvent(build.payload_id, build.index))
                     return
+
+    async def _wait_for_arrival(self, seconds: float) -> None:
+        self._arrival.clear()
+        timer = asyncio.get_running_loop().call_later(seconds, self._arrival.set)
+        try:
+            await self._arrival.wait()
+        finally:
+            timer.cancel()
 
     async def _run_long_running(self, builder: FlashblockBuilder, due_s: float) -> float:
         """Execute a long-running transaction, if there is one, and return the flashblock's new due time.

@@ -94,6 +94,8 @@ class LiveChain:
     ) -> None:
         self.platform = platform
         self.reader = reader
+        self.arrival = asyncio.Event()
+        """Wakes the builder when a transaction, a bundle or fork state arrives. The builder clears it."""
         self.crash_guard = crash_guard or CrashGuard()
         self.prefetcher = (
             None if reader is None else ForkStatePrefetcher(reader, self.on_prefetch_done, log, self.crash_guard)
@@ -181,9 +183,11 @@ class LiveChain:
         if failure:
             self.pool.drop_permanently(tx_hash, failure)
         self.pool.revision += 1
+        self.arrival.set()
 
     def on_submitted(self, tx_hash: bytes) -> None:
         """Report that the pool accepted a transaction, also in its trace if the sender passed a trace context."""
+        self.arrival.set()
         self._callbacks.on_submitted(tx_hash)
         if CALLER.get().traceparent:  # sent by one of our components, which records the trace's root span
             self.build_trace.on_transaction_received(tx_hash, time.time())

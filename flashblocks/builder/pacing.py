@@ -59,9 +59,10 @@ class AssembleStep(msgspec.Struct, frozen=True):
 
 
 class SleepStep(msgspec.Struct, frozen=True):
-    """Sleep until ``until_s``."""
+    """Sleep until ``until_s``, or with ``wakes_on_arrival`` until there is a new transaction to execute."""
 
     until_s: float
+    wakes_on_arrival: bool = False
 
 
 class DoneStep(msgspec.Struct, frozen=True):
@@ -162,7 +163,7 @@ class BuildPacer:
         stop_s = min(deadline_s, now_s + (self._allowance_s - self.executed_s))
         last_scan_s = self.freeze_s - self._costs.pass_s  # picks up late arrivals, and finishes just before the freeze
         is_outdated = revision != self._revision and self._scanned_at_s < last_scan_s
-        scan_s = min(self._scan_at_s if is_outdated else now_s + SCAN_PAUSE_S_MIN, last_scan_s)
+        scan_s = min(self._scan_at_s, last_scan_s) if is_outdated else last_scan_s
         rescan = is_outdated and now_s >= scan_s
         if now_s < stop_s and (rescan or not self._exhausted):
             # One long transaction may exceed the allowance, except in the last flashblock: validation needs that time.
@@ -170,10 +171,10 @@ class BuildPacer:
             return FillStep(min(now_s + SLICE_S, stop_s), last_deadline_s if self._last else deadline_s, rescan)
         is_final = now_s >= min(stop_s, last_scan_s)
         if not self._has_unassembled_changes:
-            return DoneStep() if is_final else SleepStep(scan_s)
+            return DoneStep() if is_final else SleepStep(scan_s, not is_outdated)
         if is_final or now_s >= self._assemble_at_s:
             return AssembleStep()
-        return SleepStep(min(scan_s, self._assemble_at_s))
+        return SleepStep(min(scan_s, self._assemble_at_s), not is_outdated)
 
     def record_scan(self, began_s: float, cpu_s: float, revision: int) -> None:
         """Record a pool scan at this revision. An expensive scan postpones the next one."""

@@ -69,9 +69,9 @@ class FakeBuildLoop:
                     self.now += self.assembly_s / self.share
                     self.sealed = self.included
                     self.pacer.record_assembly(began, self.now)
-                case SleepStep(until):
+                case SleepStep(until, wakes_on_arrival):
                     assert until > self.now, "the pacer must not busy-loop"
-                    self.now = until
+                    self.now = min([until, *arrivals[:1]]) if wakes_on_arrival else until
                 case DoneStep():
                     return self.now
 
@@ -108,7 +108,7 @@ def test_without_transactions_there_is_one_candidate_and_hardly_any_work() -> No
     loop = FakeBuildLoop(new_pacer())
     loop.run([])
     assert sum(isinstance(work, AssembleStep) for work in loop.log) == 1
-    assert len(loop.log) < 20
+    assert sum(isinstance(work, SleepStep) for work in loop.log) == 3
 
 
 def test_there_is_a_candidate_long_before_the_trigger() -> None:

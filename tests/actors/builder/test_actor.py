@@ -211,6 +211,20 @@ async def test_long_running_transaction_delays_a_flashblock_after_a_health_frame
 
 
 @on_virtual_clock
+async def test_arrival_wakes_a_builder_that_had_nothing_to_execute(world: World, tmp_path: Path) -> None:
+    async with running_builder(tmp_path, world.platform) as driver:
+        await driver.start_block()
+        await asyncio.sleep(0.2)  # index 2 is due in 90 ms
+        included = driver.builder.source._candidates._builder.packer.included
+        await driver.send(0)
+        await asyncio.sleep(0.03)
+        assert len(included) == 1
+        await driver.send_bundle(driver.transfer(1))
+        await asyncio.sleep(0.01)
+        assert len(included) == 2
+
+
+@on_virtual_clock
 async def test_transaction_above_the_gas_maximum_is_dropped(world: World, tmp_path: Path) -> None:
     async with running_builder(tmp_path, world.platform, max_gas_per_txn=20_000) as driver:
         await driver.send(0)
