@@ -1,8 +1,8 @@
 """Pace the work between two triggers, so that a candidate is ready at the next one. Times are seconds.
 
 Building at the trigger, or once and timed to end there, would make the flashblock late whenever that one build is slow.
-Instead the candidate grows in short passes from the previous publication on. It is assembled once in between, and again
-just before the trigger, when nearly all of its transactions are already executed and hashed.
+Instead the candidate grows in short passes from the previous publication on. It is assembled just before the trigger,
+and a large one also in between, so that the final assembly is short.
 
 The wall clock says when a flashblock is due, and CPU time says how much work it has had. A builder that waited for a
 CPU therefore publishes late rather than without the pool's transactions: an empty flashblock costs nearly as much.
@@ -25,9 +25,9 @@ FILL_S_MIN = 0.010
 """The CPU time that no deadline takes from a flashblock, or from a transaction that has started."""
 CATCH_UP_LAG_S = 0.100
 """A flashblock this late is catching up. It gets its whole allowance, because transactions have queued."""
-SCAN_PAUSE_S_MIN = 0.025  # between two scans of a pool that keeps changing
+SCAN_PAUSE_S_MIN = 0.050  # between two scans of a pool that keeps changing; each pass starts on cold caches
 SCAN_PAUSE_FACTOR = 4  # pause this many times a scan's duration before the next scan
-ASSEMBLE_EVERY_S = 0.090
+ASSEMBLE_EVERY_S = 0.050  # of execution
 MARGIN_S = 0.002
 INITIAL_ASSEMBLY_COST_S = 0.005
 INITIAL_PASS_COST_S = 0.003
@@ -147,9 +147,8 @@ class BuildPacer:
         is_urgent = costs.is_bottleneck or due_s - began_s <= 2 * FIRST_SCAN_DELAY_S
         self._scan_at_s = began_s + (0.0 if is_urgent else FIRST_SCAN_DELAY_S)
         self._scanned_at_s = -math.inf
-        self._assemble_at_s = began_s + ASSEMBLE_EVERY_S
         self._has_unassembled_changes = True  # the candidate may be empty, but there must be one
-        self._pass_s = self._filling_s = 0.0
+        self._pass_s = self._filling_s = self._unassembled_s = 0.0
         self.executed_s = self.assembling_s = 0.0
 
     @property
@@ -170,11 +169,9 @@ class BuildPacer:
             last_deadline_s = min(stop_s, now_s + self._shared_core_s)
             return FillStep(min(now_s + SLICE_S, stop_s), last_deadline_s if self._last else deadline_s, rescan)
         is_final = now_s >= min(stop_s, last_scan_s)
-        if not self._has_unassembled_changes:
-            return DoneStep() if is_final else SleepStep(scan_s, not is_outdated)
-        if is_final or now_s >= self._assemble_at_s:
+        if self._has_unassembled_changes and (is_final or self._unassembled_s >= ASSEMBLE_EVERY_S):
             return AssembleStep()
-        return SleepStep(min(scan_s, self._assemble_at_s), not is_outdated)
+        return DoneStep() if is_final else SleepStep(scan_s, wakes_on_arrival=not is_outdated)
 
     def record_scan(self, began_s: float, cpu_s: float, revision: int) -> None:
         """Record a pool scan at this revision. An expensive scan postpones the next one."""
@@ -192,6 +189,7 @@ class BuildPacer:
             announced: Whether the fallback EL is told of the transactions, and so validates them meanwhile.
         """
         self.executed_s += cpu_s
+        self._unassembled_s += cpu_s
         self._filling_s += took_s
         self._pass_s += cpu_s
         self._exhausted = exhausted
@@ -208,4 +206,4 @@ class BuildPacer:
         self._costs.record_assembly(ended_s - began_s)
         self.assembling_s += ended_s - began_s
         self._has_unassembled_changes = False
-        self._assemble_at_s = ended_s + ASSEMBLE_EVERY_S
+        self._unassembled_s = 0.0

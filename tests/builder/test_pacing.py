@@ -4,7 +4,6 @@ from hypothesis import strategies as st
 
 from flashblocks.builder.pacing import (
     ALLOWANCE_S_MIN,
-    ASSEMBLE_EVERY_S,
     FILL_S_MIN,
     FIRST_SCAN_DELAY_S,
     MARGIN_S,
@@ -108,14 +107,14 @@ def test_without_transactions_there_is_one_candidate_and_hardly_any_work() -> No
     loop = FakeBuildLoop(new_pacer())
     loop.run([])
     assert sum(isinstance(work, AssembleStep) for work in loop.log) == 1
-    assert sum(isinstance(work, SleepStep) for work in loop.log) == 3
+    assert sum(isinstance(work, SleepStep) for work in loop.log) == 2
 
 
-def test_there_is_a_candidate_long_before_the_trigger() -> None:
+@pytest.mark.parametrize(("early", "assemblies"), [(10, 1), (120, 2)])
+def test_only_a_large_flashblock_is_also_assembled_in_between(early: int, assemblies: int) -> None:
     loop = FakeBuildLoop(new_pacer())
-    loop.run([0.0])
-    first = next(at for at, work in enumerate(loop.log) if isinstance(work, AssembleStep))
-    assert first < len(loop.log) - 2
+    loop.run([0.0] * early + [0.15])
+    assert loop.log.count(AssembleStep()) == assemblies
     assert loop.sealed == loop.included
 
 
@@ -193,8 +192,7 @@ def test_candidate_is_at_most_one_minimal_pass_late_for_any_costs(
 def test_executed_transactions_are_assembled_although_that_is_late() -> None:
     pacer = new_pacer()
     pacer.record_scan(0.08, 0.0, 0)
-    assert pacer.next_step(ASSEMBLE_EVERY_S, 0) == AssembleStep()
-    pacer.record_assembly(ASSEMBLE_EVERY_S, ASSEMBLE_EVERY_S + 0.004)
+    pacer.record_assembly(0.08, 0.084)
     pacer.record_scan(0.15, 0.0, 1)
     pacer.record_fill(0.001, 0.001, exhausted=True, unassembled=True, announced=True)
     assert pacer.next_step(DUE + 0.1, 1) == AssembleStep()

@@ -217,7 +217,7 @@ async def test_arrival_wakes_a_builder_that_had_nothing_to_execute(world: World,
         await asyncio.sleep(0.2)  # index 2 is due in 90 ms
         included = driver.builder.source._candidates._builder.packer.included
         await driver.send(0)
-        await asyncio.sleep(0.03)
+        await asyncio.sleep(0.06)
         assert len(included) == 1
         await driver.send_bundle(driver.transfer(1))
         await asyncio.sleep(0.01)
