@@ -102,6 +102,10 @@ def local_ray_environment(workers: int, token_path: Path, *, dashboard: bool = F
         # The raylet connects to itself before it listens, then sleeps for 1 s. Retry sooner, for the same 10 s total.
         "RAY_raylet_client_connect_timeout_milliseconds": "20",
         "RAY_raylet_client_num_connect_attempts": "500",
+        # The raylet would look after its empty object store ten times a second.
+        "RAY_local_fs_monitor_interval_ms": "1000",
+        "RAY_object_manager_timer_freq_ms": "1000",
+        "RAY_raylet_check_gc_period_milliseconds": "1000",
         # Run fewer threads in each worker; only the dashboard uses task events, metrics and handler timings.
         "RAY_worker_num_grpc_internal_threads": "1",
         **({} if dashboard else dict.fromkeys(DASHBOARD_VARIABLES, "0")),
