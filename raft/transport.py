@@ -246,6 +246,8 @@ class Transport:
         stalled = now - self._maintained_at > STALL_S
         self._maintained_at = now
         self._encoded = (None, b"")
+        if self._listener is not None:  # `_on_accept` may have unsubscribed it
+            self._poller.subscribe(self._listener.fileno(), self._on_accept, READ | ERROR)
         self._follow_password()
         for name in self._peers:
             self._dial_if_needed(name, now)
@@ -325,7 +327,8 @@ class Transport:
         assert self._listener is not None
         try:
             sock, address = self._listener.accept()
-        except OSError:
+        except OSError:  # without a free descriptor the connection stays pending, and every poll would return at once
+            self._poller.unsubscribe(self._listener.fileno())
             return
         if len(self._unauthenticated) >= UNAUTHENTICATED_LINKS_MAX:
             sock.close()

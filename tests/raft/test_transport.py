@@ -1,5 +1,6 @@
 """Tests of the transport on real sockets with manual polling: handshakes, keepalives, timeouts and reconnects."""
 
+import errno
 import select
 import socket
 import time
@@ -561,3 +562,20 @@ def test_connected_non_member_is_reported_as_connected_when_it_becomes_a_member(
         a.events.clear()
         a.transport.addNode(SimpleNamespace(id="b", address=harness.peers["b"]))
     assert a.events == [("up", "b")]
+
+
+def test_failed_accept_is_repeated_only_after_the_next_maintenance(harness, monkeypatch):
+    attempts = []
+
+    def accept_without_descriptors(listener):
+        attempts.append(listener)
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    a = harness.open("a")
+    harness.open("b")
+    with monkeypatch.context() as patch:
+        patch.setattr(socket.socket, "accept", accept_without_descriptors)
+        harness.until(lambda: attempts)
+        a.poller.poll()
+    assert len(attempts) == 1
+    harness.until(a.transport.connected, passing_s=0.01)
