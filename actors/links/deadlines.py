@@ -1,6 +1,7 @@
 """Timeouts for futures that nearly always complete in time, using one shared timer.
 
-`asyncio.timeout` would create one timer per future.
+`asyncio.timeout` would create one timer per future. The shared timer nearly always finds nothing to do, so it first
+runs when the process wakes anyway for its aligned timers, and again at the deadline only if a future is still pending.
 
 If that timer runs late twice in a row, the process is starved of CPU, and so are its peers on the same host. The
 deadlines are then extended, because a call that times out and is retried would only add to their work.
@@ -15,6 +16,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 SCAN_INTERVAL_S_MIN = 0.01  # limits the number of scans when many deadlines expire in quick succession
+ALIGNMENT_S = 0.5
 STALL_S_MIN = 0.02
 EXTENSION_STALLS = 30
 EXTENSION_S_MAX = 5.0
@@ -33,7 +35,10 @@ class Deadlines:
         """Await `future`, failing it with TimeoutError if it is still pending at `due` (event loop time)."""
         self._due[future] = due
         loop = future.get_loop()
-        if self._timer is None or due < self._timer.when() or loop is not self._loop:
+        if self._timer is None or loop is not self._loop:
+            aligned = due - due % ALIGNMENT_S
+            self._schedule_scan(loop, aligned if aligned > loop.time() else due)
+        elif due < self._timer.when():
             self._schedule_scan(loop, due)
         try:
             return await future

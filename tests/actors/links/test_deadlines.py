@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from flashblocks.actors.links.deadlines import Deadlines
+from tests.virtual_clock import on_virtual_clock
 
 
 async def test_short_deadline_expires_before_an_earlier_long_one():
@@ -61,3 +62,18 @@ def test_deadline_is_extended_only_if_the_timer_is_late_twice(stalls, extension_
         loop.run_until_complete(scenario())
     finally:
         loop.close()
+
+
+@on_virtual_clock
+async def test_only_a_pending_future_costs_a_wake_up_of_its_own(monkeypatch):
+    loop = asyncio.get_running_loop()
+    scans = []
+    scan = Deadlines._expire_overdue
+    monkeypatch.setattr(Deadlines, "_expire_overdue", lambda *each: (scans.append(loop.time()), scan(*each)))
+    aligned = loop.time() // 1 + 2
+    answered = loop.create_future()
+    answered.set_result(None)
+    await Deadlines().wait(answered, aligned + 0.1)
+    with pytest.raises(TimeoutError):
+        await Deadlines().wait(loop.create_future(), aligned + 0.3)
+    assert [at - aligned for at in scans] == pytest.approx([0, 0, 0.3], abs=0.002)
