@@ -20,6 +20,7 @@ from flashblocks.actors.component.chain_files import read_chain_identity, read_r
 from flashblocks.actors.component.crash_report import record_crashes
 from flashblocks.actors.component.event_loop import ComponentLoop
 from flashblocks.actors.component.fault_points import install_fault_hooks
+from flashblocks.actors.component.full_collections import FullCollections
 from flashblocks.actors.component.log_levels import parse_log_level
 from flashblocks.actors.component.open_files import manage_open_files
 from flashblocks.actors.component.registry import EXTERNAL_COMPONENT, PROGRAM_KEY, locate_component
@@ -91,6 +92,7 @@ def finish_startup(log: Logger) -> None:
     """Log that the component is serving, and exclude long-lived objects, such as modules, from garbage collection."""
     gc.collect()
     gc.freeze()
+    FullCollections(asyncio.get_running_loop()).collect_when_due()
     log.info("serving", pid=os.getpid(), cpu_s=round(time.process_time(), 3))
 
 

@@ -2,8 +2,8 @@
 
 The state consists of acyclic nodes that reference counting frees; the collector mostly finds exceptions and frames.
 Left automatic, it walks hundreds of thousands of trie nodes in the middle of a flashblock. Instead, the young
-generations are collected after each block, and in between only after very many new objects. The old one is collected
-every half hour, or after many connections have closed: they leave reference cycles too, and most outlive a block.
+generations are collected after each block, and in between only after very many new objects. The old one is left to
+`FullCollections`.
 """
 
 from __future__ import annotations
@@ -13,30 +13,22 @@ import gc
 import time
 from collections.abc import Callable
 
-from flashblocks.actors.links.memory_budget import ClosedConnections
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 
-FULL_COLLECTION_EVERY_S = 1800.0
-FULL_COLLECTION_EVERY_CONNECTIONS = 4096
-"""A closed connection leaves about 12 KB in reference cycles."""
 POLL_INTERVAL_S = 1.0
 COLLECTION_INTERVAL_S_MAX = 10.0  # applies even when no blocks arrive
 YOUNG_OBJECTS_MAX = 4_000
 """A collection visits each new trie node once. This many take about 3 ms; a large state can add 40,000 in a block."""
 NEVER = 1 << 30
 YOUNG_GENERATION = 1
-OLD_GENERATION = 2
 
 
 class ManualCollector:
     """A context manager that limits automatic garbage collection to the newest objects. Call `collect` for more."""
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self) -> None:
         self._thresholds = gc.get_threshold()
         self._was_frozen = False
-        self._clock = clock
-        self._full_at_s = clock() + FULL_COLLECTION_EVERY_S
-        self._closed_connections = ClosedConnections.count
 
     def __enter__(self) -> ManualCollector:
         self._was_frozen = gc.get_freeze_count() > 0
@@ -46,16 +38,8 @@ class ManualCollector:
         return self
 
     def collect(self) -> int:
-        """Collect the young generations, or all when a full collection is due. Return the number of objects freed."""
-        now = self._clock()
-        if (
-            now < self._full_at_s
-            and ClosedConnections.count - self._closed_connections < FULL_COLLECTION_EVERY_CONNECTIONS
-        ):
-            return gc.collect(YOUNG_GENERATION)
-        self._closed_connections = ClosedConnections.count
-        self._full_at_s = now + FULL_COLLECTION_EVERY_S
-        return gc.collect(OLD_GENERATION)
+        """Collect the young generations, and return the number of objects freed."""
+        return gc.collect(YOUNG_GENERATION)
 
     def __exit__(self, *_: object) -> None:
         if not self._was_frozen:  # unfreezing is all or nothing, and would also expose objects frozen by others

@@ -22,12 +22,6 @@ def strip_exception(exception: BaseException | None) -> None:
         exception = before
 
 
-class ClosedConnections:
-    """Process-wide count of closed connections; each leaves a few kilobytes for the cyclic garbage collector."""
-
-    count = 0
-
-
 class Reservation:
     """One connection's share of a `MemoryBudget`; `abort` closes that connection."""
 

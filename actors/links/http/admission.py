@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Collection, Container
-from functools import partial
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
@@ -13,7 +12,6 @@ from aiohttp.web_protocol import RequestHandler
 
 from flashblocks.actors.links.http.aiohttp_internals import connection_task, discard_queued_requests
 from flashblocks.actors.links.http.fast_path import FastPostProtocol, PostService
-from flashblocks.actors.links.memory_budget import ClosedConnections
 from flashblocks.wire.forwarded_for import is_loopback, rate_limit_key
 
 
@@ -63,7 +61,7 @@ class ConnectionLimiter:
         if task is not None:
             self._handler_tasks.add(task)
             task.add_done_callback(self._handler_tasks.discard)
-            task.add_done_callback(partial(_on_connection_closed, handler))
+            task.add_done_callback(lambda _: discard_queued_requests(handler))
         self._awaiting_request.add(transport)
         head_s_max = min(self._service.idle_s_max, self._service.request_s_max)
         asyncio.get_running_loop().call_later(head_s_max, self._close_if_idle, transport)
@@ -104,12 +102,6 @@ class ConnectionLimiter:
             each: address for each, address in self._connections.items() if each.get_protocol() is not None
         }
         self._by_ip = Counter(self._connections.values())
-
-
-def _on_connection_closed(handler: RequestHandler, _: object) -> None:
-    """Count a closed connection and free its queued requests."""
-    ClosedConnections.count += 1
-    discard_queued_requests(handler)
 
 
 class _AdmissionProtocol(asyncio.Protocol):

@@ -26,7 +26,7 @@ from websockets.http11 import Request, Response
 from websockets.protocol import Event, State
 
 from flashblocks.actors.component.aligned_timers import aligned_delay_s
-from flashblocks.actors.links.memory_budget import ClosedConnections, strip_exception
+from flashblocks.actors.links.memory_budget import strip_exception
 from flashblocks.wire.jwt import BEARER_PREFIX, REVOKED_MESSAGE, Authorization, TokenRenewal
 
 QUEUE_MESSAGES_DEFAULT = 256
@@ -214,7 +214,6 @@ def release_buffers(connection: Connection) -> None:
     `websockets` leaves connections in reference cycles. A partial message of several megabytes would otherwise wait for
     the cyclic garbage collector, which runs rarely in a process that holds a chain in memory.
     """
-    ClosedConnections.count += 1
     connection.recv_messages.frames.queue.clear()
     protocol = connection.protocol
     protocol.parser.close()

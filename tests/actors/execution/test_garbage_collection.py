@@ -6,12 +6,9 @@ import weakref
 import pytest
 
 from flashblocks.actors.execution.garbage_collection import (
-    FULL_COLLECTION_EVERY_CONNECTIONS,
-    FULL_COLLECTION_EVERY_S,
     YOUNG_OBJECTS_MAX,
     ManualCollector,
 )
-from flashblocks.actors.links.memory_budget import ClosedConnections
 
 
 class ReferenceCycle:
@@ -48,31 +45,3 @@ def test_young_generation_stays_small_however_many_objects_a_block_creates() -> 
     with ManualCollector():
         kept = [[] for _ in range(5 * YOUNG_OBJECTS_MAX)]
         assert gc.get_count()[0] <= YOUNG_OBJECTS_MAX < len(kept)
-
-
-def test_old_generation_is_collected_periodically() -> None:
-    now = 0.0
-    with ManualCollector(lambda: now) as collector:
-        cycle = ReferenceCycle()
-        seen = weakref.ref(cycle)
-        for _ in range(3):
-            collector.collect()
-        del cycle
-        collector.collect()
-        assert seen() is not None, "the cycle has moved to the old generation"
-        now = FULL_COLLECTION_EVERY_S
-        collector.collect()
-        assert seen() is None
-
-
-def test_many_closed_connections_trigger_a_full_collection(monkeypatch) -> None:
-    monkeypatch.setattr(ClosedConnections, "count", 0)
-    with ManualCollector() as collector:
-        cycle = ReferenceCycle()
-        seen = weakref.ref(cycle)
-        for _ in range(3):
-            collector.collect()
-        del cycle
-        ClosedConnections.count += FULL_COLLECTION_EVERY_CONNECTIONS
-        collector.collect()
-        assert seen() is None
