@@ -13,6 +13,7 @@ import structlog
 
 from flashblocks.actors.fork.store import SharedPacer
 from flashblocks.actors.fork.transport import HttpTransport
+from flashblocks.actors.links.jsonrpc.abandoned_reads import is_read_abandoned
 from flashblocks.fork.endpoint import Endpoint
 from flashblocks.fork.failures import Failure, split_response, url_origin, was_served
 from flashblocks.fork.pacing import Lease
@@ -115,10 +116,13 @@ class EndpointPool:
                 batches.append(asyncio.ensure_future(send(lease, unsent[: lease.calls])))
                 batches[-1].add_done_callback(lambda _: connections.release())
                 del unsent[: lease.calls]
-            await asyncio.gather(*batches)
-        except BaseException:
             for batch in batches:
-                batch.cancel()
+                await asyncio.shield(batch)
+        except BaseException:
+            # State that is on its way is kept, or a client that is less patient than the endpoint would never get it.
+            if not (query.is_own and is_read_abandoned()):
+                for batch in batches:
+                    batch.cancel()
             await asyncio.gather(*batches, return_exceptions=True)
             raise
 

@@ -10,11 +10,12 @@ import asyncio
 import sys
 import threading
 import time
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Container
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
+from flashblocks.actors.execution.rpc.call_queue import BUSY_MESSAGE, CallQueue, QueuedCall
 from flashblocks.actors.execution.time_slicing import Steps
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
@@ -23,8 +24,6 @@ from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
 THREADS_MAX = 24
 ACTIVE_THREADS_MAX = 2
 CONCURRENT_CALLS_PER_CALLER = 12
-CALLS_WAITING_PER_CALLER_MAX = 256
-CALLS_WAITING_MAX = 1_024
 TIME_SLICE_S = 0.020
 GIL_SWITCH_S = 0.001  # how long an executing thread may block the event loop
 
@@ -48,51 +47,37 @@ class CallExecutor:
         self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="calls")
         self._scheduler = _RoundRobinScheduler(active_threads_max, throttled, platform.monotonic)
         self._trusted_proxies = trusted_proxies
-        self._callers: defaultdict[str, _CallerState] = defaultdict(_CallerState)
-        self._pending = 0
+        self.queue = CallQueue(THREADS_MAX, CONCURRENT_CALLS_PER_CALLER)
         if not platform.simulated:
             sys.setswitchinterval(GIL_SWITCH_S)
 
     @property
     def clock(self) -> Callable[[], float]:
-        """A monotonic clock (seconds) for work run by this executor. Reading it may block to let other threads run."""
+        """A monotonic clock (seconds) for work run by this executor.
+
+        Reading it may block to let other threads run, and raises RpcError if the call must stop.
+        """
         return self._scheduler.clock
 
     @property
     def is_idle(self) -> bool:
         """Whether no call is running or queued."""
-        return not self._callers
+        return not self.queue.call_count
 
     async def run(self, work: Callable[[], T]) -> T:
-        """Run `work` in a thread and return its result. Raises RpcError if too many calls are queued."""
-        name = CALLER.get().client_ip(self._trusted_proxies)
-        caller = self._callers[name]
-        loop = asyncio.get_running_loop()
-        for pending, limit in ((caller.pending, CALLS_WAITING_PER_CALLER_MAX), (self._pending, CALLS_WAITING_MAX)):
-            if pending >= limit:
-                self._remove_if_idle(name)
-                raise RpcError(LIMIT_EXCEEDED, f"the node is busy: {limit} calls are queued; retry later")
-        self._pending += 1
-        caller.pending += 1
-        abandoned = False
-
-        def work_unless_abandoned() -> T:
-            if abandoned:
-                raise RpcError(LIMIT_EXCEEDED, "the caller disconnected")
-            return work()
-
+        """Run `work` in a thread and return its result. Raises RpcError if the node is too busy."""
+        call = await self.queue.enter(CALLER.get().client_ip(self._trusted_proxies))
+        running = asyncio.get_running_loop().run_in_executor(self._threads, self._scheduler.run, call, work)
+        # A cancelled call counts against its caller's limit until the thread has read the clock and stopped.
+        running.add_done_callback(
+            lambda done: self.queue.leave(call, has_failed=done.cancelled() or done.exception() is not None)
+        )
         try:
-            await caller.semaphore.acquire()
-            caller.running += 1
-            running = loop.run_in_executor(self._threads, self._scheduler.run, work_unless_abandoned)
-            # If the caller disconnects, the thread keeps running and still counts against that caller's limit.
-            running.add_done_callback(lambda _: self._on_call_finished(name))
-            return await asyncio.shield(running)
-        finally:
-            abandoned = True
-            self._pending -= 1
-            caller.pending -= 1
-            self._remove_if_idle(name)
+            await asyncio.wait((running,))
+        except asyncio.CancelledError:
+            call.must_stop = True
+            raise
+        return running.result()
 
     async def run_steps(self, steps: Steps[T]) -> T:
         """Like `run`, for a step generator. Other threads may be scheduled between its steps."""
@@ -108,28 +93,9 @@ class CallExecutor:
 
         return await self.run(finish)
 
-    def _on_call_finished(self, name: str) -> None:
-        caller = self._callers[name]
-        caller.running -= 1
-        caller.semaphore.release()
-        self._remove_if_idle(name)
-
-    def _remove_if_idle(self, name: str) -> None:
-        caller = self._callers[name]
-        if not caller.pending and not caller.running:
-            del self._callers[name]
-
     def close(self) -> None:
         """Stop accepting work. Running calls end by themselves, because their time is bounded."""
         self._threads.shutdown(wait=False, cancel_futures=True)
-
-
-class _CallerState:
-    """One caller's number of pending calls, and how many of them were submitted to the threads."""
-
-    def __init__(self) -> None:
-        self.pending = self.running = 0
-        self.semaphore = asyncio.Semaphore(CONCURRENT_CALLS_PER_CALLER)
 
 
 class _RoundRobinScheduler:
@@ -143,20 +109,27 @@ class _RoundRobinScheduler:
         self._queue: deque[threading.Lock] = deque()
         self._slice = threading.local()
 
-    def run(self, work: Callable[[], T]) -> T:
+    def run(self, call: QueuedCall, work: Callable[[], T]) -> T:
+        self._slice.call = call
         self._acquire()
         try:
+            self._raise_if_stopped()
             return work()
         finally:
             self._release()
 
     def clock(self) -> float:
+        self._raise_if_stopped()
         now = self._monotonic()
         if now < self._slice.began_s + TIME_SLICE_S or not (self._queue or self._throttled):
             return now
         self._release()
         self._acquire()
         return self._monotonic()
+
+    def _raise_if_stopped(self) -> None:
+        if self._slice.call.must_stop:
+            raise RpcError(LIMIT_EXCEEDED, BUSY_MESSAGE)
 
     def _acquire(self) -> None:
         with self._lock:

@@ -6,12 +6,14 @@ serves a pending state.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 from flashblocks._version import package_version
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.rpc.call_executor import CallExecutor
+from flashblocks.actors.execution.rpc.call_queue import CallQueue
 from flashblocks.actors.execution.rpc.calls import RpcCalls
 from flashblocks.actors.execution.rpc.debug_raw import RpcDebugRaw
 from flashblocks.actors.execution.rpc.debug_trace import RpcDebugTrace
@@ -20,8 +22,9 @@ from flashblocks.actors.execution.rpc.historical_states import HistoricalStateRe
 from flashblocks.actors.execution.rpc.reads import RpcReads
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.execution.sync.backfill import ChainBackfill
-from flashblocks.actors.execution.time_slicing import run_in_slices
+from flashblocks.actors.execution.time_slicing import Steps, run_in_slices
 from flashblocks.actors.fork.endpoints import ForkFetchError
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.errors import InvalidTransaction
@@ -32,6 +35,10 @@ from flashblocks.execution.rpc.serialization import block_json, raw_block
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
+QUERIES_MAX = 8
+"""Concurrent log queries, fee histories and proofs. Each delays every iteration of the event loop by a time slice."""
+QUERIES_PER_CALLER_MAX = 4
+
 
 class EthRpc:
     """The handlers of the public RPC port. The engine port serves them too."""
@@ -40,6 +47,7 @@ class EthRpc:
         self._live = live
         self._backfill = backfill
         self._executor = executor
+        self._queries = CallQueue(QUERIES_MAX, QUERIES_PER_CALLER_MAX)
         historical_states = None if live.persistence is None else live.persistence.historical_states
         self._fork_loader = fork_loader = ForkStateLoader(live.reader)
         historical_reader = (
@@ -47,7 +55,14 @@ class EthRpc:
         )
         self._view = ChainView(live.chain, historical_reader, fork_loader.with_fork_state)
         self._reads = fork_loader.wrap_methods(
-            RpcReads(self._view, run_in_slices, self._pool_nonce, self._pooled_transaction, live.platform.monotonic)
+            RpcReads(
+                self._view,
+                self._run_query,
+                self._pool_nonce,
+                self._pooled_transaction,
+                live.platform.monotonic,
+                run_formatting=run_in_slices,  # the other components fetch blocks, and must never be rejected
+            )
         )
 
     def methods(self) -> dict[str, Method]:
@@ -70,6 +85,20 @@ class EthRpc:
             "flashblocks_partsFor": self.state_deposits_for,
             **self._live.miner.methods(),
         }
+
+    async def _run_query(self, steps: Steps[Any]) -> Any:
+        call = await self._queries.enter(CALLER.get().client_ip(()))
+        has_failed = True
+        try:
+            await asyncio.sleep(0)  # otherwise a burst of short queries would run in one iteration of the event loop
+            result = await run_in_slices(steps)
+            has_failed = False
+            return result
+        except asyncio.CancelledError:
+            call.must_stop = True
+            raise
+        finally:
+            self._queries.leave(call, has_failed=has_failed)
 
     async def _pool_nonce(self, sender: bytes, nonce: int) -> int:
         return self._live.pool.next_nonce(sender)

@@ -23,20 +23,22 @@ class HistoricalStateReader:
         self._states = states
         self._executor = executor
         self.is_archive = states.is_archive
-        self._in_progress: dict[bytes, asyncio.Future[WorldState]] = {}
+        self._in_progress: dict[bytes, asyncio.Future[WorldState | None]] = {}
 
     async def state_after(self, block: RpcBlock) -> WorldState:
         """Return the state after the block, rebuilding it if necessary. Raises RpcError."""
         assert isinstance(block, ChainBlock), "an open block always has its state"
-        known = self._states.cached(block.hash)
-        if known is not None:
-            return known
-        rebuild = self._in_progress.get(block.hash)
-        if rebuild is None:
-            steps = self._states.rebuild_steps(self._chain, block)
-            rebuild = self._in_progress[block.hash] = asyncio.ensure_future(self._executor.run_steps(steps))
-            rebuild.add_done_callback(lambda _: self._in_progress.pop(block.hash))
+        state = self._states.cached(block.hash)
+        # If another request's rebuild fails or is cancelled, this request takes over.
+        while state is None and (shared := self._in_progress.get(block.hash)) is not None:
+            state = await asyncio.shield(shared)
+        if state is not None:
+            return state
+        self._in_progress[block.hash] = asyncio.get_running_loop().create_future()
         try:
-            return await asyncio.shield(rebuild)
+            state = await self._executor.run_steps(self._states.rebuild_steps(self._chain, block))
+            return state
         except (ExecutionError, StoreError) as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
+        finally:
+            self._in_progress.pop(block.hash).set_result(state)

@@ -63,6 +63,7 @@ class RpcReads:
         pool_nonce: Given a sender and a nonce, returns the first nonce from there on that the pool does not have.
         pooled_transaction: Returns a transaction that no block contains yet, by hash.
         clock: A monotonic clock in seconds, which limits the duration of a log query.
+        run_formatting: Replaces `run` for formatting one block.
     """
 
     def __init__(
@@ -72,10 +73,12 @@ class RpcReads:
         pool_nonce: Callable[[bytes, int], Awaitable[int]],
         pooled_transaction: Callable[[bytes], Awaitable[Transaction | None]],
         clock: Callable[[], float] = time.monotonic,
+        run_formatting: StepRunner | None = None,
     ) -> None:
         self._clock = clock
         self._view = view
         self._run = run
+        self._run_formatting = run_formatting or run
         self._pool_nonce = pool_nonce
         self._pooled_transaction = pooled_transaction
         self._cached_tip = (b"", 0)
@@ -286,7 +289,7 @@ class RpcReads:
         """Format a small block inline, and a large one through `run`, where it is scheduled fairly with other calls."""
         if block.transaction_count <= INLINE_FORMAT_TRANSACTIONS_MAX:
             return to_json()
-        result: T = await self._run(as_single_step(to_json))
+        result: T = await self._run_formatting(as_single_step(to_json))
         return result
 
     # Transactions

@@ -120,7 +120,7 @@ class FastPostProtocol(asyncio.Protocol):
         self._timer = self._loop.call_later(self._service.idle_s_max, self._check_idle)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Release the buffers. A running request continues, because it may be submitting a transaction."""
+        """Release the buffers. A running request may be submitting a transaction, so its handler decides to stop."""
         self._detach()
         self.resume_writing()
 

@@ -7,6 +7,7 @@ message in a million fragments. This module therefore tracks frame boundaries ah
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from typing import Any
 
 from aiohttp import WSMessage, WSMsgType
@@ -19,6 +20,14 @@ FIRST_CONTROL_OPCODE = 8
 """Opcodes from this value on are ping, pong and close, which may appear between the fragments of a message."""
 LENGTH_BYTES = {126: 2, 127: 8}
 MASK_BYTES = 4
+
+
+class Backlog:
+    """What has arrived on a WebSocket, but has not been read yet."""
+
+    def __init__(self) -> None:
+        self.arrival_times = deque[float]()  # of each message, by the event loop's clock
+        self.has_close_frame = False
 
 
 class FrameSizeTracker:
@@ -35,6 +44,7 @@ class FrameSizeTracker:
         self._in_message = False
         self._message_started_at: float | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self.backlog = Backlog()
 
     def feed_data(self, data: bytes) -> Any:
         """Count the frames in `data`, then pass it to aiohttp's parser."""
@@ -64,6 +74,7 @@ class FrameSizeTracker:
             first = self._head[0]
             second = self._head[1] & 0x7F
             self._is_data = first & 0x0F < FIRST_CONTROL_OPCODE
+            self.backlog.has_close_frame |= first & 0x0F == WSMsgType.CLOSE
             self._is_last = first & 0x80 != 0
             self._remaining_bytes = int.from_bytes(self._head[2 : 2 + LENGTH_BYTES.get(second, 0)]) or second
             self._head = b""
@@ -82,6 +93,7 @@ class FrameSizeTracker:
         if self._is_data and not self._remaining_bytes:
             self._in_message = not self._is_last
             if self._is_last:
+                self.backlog.arrival_times.append(asyncio.get_running_loop().time())
                 self._message_started_at = None
 
     def _start_timer(self, s: float) -> None:
@@ -114,15 +126,22 @@ class LimitedWebSocket(InterceptableWebSocket):
     def __init__(self, reservation: Reservation, message_s_max: float, **options: Any) -> None:
         super().__init__(compress=False, **options)
         self.reservation = reservation
+        self.backlog = Backlog()
+        self.arrived_at: float | None = None
+        """When the message arrived that was received last."""
         self._message_s_max = message_s_max
 
     def wrap_parser(self, handler: RequestHandler, parser: Any) -> FrameSizeTracker:
         """Put a `FrameSizeTracker` in front of aiohttp's parser."""
-        return FrameSizeTracker(handler, parser, self.reservation, self._message_s_max)
+        tracker = FrameSizeTracker(handler, parser, self.reservation, self._message_s_max)
+        self.backlog = tracker.backlog
+        return tracker
 
     async def receive(self, timeout: float | None = None) -> WSMessage:
         """Return the next message and release its bytes from the reservation."""
         message = await super().receive(timeout)
+        if message.type in (WSMsgType.BINARY, WSMsgType.TEXT) and self.backlog.arrival_times:
+            self.arrived_at = self.backlog.arrival_times.popleft()
         if message.type is WSMsgType.BINARY:
             self.reservation.shrink(len(message.data))
         elif message.type is WSMsgType.TEXT:

@@ -31,6 +31,7 @@ from flashblocks.actors.links.http.cors import cors_headers
 from flashblocks.actors.links.http.fast_path import Headers, PostHandler, PostResponse, PostService
 from flashblocks.actors.links.http.half_close import is_client_gone
 from flashblocks.actors.links.http.websocket_limits import LimitedWebSocket
+from flashblocks.actors.links.jsonrpc.abandoned_reads import REQUEST, ReadCanceller, RequestState
 from flashblocks.actors.links.jsonrpc.caller import CALLER, EARLIER_CALLS, caller_from_request
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.parsing import HttpLogFilter, accepts_params, calls_only, parse_json, read_body
@@ -268,6 +269,7 @@ class RpcServer(RpcDispatcher):
         self._last_valid_host = "\n"  # matches no real Host header
         self._request_budget = MemoryBudget(limits.arriving_bytes_max)
         self._response_budget = MemoryBudget(limits.unread_bytes_max)
+        self._reads = ReadCanceller()
 
     def _create_app(self) -> web.Application:
         app = web.Application(
@@ -355,9 +357,10 @@ class RpcServer(RpcDispatcher):
         try:
             request = read_request(obj)
             if (call_filter := _FILTER.get()) is None:
-                result = await self.call(request.method, request.params, session)
+                call = partial(self.call, request.method, request.params, session)
             else:
-                result = await call_filter.call(request, partial(self.call, session=session))
+                call = partial(call_filter.call, request, partial(self.call, session=session))
+            result = await self._reads.run(request.method, call)
             return None if request.notification else result_response(request.id, result)
         except RpcError as error:
             self._errors.labels(str(error.code)).inc()
@@ -369,9 +372,8 @@ class RpcServer(RpcDispatcher):
             self._log.error("rpc handler failed", rpc=self._name, method=str(obj.get("method")), exc_info=error)
             return error_response(identifier, RpcError(INTERNAL_ERROR, f"internal error: {type(error).__name__}"))
 
-    async def _handle_body(
-        self, raw: bytes, session: RpcSession | None, is_disconnected: Callable[[], bool] = lambda: False
-    ) -> bytes | None:
+    async def _handle_body(self, raw: bytes, session: RpcSession | None, state: RequestState) -> bytes | None:
+        REQUEST.set(state)
         try:
             obj = parse_json(raw, self._limits.request_values_max)
         except RpcError as error:
@@ -384,7 +386,7 @@ class RpcServer(RpcDispatcher):
         if not obj or len(obj) > calls_max:
             text = "empty batch" if not obj else f"batch too large: {len(obj)} calls, at most {calls_max}"
             return orjson.dumps(error_response(None, RpcError(INVALID_REQUEST, text)))
-        return await self._handle_batch(obj, session, is_disconnected)
+        return await self._handle_batch(obj, session, state.is_disconnected)
 
     async def _handle_batch(
         self, calls: list[Any], session: RpcSession | None, is_disconnected: Callable[[], bool]
@@ -393,7 +395,7 @@ class RpcServer(RpcDispatcher):
         size_bytes = 0
         deadline = time.monotonic() + self._limits.batch_s_max
         for group in self._group_calls(calls):
-            if is_disconnected():
+            if session is None and is_disconnected():  # a session cancels its calls when it ends
                 return None
             responses: Iterable[dict[str, Any] | None]
             is_late = time.monotonic() > deadline
@@ -452,7 +454,7 @@ class RpcServer(RpcDispatcher):
             CALLER.set(caller)
             if post is not None:
                 return await post(body)
-            response = await self._handle_body(body, None, lambda: is_client_gone(transport)) or b""
+            response = await self._handle_body(body, None, RequestState(partial(is_client_gone, transport))) or b""
             if self._should_compress(response, headers):
                 return PostResponse(await compress(response), "application/json", is_gzip=True)
             return PostResponse(response, "application/json")
@@ -491,7 +493,7 @@ class RpcServer(RpcDispatcher):
             if TOKEN_ERROR_KEY in request and not calls_only(raw, open_methods, limits.request_values_max):
                 return web.Response(status=401, text=request[TOKEN_ERROR_KEY])
             transport = request.transport
-            body = await self._handle_body(raw, None, lambda: is_client_gone(transport)) or b""
+            body = await self._handle_body(raw, None, RequestState(partial(is_client_gone, transport))) or b""
             is_gzip = self._should_compress(body, request.headers)
             if is_gzip:
                 body = await compress(body)
@@ -571,7 +573,8 @@ class RpcServer(RpcDispatcher):
                 if self._secret is not None and (authorization is None or authorization.revoked):
                     return  # the secret has been rotated since the upgrade
                 if message.type in (WSMsgType.TEXT, WSMsgType.BINARY):
-                    call = asyncio.create_task(self._handle_session_message(session, message.data))
+                    state = RequestState(session.is_disconnected, websocket.arrived_at)
+                    call = asyncio.create_task(self._handle_session_message(session, message.data, state))
                     calls.add(call)
                     call.add_done_callback(calls.discard)
                 if len(calls) >= self._limits.calls_at_once_max:
@@ -584,12 +587,12 @@ class RpcServer(RpcDispatcher):
             for callback in session.on_close:
                 callback()
 
-    async def _handle_session_message(self, session: RpcSession, message: bytes | str) -> None:
+    async def _handle_session_message(self, session: RpcSession, message: bytes | str, state: RequestState) -> None:
         raw = message.encode() if isinstance(message, str) else message
         reservation = self._request_budget.reserve(session.address, session.abort)
         reservation.grow(len(raw))
         try:
-            text = await self._handle_body(raw, session)
+            text = await self._handle_body(raw, session, state)
         finally:
             reservation.shrink()
         if text is not None:

@@ -10,6 +10,7 @@ from typing import Any
 import orjson
 from aiohttp import WSCloseCode, web
 
+from flashblocks.actors.links.http.websocket_limits import LimitedWebSocket
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.memory_budget import MemoryBudget, strip_exception
 from flashblocks.wire.forwarded_for import rate_limit_key
@@ -31,7 +32,7 @@ class RpcSession:
 
     def __init__(
         self,
-        websocket: web.WebSocketResponse,
+        websocket: LimitedWebSocket,
         request: web.Request,
         limits: ServerLimits,
         response_budget: MemoryBudget,
@@ -74,6 +75,10 @@ class RpcSession:
                 return
             self._queued_bytes -= len(text)
             self._reservation.shrink(len(text) + QUEUED_OVERHEAD_BYTES)
+
+    def is_disconnected(self) -> bool:
+        """Return whether the client has left, even if some of its messages have not been read yet."""
+        return self._transport is None or self._transport.is_closing() or self._websocket.backlog.has_close_frame
 
     def abort(self) -> None:
         """Abort the connection without a closing handshake."""

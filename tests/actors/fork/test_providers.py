@@ -12,6 +12,7 @@ import pytest
 from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
 from flashblocks.actors.fork.endpoints import ForkFetchError, Observer
 from flashblocks.actors.fork.reader import ForkFile, ForkReader
+from flashblocks.actors.links.jsonrpc.abandoned_reads import REQUEST, ReadCanceller, RequestState
 from flashblocks.execution.block.base_time import MILLIS_PART_SLOT
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.fork.endpoint import AVOID_S, RELEARN_S
@@ -310,6 +311,18 @@ async def test_cancelled_read_hands_its_keys_to_the_next(open_reader):
     await asyncio.sleep(0.5)
     first.cancel()
     assert await second < 3
+
+
+@on_virtual_clock
+async def test_abandoned_read_keeps_what_is_in_flight_and_requests_no_more(open_reader):
+    reader = open_reader(MockProvider(latency_s=lambda: 1.0), calls_per_s=10)
+    keys = [StateKey(CONTRACT, slot) for slot in range(300)]
+    leaves_at = now() + 0.5
+    REQUEST.set(RequestState(lambda: now() > leaves_at))
+    with pytest.raises(RpcError, match="disconnected"):
+        await ReadCanceller().run("eth_call", lambda: reader.read(keys))
+    await asyncio.sleep(10)
+    assert 0 < sum(key in reader.cache for key in keys) <= 20
 
 
 @on_virtual_clock

@@ -10,20 +10,19 @@ import pytest
 
 from flashblocks.actors.execution.rpc.call_executor import (
     ACTIVE_THREADS_MAX,
-    CALLS_WAITING_PER_CALLER_MAX,
     CONCURRENT_CALLS_PER_CALLER,
     THREADS_MAX,
     TIME_SLICE_S,
     CallExecutor,
 )
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
-from flashblocks.wire.jsonrpc import RpcError
 from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
 
 
 @pytest.fixture
-async def executor() -> AsyncIterator[CallExecutor]:
+async def executor(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[CallExecutor]:
+    monkeypatch.setattr("flashblocks.actors.execution.rpc.call_queue.INTERVAL_S", 3600.0)
     created = CallExecutor()
     yield created
     created.close()
@@ -49,11 +48,7 @@ class LongCalls:
     async def start(self, caller: str, count: int) -> None:
         """Submit `count` calls, and return once all are accepted and the allowed number are running."""
         self.calls += [asyncio.create_task(call_as(self._executor, caller, self.work)) for _ in range(count)]
-        at_once = min(count, CONCURRENT_CALLS_PER_CALLER)
-        await until(lambda: self._executor._callers[caller].pending >= count, "all calls are accepted")
-        await until(
-            lambda: self._executor._callers[caller].running == at_once, "the allowed number of calls is running"
-        )
+        await until(lambda: self._executor.queue.call_count == len(self.calls), "all calls are accepted")
 
     async def finish(self) -> None:
         assert not any(call.done() for call in self.calls)
@@ -112,38 +107,50 @@ async def test_queued_call_does_not_run_once_its_caller_has_disconnected(executo
     await asyncio.wait([queued])
     released.set()
     await asyncio.gather(*blocking)
-    await until(lambda: not executor._callers, "all threads have finished")
+    await until(lambda: executor.is_idle, "all threads have finished")
     assert started == ["blocking"] * ACTIVE_THREADS_MAX
 
 
 async def test_cancelled_call_counts_against_its_caller_until_the_thread_finishes(executor: CallExecutor) -> None:
     CALLER.set(Caller("10.0.0.1"))
     released = threading.Event()
-    cancelled = [asyncio.create_task(executor.run(released.wait)) for _ in range(CONCURRENT_CALLS_PER_CALLER)]
+    started: list[None] = []
+
+    def block() -> None:
+        started.append(None)
+        released.wait()
+
+    cancelled = [asyncio.create_task(executor.run(block)) for _ in range(CONCURRENT_CALLS_PER_CALLER)]
     await until(
-        lambda: executor._callers["10.0.0.1"].running == CONCURRENT_CALLS_PER_CALLER,
+        lambda: len(executor.queue.running) == CONCURRENT_CALLS_PER_CALLER,
         "all calls are submitted to the threads",
     )
+    await until(lambda: len(started) == ACTIVE_THREADS_MAX, "the active threads are blocked")
     for call in cancelled:
         call.cancel()
     await asyncio.gather(*cancelled, return_exceptions=True)
     following = asyncio.create_task(call_as(executor, "10.0.0.1"))
-    await until(lambda: executor._callers["10.0.0.1"].pending == 1, "only the new call is pending")
-    assert executor._callers["10.0.0.1"].running == CONCURRENT_CALLS_PER_CALLER, (
+    await until(lambda: executor.queue.call_count > CONCURRENT_CALLS_PER_CALLER, "the new call is queued")
+    assert len(executor.queue.running) == CONCURRENT_CALLS_PER_CALLER, (
         "the new call waits for the cancelled calls' threads"
     )
     released.set()
     await following
-    await until(lambda: not executor._callers, "idle callers are removed")
+    await until(lambda: executor.is_idle, "idle callers are removed")
 
 
-async def test_per_caller_queue_limit_leaves_capacity_for_others(executor: CallExecutor) -> None:
-    long = LongCalls(executor)
-    await long.start("10.0.0.1", CALLS_WAITING_PER_CALLER_MAX)
-    with pytest.raises(RpcError, match="the node is busy: 256 calls are queued"):
-        await call_as(executor, "10.0.0.1")
-    await call_as(executor, "10.0.0.2")
-    await long.finish()
+async def test_running_call_stops_when_it_is_cancelled(executor: CallExecutor) -> None:
+    started = threading.Event()
+
+    def work() -> None:
+        while True:
+            started.set()
+            executor.clock()
+
+    call = asyncio.create_task(executor.run(work))
+    await until(started.is_set, "the call runs")
+    call.cancel()
+    await until(lambda: executor.is_idle, "the thread has stopped")
 
 
 async def test_number_of_active_threads_is_bounded(executor: CallExecutor) -> None:

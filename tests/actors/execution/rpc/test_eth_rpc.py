@@ -10,6 +10,7 @@ import msgspec
 import pytest
 from web3 import Web3
 
+from flashblocks.actors.execution.rpc import call_queue, eth_rpc
 from flashblocks.actors.fallback_el.actor import FallbackEl
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.chaos.clients import erc20
@@ -53,6 +54,19 @@ async def chain_with_token(tmp_path: Path) -> AsyncIterator[tuple[FallbackEl, Dr
 async def test_web3_reads_a_chain(tmp_path: Path) -> None:
     async with chain_with_token(tmp_path) as (component, _, token):
         await asyncio.to_thread(read_with_web3, component.client.rpc_server.url, token)
+
+
+async def test_log_queries_are_queued_and_block_fetches_are_not(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(eth_rpc, "QUERIES_PER_CALLER_MAX", 0)
+    monkeypatch.setattr(call_queue, "INTERVAL_S", 0)
+    monkeypatch.setattr(call_queue, "TARGET_WAIT_S", 0)
+    monkeypatch.setattr("flashblocks.actors.execution.rpc.reads.INLINE_FORMAT_TRANSACTIONS_MAX", -1)
+    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
+        with pytest.raises(RpcRejected, match="the node is busy"):
+            await driver.rpc.call("eth_getLogs", {})
+        assert (await driver.rpc.call("eth_getBlockByNumber", "latest", True))["number"] == "0x0"
 
 
 def read_with_web3(url: str, token: str) -> None:

@@ -93,6 +93,16 @@ async def test_concurrent_requests_share_one_state_rebuild(node: Node, monkeypat
     assert sorted(created) == [7, 8]
 
 
+async def test_another_request_takes_over_a_cancelled_rebuild(node: Node) -> None:
+    first, second = (asyncio.create_task(node.methods["eth_getBalance"](BOB, "0x7")) for _ in range(2))
+    await asyncio.sleep(0)
+    (rebuild,) = node.executor.queue.running
+    first.cancel()
+    await asyncio.wait([first])
+    assert int(await second, 16) == INITIAL_BALANCE + 7
+    assert rebuild.must_stop
+
+
 async def test_non_archive_node_reports_missing_trie_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chain_module, "STATES_IN_MEMORY_MAX", 2)
     node = Node(tmp_path, archive=False)

@@ -1,0 +1,98 @@
+"""Cancellation of reads whose caller has disconnected, wherever they wait. Every other method runs to its end."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Any
+
+from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
+
+READ_PREFIXES = (
+    "base_transactionStatus",
+    "debug_get",
+    "debug_trace",
+    "eth_call",
+    "eth_createAccessList",
+    "eth_estimateGas",
+    "eth_feeHistory",
+    "eth_fillTransaction",
+    "eth_get",
+    "eth_sign",
+    "eth_simulate",
+    "flashblocks_story",
+    "flashblocks_sync",
+    "ingress_nextNonce",
+    "page_replay",
+    "page_trace",
+    "personal_sign",
+    "trace_",
+    "txpool_",
+)
+"""The methods that may wait or compute for long, and whose only purpose is their response."""
+POLL_S = 0.05  # no event reports that the client of a half-closed connection has left
+DISCONNECTED_MESSAGE = "the caller disconnected"
+
+
+@dataclass(slots=True)
+class RequestState:
+    """What the queues need to know about one HTTP request or WebSocket message."""
+
+    is_disconnected: Callable[[], bool] = lambda: False
+    waiting_since: float | None = None
+    """The event loop's time since which the request has made no progress, if it has already waited elsewhere."""
+    is_reading: bool = False
+
+
+REQUEST: ContextVar[RequestState | None] = ContextVar("request", default=None)
+
+
+def is_read_abandoned() -> bool:
+    """Return whether the running method is a read whose caller has disconnected."""
+    request = REQUEST.get()
+    return request is not None and request.is_reading and request.is_disconnected()
+
+
+class ReadCanceller:
+    """Watches the connections of one server's running reads. Its one timer runs only while there are any."""
+
+    def __init__(self) -> None:
+        self._reads: dict[asyncio.Timeout, RequestState] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    async def run(self, method: str, call: Callable[[], Awaitable[Any]]) -> Any:
+        """Return the result of `call`. If `method` is a read, raise RpcError as soon as its caller has disconnected."""
+        request = REQUEST.get()
+        if request is None or not method.startswith(READ_PREFIXES):
+            return await call()
+        if request.is_disconnected():
+            raise RpcError(LIMIT_EXCEEDED, DISCONNECTED_MESSAGE)
+        scope = asyncio.timeout(None)
+        self._reads[scope] = request
+        request.is_reading = True
+        if self._timer is None:
+            self._start_timer()
+        try:
+            async with scope:
+                return await call()
+        except TimeoutError:
+            if not scope.expired():
+                raise
+            raise RpcError(LIMIT_EXCEEDED, DISCONNECTED_MESSAGE) from None
+        finally:
+            request.is_reading = False
+            del self._reads[scope]
+            if not self._reads and self._timer is not None:
+                self._timer.cancel()
+                self._timer = None
+
+    def _start_timer(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(POLL_S, self._cancel_abandoned)
+
+    def _cancel_abandoned(self) -> None:
+        self._start_timer()
+        for scope, request in self._reads.items():
+            if scope.when() is None and request.is_disconnected():
+                scope.reschedule(0)
