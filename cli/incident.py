@@ -25,6 +25,8 @@ from flashblocks.cli.output import CommandError, print_json, print_line, print_n
 from flashblocks.wire.files import FileError, read_text
 
 RESPONSE_S_MAX = 20.0
+STAGGER_S_MAX = 0.25
+"""How long a request waits for the previous one. Exporting all stories at once can starve a machine's sequencers."""
 SUFFIX = ".story.jsonl"
 COMPONENT_SEPARATOR = "."
 """Separator in the story names of components other than the conductor: `sequencer-0.op-node`."""
@@ -137,7 +139,11 @@ async def _fetch_stories(options: argparse.Namespace) -> Stories:
             requests += [fetch(f"{group.name}{COMPONENT_SEPARATOR}{component}", url) for component, url in urls.items()]
         for number, url in enumerate(cluster.stream):
             requests.append(fetch(f"proxy-{number}{COMPONENT_SEPARATOR}websocket-proxy", _http_origin(url), "/story"))
-    found = dict(response for response in await asyncio.gather(*requests) if response is not None)
+    started = []
+    for request in requests:
+        started.append(asyncio.create_task(request))
+        await asyncio.wait(started[-1:], timeout=STAGGER_S_MAX)
+    found = dict(response for response in await asyncio.gather(*started) if response is not None)
     if all(COMPONENT_SEPARATOR in name for name in found):
         raise CommandError("no conductor responded; check: flashblocks status")
     return found

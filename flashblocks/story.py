@@ -117,16 +117,17 @@ class Story:
             self._bytes += sum(self._size_of(step[1]) for step in steps[-SIZE_CHECK_INTERVAL_STEPS:])
             self.is_full = len(steps) >= STEPS_PER_SEGMENT or self._bytes > self._segment_bytes_max
 
-    def encode_lines(self, clock_offset_s: float = 0.0) -> Iterator[bytes]:
+    def encode_lines(self, clock_offset_s: float = 0.0, pause: Callable[[], None] = lambda: None) -> Iterator[bytes]:
         """Return the lines of the story file. `clock_offset_s` is the wall clock minus the clock of the steps.
 
-        The iterator reads only immutable data, so another thread may consume it.
+        The iterator reads only immutable data, so another thread may consume it. It calls `pause` before each
+        object, because one line can have megabytes.
         """
         if not self._segments:
             self.start_segment()
         core = self._segments[0][0]
         steps = [step for _, steps in self._segments for step in steps]
-        return _encode_lines(core, steps, clock_offset_s, _Encoder(self._omitted_fields))
+        return _encode_lines(core, steps, clock_offset_s, _Encoder(self._omitted_fields, pause))
 
 
 def _encode_lines(
@@ -232,7 +233,8 @@ def _copy(value: Any, known: dict[int, Any]) -> Any:
 class _Encoder:
     """Convert values to JSON-compatible form. An object that occurs again is written as its number."""
 
-    def __init__(self, omitted_fields: Sequence[str]) -> None:
+    def __init__(self, omitted_fields: Sequence[str], pause: Callable[[], None]) -> None:
+        self._pause = pause
         self._omitted_fields = omitted_fields
         self._known: dict[int, tuple[int, Any]] = {}
 
@@ -264,6 +266,7 @@ class _Encoder:
     def _object(self, value: Any) -> dict[str, Any]:
         if id(value) in self._known:
             return {"#": self._known[id(value)][0]}
+        self._pause()
         number = len(self._known)
         self._known[id(value)] = number, value
         if isinstance(value, msgspec.Struct):

@@ -24,6 +24,7 @@ from flashblocks.actors.links.memory_budget import MemoryBudget, strip_exception
 
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 PIPELINED_BYTES_MAX: Final = 64 * 1024  # of pipelined requests buffered while one is being handled
+WRITE_BYTES_MAX: Final = 1024 * 1024  # the transport copies what it cannot send at once, which blocks the event loop
 HEAD_CACHE_SIZE: Final = 32  # the request heads of one client differ only in Content-Length
 CACHED_HEAD_BYTES_MAX: Final = 1024
 POST_HEAD_PATTERN: Final = re.compile(
@@ -233,17 +234,27 @@ class FastPostProtocol(asyncio.Protocol):
         head = _encode_response_head(
             response.status, response.content_type, response.is_gzip, self._service.headers, int(time.time())
         )
-        self.transport.write(b"%b\r\nContent-Length: %d\r\n\r\n%b" % (head, len(response.body), response.body))
-        if self._drained is None:
+        body = response.body
+        self.transport.write(b"%b\r\nContent-Length: %d\r\n\r\n%b" % (head, len(body), body[:WRITE_BYTES_MAX]))
+        if self._drained is None and len(body) <= WRITE_BYTES_MAX:
             return
         unread = self._service.response_budget.reserve(self._address, self._cancel_and_abort)
-        unread.grow(len(response.body))
+        unread.grow(len(body))
         try:
             async with asyncio.timeout(self._service.response_s_max):
-                await self._drained
+                for start in range(WRITE_BYTES_MAX, len(body), WRITE_BYTES_MAX):
+                    await self._drain()
+                    if self.transport is None:
+                        return
+                    self.transport.write(body[start : start + WRITE_BYTES_MAX])
+                await self._drain()
         finally:
             self._drained = None
             unread.shrink()
+
+    async def _drain(self) -> None:
+        await (self._drained or asyncio.sleep(0))
+        self._drained = None
 
     def _check_idle(self) -> None:
         """Close the connection if it has been idle for too long; otherwise restart the idle timer."""

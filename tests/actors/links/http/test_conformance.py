@@ -10,6 +10,7 @@ import structlog
 
 from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.links.http.client import IDLE_S_MAX
+from flashblocks.actors.links.http.fast_path import WRITE_BYTES_MAX
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.server import Access, RpcServer
 from flashblocks.actors.links.websocket.connections import json_reply
@@ -64,6 +65,18 @@ async def test_half_closed_connection_gets_all_its_responses(server, header):
     responses = (await exchange(server.port, post(batch) + post(batch, header) * 2)).split(b"HTTP/1.1 200 OK\r\n")
     assert responses[0] == b""
     assert [len(orjson.loads(each.partition(b"\r\n\r\n")[2])) for each in responses[1:]] == [20] * 3
+
+
+async def test_large_response_is_not_copied_into_the_transport_at_once(server):
+    size = 12 * WRITE_BYTES_MAX
+    reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+    writer.write(post(call("zeros", size)))
+    await reader.readuntil(b"\r\n\r\n")
+    (transport,) = server._limiter._connections
+    assert transport.get_write_buffer_size() <= WRITE_BYTES_MAX
+    writer.write_eof()
+    assert len(orjson.loads(await reader.read())["result"]) == size
+    writer.close()
 
 
 @both_paths
