@@ -23,7 +23,9 @@ from flashblocks.actors.links.jsonrpc.abandoned_reads import (
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
 
 INTERVAL_S = 5.0
-TARGET_WAIT_S = 0.5
+TARGET_WAIT_S = 0.1
+PIPELINED_WAIT_S = 0.5
+"""For a call that spent its interval behind others in a WebSocket. If they are all cheap, it needs no longer."""
 TARGET_CALLS = 4
 """More calls than this are a backlog. All overloaded addresses together run at most as many."""
 BUSY_MESSAGE = "the node is busy: too many calls are queued; retry later"
@@ -113,8 +115,8 @@ class CallQueue:
         loop = asyncio.get_running_loop()
         if call.address in self._overloaded:
             expires_at = call.arrived_at + TARGET_WAIT_S
-        else:  # a long pipeline of cheap calls is late when it gets here, but passes quickly
-            expires_at = max(call.arrived_at + INTERVAL_S, loop.time() + TARGET_WAIT_S)
+        else:
+            expires_at = max(call.arrived_at + INTERVAL_S, loop.time() + PIPELINED_WAIT_S)
         if call.expiry is not None:
             call.expiry.cancel()
         call.expiry = loop.call_at(expires_at, self._stop_waiting, call)
