@@ -24,8 +24,8 @@ from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
 
 INTERVAL_S = 5.0
 TARGET_WAIT_S = 0.1
-PIPELINED_WAIT_S = 0.5
-"""For a call that spent its interval behind others in a WebSocket. If they are all cheap, it needs no longer."""
+BRIEF_S = 0.5
+"""A backlog of cheap calls clears within this time, so a caller that leaves sooner is no sign of overload."""
 TARGET_CALLS = 4
 """More calls than this are a backlog. All overloaded addresses together run at most as many."""
 BUSY_MESSAGE = "the node is busy: too many calls are queued; retry later"
@@ -78,14 +78,14 @@ class CallQueue:
 
     def leave(self, call: QueuedCall, *, has_failed: bool) -> None:
         """Remove a call, and start the next. A failure counts as overload only if the call was late or abandoned."""
-        interval_ago = asyncio.get_running_loop().time() - INTERVAL_S
+        now = asyncio.get_running_loop().time()
         was_running = call in self.running
         if was_running:
             self.running.remove(call)
         else:
             self._stop_waiting(call)
-        is_wasted = call.must_stop or (has_failed and call.arrived_at <= interval_ago)
-        if is_wasted and self._backlog_since <= interval_ago and call.address not in self._overloaded:
+        is_wasted = has_failed and now >= call.arrived_at + (BRIEF_S if call.must_stop else INTERVAL_S)
+        if is_wasted and now >= self._backlog_since + INTERVAL_S and call.address not in self._overloaded:
             # If there are too many addresses to run a call of each, they have caused the backlog together.
             is_shared = len(self._counts) > self._running_max
             self._begin_overload(self._counts if is_shared else [call.address])
@@ -115,8 +115,8 @@ class CallQueue:
         loop = asyncio.get_running_loop()
         if call.address in self._overloaded:
             expires_at = call.arrived_at + TARGET_WAIT_S
-        else:
-            expires_at = max(call.arrived_at + INTERVAL_S, loop.time() + PIPELINED_WAIT_S)
+        else:  # a call may have spent its interval in a WebSocket, behind thousands of cheap ones
+            expires_at = max(call.arrived_at + INTERVAL_S, loop.time() + BRIEF_S)
         if call.expiry is not None:
             call.expiry.cancel()
         call.expiry = loop.call_at(expires_at, self._stop_waiting, call)

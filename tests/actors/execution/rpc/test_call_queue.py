@@ -152,6 +152,16 @@ async def test_callers_that_leave_a_brief_backlog_do_not_harm_the_others():
 
 
 @on_virtual_clock
+async def test_caller_that_leaves_at_once_does_not_harm_busy_workers():
+    node = Node(0.04, batch=20)
+    workers = asyncio.gather(*(node.serve() for _ in range(10)))
+    await asyncio.sleep(INTERVAL_S + 1)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(node.serve(), 0.1)
+    assert all(await workers)
+
+
+@on_virtual_clock
 async def test_call_does_not_start_if_its_caller_has_just_left():
     queue = CallQueue(1, 1)
     first = await queue.enter("a")

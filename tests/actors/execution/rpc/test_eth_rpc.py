@@ -61,7 +61,7 @@ async def test_log_queries_are_queued_and_block_fetches_are_not(
 ) -> None:
     monkeypatch.setattr(eth_rpc, "QUERIES_PER_CALLER_MAX", 0)
     monkeypatch.setattr(call_queue, "INTERVAL_S", 0)
-    monkeypatch.setattr(call_queue, "PIPELINED_WAIT_S", 0)
+    monkeypatch.setattr(call_queue, "BRIEF_S", 0)
     monkeypatch.setattr("flashblocks.actors.execution.rpc.reads.INLINE_FORMAT_TRANSACTIONS_MAX", -1)
     async with running_fallback_el(tmp_path, FORGE) as (_, driver):
         with pytest.raises(RpcRejected, match="the node is busy"):
