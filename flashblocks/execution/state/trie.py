@@ -9,6 +9,8 @@ A child may also be a node that is not in memory: a `Stored` node, which its dat
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import compress
+from operator import is_not
 from typing import NamedTuple, Protocol, cast
 
 import msgspec
@@ -252,6 +254,10 @@ def _compare(
     load: NodeLoader,
     found: dict[str, tuple[Value | None, Value | None]],
 ) -> None:
+    if type(old) is Leaf and type(new) is Leaf and old.key == new.key:
+        if old.ref != new.ref:
+            found[new.key] = (old.value, new.value)
+        return
     if old is new or _same_reference(old, new):
         return
     if type(old) is Stored or type(old) is bytes:
@@ -259,9 +265,8 @@ def _compare(
     if type(new) is Stored or type(new) is bytes:
         new = _resolve(new, prefix, load)
     if isinstance(old, Branch) and isinstance(new, Branch):
-        for digit, before, after in zip(_DIGITS, old.children, new.children, strict=True):
-            if before is not after:
-                _compare(before, after, prefix + digit, load, found)
+        for index in compress(range(16), map(is_not, old.children, new.children)):
+            _compare(old.children[index], new.children[index], prefix + _DIGITS[index], load, found)
         return
     if isinstance(old, Extension) and isinstance(new, Extension) and old.path == new.path:
         _compare(old.child, new.child, prefix + old.path, load, found)
