@@ -216,7 +216,7 @@ def random_world(rng: random.Random) -> dict[bytes, tuple[int, int, bytes, dict[
 
 def random_transactions(rng: random.Random) -> list[bytes]:
     raws = []
-    for nonce in range(rng.choice([1, 1, 2])):
+    for nonce in range(rng.choice([1, 2, 4])):
         kind = rng.choice([0, 1, 2, 2, 4])
         data = rng.randbytes(rng.choice([0, 0, 4, 36, 68, 70]))
         to: bytes | None = rng.choice(CONTRACTS)

@@ -2,6 +2,9 @@
 
 The Rust crate in `engine/` defines the byte formats. An instance runs one transaction at a time and is then reused; a
 caller that finds no idle instance creates another.
+
+A query costs as much as hundreds of instructions, and consecutive transactions tend to use the same contracts. revm
+therefore keeps storage slots while only its own results change them, and a message includes the recent contracts.
 """
 
 from collections.abc import Callable
@@ -18,6 +21,7 @@ from flashblocks.execution.evm.revm_result import SIZE_BYTES, apply_result, memo
 from flashblocks.execution.evm.wasm import Instance, Module
 from flashblocks.execution.state.block_state import BlockState
 from flashblocks.execution.state.code import NO_CODE, Code
+from flashblocks.execution.state.journal import AccountRecord
 
 if TYPE_CHECKING:
     from flashblocks.execution.evm.traced_frame import Tracer
@@ -29,12 +33,14 @@ LAST_PRECOMPILE_BEFORE_ISTHMUS, LAST_PRECOMPILE_SINCE_ISTHMUS, P256_VERIFY = (
     0x100,
 )  # last Ethereum precompile; OP's P256VERIFY
 MESSAGE_BUFFER_BYTES = 16_384  # enough for nearly all messages; the buffer grows once for a longer one
+RECENT_CONTRACTS_MAX = 16
 
 ACCOUNT_EXISTS = 1
 STORAGE_EMPTY = 2
 CREATE_COLLIDES = 4
 STATUS_ABORT = 1
 FLAG_TRACE_CALLS = 2
+FLAG_KEEP_SLOTS = 4
 
 _BLOCK = Struct("<BHQQQQQQ20s32s")
 _CALL = Struct("<BQ16s32s20s20s20sB")
@@ -44,6 +50,23 @@ _PRECOMPILE_REQUEST = Struct("<HQII")
 _PRECOMPILE_RESPONSE = Struct("<BBQI")
 _SIZE = Struct("<I")
 _SLOT = Struct("x20s32s")
+
+
+class _RecentContracts:
+    """Contracts that revm has asked for, encoded for the next messages. They apply to any state with these records."""
+
+    def __init__(self) -> None:
+        self.records: dict[bytes, AccountRecord] = {}
+        self.codes: dict[bytes, Code] = {}
+        self.encoded: list[bytes] = []
+
+    def add(self, address: bytes, record: AccountRecord | None) -> None:
+        if record is not None and record[2] is not NO_CODE and len(self.records) < RECENT_CONTRACTS_MAX:
+            nonce, balance, code = self.records[address] = record
+            self.codes[code.hash] = code
+            # Without STORAGE_EMPTY, which can end while the record stays the same.
+            entry = _PREFETCHED_ACCOUNT.pack(address, ACCOUNT_EXISTS, nonce, balance.to_bytes(32, "big"), code.hash)
+            self.encoded.append(entry)
 
 
 class RevmInstance:
@@ -74,6 +97,8 @@ class RevmInstance:
         self._exchange_buffer = instance.function("exchange_buffer")(self._engine) & 0xFFFFFFFF
         self._state: BlockState
         self._codes: dict[bytes, Code] = {}
+        self._recent = _RecentContracts()
+        self._storage_version = object()  # of the slots that revm has kept
         self._pending_bytes = b""
         self._host_error: BaseException | None = None
         self._message_at = self._message_bytes_max = 0
@@ -89,8 +114,11 @@ class RevmInstance:
 
         Raises OutOfTime or any error from reading the state; nothing has been written in that case.
         """
-        state.last_revm_result = result = self._execute(state, call, 0)
-        return apply_result(state, result)
+        flags = FLAG_KEEP_SLOTS if state.storage_version is self._storage_version else 0
+        state.last_revm_result = encoded = self._execute(state, call, flags)
+        result = apply_result(state, encoded)
+        state.storage_version = self._storage_version
+        return result
 
     def run_traced(self, state: BlockState, call: EvmCall, tracer: "Tracer") -> EvmResult | None:
         """Run a call and report its sub-calls to `tracer`.
@@ -106,7 +134,10 @@ class RevmInstance:
 
     def _execute(self, state: BlockState, call: EvmCall, flags: int) -> bytes:
         self._state = state
-        size = self._write(_encode_message(state, call, self._account_info, flags))
+        self._storage_version = object()
+        if not self._recent.records.items() <= state.accounts.items():
+            self._recent = _RecentContracts()
+        size = self._write(_encode_message(state, call, self._account_info, self._recent.encoded, flags))
         try:
             location = self._run(self._engine, size)
         except WasmTrap as error:
@@ -173,8 +204,9 @@ class RevmInstance:
 
     def _account(self) -> None:
         buffer = self._exchange_buffer
-        info = self._account_info(bytes(self._memory[buffer + 1 : buffer + 21]))
-        _ACCOUNT.pack_into(self._memory, buffer, 0, *info)
+        address = bytes(self._memory[buffer + 1 : buffer + 21])
+        _ACCOUNT.pack_into(self._memory, buffer, 0, *self._account_info(address))
+        self._recent.add(address, self._state.record(address))
 
     def _slot(self) -> None:
         buffer = self._exchange_buffer
@@ -184,7 +216,7 @@ class RevmInstance:
 
     def _code(self) -> None:
         code_hash = bytes(self._memory[self._exchange_buffer + 1 : self._exchange_buffer + 33])
-        self._pending_bytes = raw = self._codes[code_hash].raw
+        self._pending_bytes = raw = (self._codes.get(code_hash) or self._recent.codes[code_hash]).raw
         self._memory[self._exchange_buffer : self._exchange_buffer + 5] = (len(raw) << 8).to_bytes(5, "little")
 
     def _block_hash(self) -> None:
@@ -223,7 +255,9 @@ _ZERO_WORD = bytes(32)
 AccountInfoLookup = Callable[[bytes], tuple[int, int, bytes, bytes]]
 
 
-def _encode_message(state: BlockState, call: EvmCall, account_info: AccountInfoLookup, flags: int) -> bytes:
+def _encode_message(
+    state: BlockState, call: EvmCall, account_info: AccountInfoLookup, recent: list[bytes], flags: int
+) -> bytes:
     environment = state.environment
     fork, precompiles = _fork_parameters(environment.rules)
     block = _BLOCK.pack(
@@ -250,13 +284,13 @@ def _encode_message(state: BlockState, call: EvmCall, account_info: AccountInfoL
         sender,
         to,
         code_at,
-        len(prefetched) + call.is_create,
+        len(recent) + len(prefetched) + call.is_create,
     )
     accounts = [_PREFETCHED_ACCOUNT.pack(address, *account_info(address)) for address in prefetched]
     if call.is_create:  # revm increments the nonce itself
         flags, nonce, balance, code_hash = account_info(sender)
         accounts.append(_PREFETCHED_ACCOUNT.pack(sender, flags, nonce - 1, balance, code_hash))
-    return b"".join((block, head, *accounts, _encode_warm_set(state, prefetched), call.data))
+    return b"".join((block, head, *recent, *accounts, _encode_warm_set(state, prefetched), call.data))
 
 
 @cache

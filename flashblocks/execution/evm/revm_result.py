@@ -19,7 +19,7 @@ _RESULT = Struct("<BBQqII")
 _WRITTEN_ACCOUNT = Struct("<20sBQ32s")
 _SIZE = Struct("<I")
 _SLOT = Struct("32s32s")
-_TOPICS = tuple(Struct("32s" * count) for count in range(5))
+_LOG_HEADS = tuple(Struct(f"<20sx{'32s' * count}I") for count in range(5))  # by the number of topics
 _number = int.from_bytes
 
 # Status codes of a call, and geth's error message for each.
@@ -63,11 +63,11 @@ def apply_result(
     at += 4
     logs = []
     for _ in range(count):
-        topics = _TOPICS[result[at + 20]].unpack_from(result, at + 21)
-        data_at = at + 21 + 32 * len(topics)
-        end = data_at + 4 + _SIZE.unpack_from(result, data_at)[0]
-        logs.append(Log(result[at : at + 20], topics, result[data_at + 4 : end]))
-        at = end
+        head = _LOG_HEADS[result[at + 20]]
+        fields = head.unpack_from(result, at)
+        data_at = at + head.size
+        at = data_at + fields[-1]
+        logs.append(Log(fields[0], fields[1:-1], result[data_at:at]))
     destroyed = _apply_account_writes(state, result, at, ran_on_this_state)
     return EvmResult(gas_left, refund, error, output, tuple(logs), destroyed)
 
@@ -93,14 +93,10 @@ def _apply_account_writes(state: BlockState, result: bytes, at: int, ran_on_this
         state.write(address, (nonce, _number(balance), code))
         if slots:
             end = at + 64 * slots
-            words = _decode_slots(result[at:end])
+            words = [(_number(slot), _number(value)) for slot, value in _SLOT.iter_unpack(result[at:end])]
             if not ran_on_this_state:  # read the old values first, which the undo log needs
                 for slot, _ in words:
                     state.get_storage(address, slot)
             state.write_slots(address, words)
             at = end
     return destroyed
-
-
-def _decode_slots(data: bytes) -> list[tuple[int, int]]:
-    return [(_number(slot), _number(value)) for slot, value in _SLOT.iter_unpack(data)]

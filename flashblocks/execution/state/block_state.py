@@ -97,13 +97,16 @@ class BlockState(Journal):
         return found or b""
 
     def copy(
-        self, change: Callable[[WorldState], WorldState] = lambda state: state, touched: Iterable[bytes] = ()
+        self, change: Callable[[WorldState], WorldState] | None = None, touched: Iterable[bytes] = ()
     ) -> "BlockState":
         """Return an independent copy of this state, transformed by `change`.
 
         The accounts in `touched` also count as written in the copy.
         """
-        other = BlockState(change(self.world_state()), self.environment)
+        world = self.world_state()
+        other = BlockState(world if change is None else change(world), self.environment)
         other.force_interpreter = self.force_interpreter
         other._touched_before = frozenset(self.touched_addresses().union(touched))
+        if change is None:
+            other._balances_before = self.touched_balances()
         return other

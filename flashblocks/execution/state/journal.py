@@ -33,6 +33,8 @@ class Journal:
         self.base = base
         self.accounts: dict[bytes, AccountRecord | None] = {}
         self.storage: dict[bytes, dict[int, int]] = {}
+        self.storage_version: object = None
+        """Set by a holder of a copy of the storage, and reset by every change, which outdates that copy."""
         self.transient: dict[tuple[bytes, int], bytes] = {}
         self.warm: set[Any] = set()  # addresses and (address, slot): EIP-2929
         self.warm_from_start: frozenset[bytes] = frozenset()
@@ -43,6 +45,7 @@ class Journal:
         self._has_transaction_scoped_undo = False  # whether `undo` may have entries for `warm` or `transient`
         self._may_have_empty_accounts = False  # whether an empty account may have been written
         self._touched_before: frozenset[bytes] = frozenset()  # accounts written before this journal was copied
+        self._balances_before: dict[bytes, int] = {}  # of those accounts, if known: saves reading them from the trie
         self._touched: set[bytes] = set()
         self._touched_upto = 0  # length of the prefix of `undo` that `_touched` covers
         # The state as of the last `world_state()`, and the writes since.
@@ -299,6 +302,7 @@ class Journal:
         slots = self.storage.get(address)
         if slots is None:
             slots = self.storage[address] = {}
+        self.storage_version = None
         dirty = self._dirty_slots.setdefault(address, set())
         for slot, value in words:
             self.undo.append((address, slot, slots.get(slot, 0)))
@@ -314,6 +318,7 @@ class Journal:
         return not slots or not any(slots.values())
 
     def _mark_slot_dirty(self, address: bytes, slot: int) -> None:
+        self.storage_version = None
         dirty = self._dirty_slots.get(address)
         if dirty is None:
             self._dirty_slots[address] = {slot}
@@ -329,6 +334,7 @@ class Journal:
         if account is not None:
             self._base_accounts[address] = account.with_storage(None)
         self.storage[address] = {}
+        self.storage_version = None
         for slot, value in slots.items():
             self.set_storage(address, slot, value)
 
@@ -408,13 +414,11 @@ class Journal:
         return account.storage if account else None
 
     def touched_balances(self) -> dict[bytes, int]:
-        """Return the balance, in wei, of each of the `touched_addresses`, sorted by address."""
-        accounts = self.accounts
-        found = {}
-        for address in sorted(self.touched_addresses()):
-            record = accounts[address] if address in accounts else self.record(address)
-            found[address] = record[1] if record else 0
-        return found
+        """Return the balance, in wei, of each of the `touched_addresses`."""
+        balances = self._balances_before.copy()
+        for address in self.touched_addresses().difference(balances) | self._touched:
+            balances[address] = self.get_balance(address)
+        return balances
 
     def touched_addresses(self) -> set[bytes]:
         """Return every account whose record or storage the block has written. Call this only between transactions."""

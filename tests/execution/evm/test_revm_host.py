@@ -112,6 +112,14 @@ def test_gas_and_errors_match_interpreter(chain: Any, source: str) -> None:
     assert revm == interpreter
 
 
+def test_remembered_hashes_of_two_words_are_not_confused(chain: Any) -> None:
+    """There are more inputs than revm remembers, and each differs from zero in one bit."""
+    source = code_override("64 push0 push0 calldatacopy 64 push0 keccak256 push0 mstore 32 push0 return")
+    for number in (0, *(1 << bit for bit in range(512))):
+        data = number.to_bytes(64)
+        assert call(chain.spec, chain.head, chain.state, to=TARGET, data=data, **source).output == keccak256(data)
+
+
 @pytest.mark.parametrize("opcode", [0x0C, 0x1E, 0x21, 0x4B, 0xE6, 0xFE])
 def test_invalid_opcode_error_matches_interpreter(chain: Any, opcode: int) -> None:
     revm, interpreter = call_on_both_engines(

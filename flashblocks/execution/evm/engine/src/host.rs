@@ -3,11 +3,11 @@
 //! A request is written to the exchange buffer, and the host overwrites it with the response. Imports
 //! therefore have no arguments or results, which would take longer to pass than most requests take to serve.
 
-use crate::message::Reader;
+use crate::{keccak::PairHashes, message::Reader};
 use revm::{
     Database,
     database_interface::DBErrorMarker,
-    primitives::{Address, AddressMap, B256, B256Map, Bytes, KECCAK_EMPTY, StorageKey, StorageValue, U256},
+    primitives::{Address, AddressMap, B256, B256Map, Bytes, HashMap, KECCAK_EMPTY, StorageKey, StorageValue, U256},
     state::{AccountInfo, Bytecode},
 };
 
@@ -42,6 +42,8 @@ const STATUS_OK: u8 = 0;
 
 /// Limit on the total size of code cached across transactions. Above it, the cache is cleared.
 const CODES_BYTES_MAX: usize = 16 << 20;
+/// The same limit for storage slots.
+const SLOTS_MAX: usize = 4096;
 
 /// The host aborted the transaction, because its deadline passed or some state is missing.
 #[derive(Debug)]
@@ -86,6 +88,9 @@ pub struct Host {
     exchange_buffer: Box<[u8; EXCHANGE_BUFFER_BYTES]>,
     /// Accounts that were requested from the host or prefetched in the message.
     pub known: AddressMap<HostAccount>,
+    /// The slots that were read or written since the last message that did not keep them.
+    pub slots: HashMap<(Address, StorageKey), StorageValue>,
+    pub pair_hashes: PairHashes,
     codes: B256Map<Bytecode>,
     codes_bytes: usize,
     /// Work done since the last deadline check, carried across frames.
@@ -96,8 +101,8 @@ pub struct Host {
 impl Default for Host {
     fn default() -> Self {
         let exchange_buffer = Box::new([0; EXCHANGE_BUFFER_BYTES]);
-        let (known, codes) = Default::default();
-        Host { exchange_buffer, known, codes, codes_bytes: 0, work: 0, last_opcode: 0 }
+        let (known, slots, pair_hashes, codes) = Default::default();
+        Host { exchange_buffer, known, slots, pair_hashes, codes, codes_bytes: 0, work: 0, last_opcode: 0 }
     }
 }
 
@@ -106,8 +111,11 @@ impl Host {
         self.exchange_buffer.as_mut_ptr()
     }
 
-    pub fn begin(&mut self, known: AddressMap<HostAccount>) {
+    pub fn begin(&mut self, known: AddressMap<HostAccount>, keeps_slots: bool) {
         self.known = known;
+        if !keeps_slots || self.slots.len() > SLOTS_MAX {
+            self.slots.clear();
+        }
         if self.codes_bytes > CODES_BYTES_MAX {
             self.codes.clear();
             self.codes_bytes = 0;
@@ -197,7 +205,12 @@ impl Database for Host {
         if self.known.get(&address).is_some_and(|known| known.has_empty_storage) {
             return Ok(U256::ZERO);
         }
-        Ok(self.request_host(&[&address[..], &slot.to_be_bytes::<32>()], host_slot)?.word())
+        if let Some(value) = self.slots.get(&(address, slot)) {
+            return Ok(*value);
+        }
+        let value = self.request_host(&[&address[..], &slot.to_be_bytes::<32>()], host_slot)?.word();
+        self.slots.insert((address, slot), value);
+        Ok(value)
     }
 
     fn block_hash(&mut self, number: u64) -> Result<B256, Aborted> {

@@ -15,6 +15,8 @@ use revm::{
 
 const LANES: usize = 25;
 const RATE_BYTES: usize = 136;
+const PAIR_BYTES: usize = 64;
+const PAIR_PLACE_BITS: u32 = 8;
 
 const CONSTANTS: [u64; 24] = [
     0x0000000000000001, 0x0000000000008082, 0x800000000000808a, 0x8000000080008000, 0x000000000000808b,
@@ -49,10 +51,37 @@ pub fn keccak256(context: InstructionContext<'_, Environment, EthInterpreter>) -
     } else {
         let offset = as_usize_or_fail!(interpreter, offset);
         resize_memory(&mut interpreter.gas, &mut interpreter.memory, host.gas_params(), offset, size)?;
-        hash(&interpreter.memory.slice_len(offset, size))
+        let bytes = &*interpreter.memory.slice_len(offset, size);
+        match bytes.try_into() {
+            Ok(pair) => host.journaled_state.database.pair_hashes.get(pair),
+            Err(_) => hash(bytes),
+        }
     };
     *top = U256::from_be_bytes(hash);
     Ok(())
+}
+
+/// Recent hashes of two words. They locate the entries of mappings, which a contract computes again at each access.
+#[derive(Debug)]
+pub struct PairHashes(Vec<([u64; 8], [u8; 32])>);
+
+impl Default for PairHashes {
+    fn default() -> Self {
+        PairHashes(vec![([0; 8], hash(&[0; PAIR_BYTES])); 1 << PAIR_PLACE_BITS])
+    }
+}
+
+impl PairHashes {
+    fn get(&mut self, pair: &[u8; PAIR_BYTES]) -> [u8; 32] {
+        let lanes: [u64; 8] = core::array::from_fn(|at| u64::from_le_bytes(pair.as_chunks().0[at]));
+        let mixed = lanes.iter().fold(0, |mixed: u64, lane| (mixed ^ lane).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let entry = &mut self.0[(mixed >> (u64::BITS - PAIR_PLACE_BITS)) as usize];
+        // Comparing the arrays would call a loop over their bytes.
+        if entry.0.iter().zip(lanes).any(|(known, lane)| *known != lane) {
+            *entry = (lanes, hash(pair));
+        }
+        entry.1
+    }
 }
 
 fn hash(bytes: &[u8]) -> [u8; 32] {

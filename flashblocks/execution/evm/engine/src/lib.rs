@@ -100,7 +100,7 @@ pub unsafe extern "C" fn run(engine: *mut Engine, size: usize) -> u64 {
     let input = std::mem::take(&mut engine.input);
     engine.output.clear();
     if let Ok(result) = engine.execute(Message::read(&mut Reader(&input[..size]))) {
-        message::write(&mut engine.output, engine.calls.trace(), &result, &engine.environment);
+        message::write(&mut engine.output, engine.calls.trace(), &result, &mut engine.environment);
     }
     engine.input = input;
     engine.environment.journaled_state.finalize();
@@ -120,14 +120,14 @@ pub unsafe extern "C" fn fastlz_size(engine: *mut Engine, size: usize) -> usize 
 }
 
 impl Engine {
-    fn execute(&mut self, message: Message) -> Result<FrameResult, ContextError<Aborted>> {
-        self.prepare(&message);
+    fn execute(&mut self, mut message: Message) -> Result<FrameResult, ContextError<Aborted>> {
+        self.prepare(&mut message);
         self.calls.begin(message.trace_calls);
         let first = self.first_frame(message)?;
         self.run_frames(first)
     }
 
-    fn prepare(&mut self, message: &Message) {
+    fn prepare(&mut self, message: &mut Message) {
         let Engine { environment, precompiles, gas_table, .. } = self;
         if environment.cfg.spec != message.spec || !precompiles.is_selected(message.precompiles) {
             environment.cfg.set_spec_and_mainnet_gas_params(message.spec);
@@ -143,7 +143,7 @@ impl Engine {
         journal.set_spec_id(message.spec);
         journal.warm_coinbase_account(message.block.beneficiary);
         journal.warm_access_list(message.warm.clone());
-        journal.database.begin(message.known.clone());
+        journal.database.begin(std::mem::take(&mut message.known), message.keeps_slots);
     }
 
     fn first_frame(&mut self, message: Message) -> Result<FrameInit, Aborted> {

@@ -45,8 +45,9 @@ pub enum Target {
     Create { address: Address },
 }
 
-/// The block (see `block`), then: flags (1: creation, 2: trace calls), gas, gas price (16 bytes), value, sender,
-/// callee or new contract, code address, prefetched accounts, additional warm addresses and slots, and the data.
+/// The block (see `block`), then: flags (1: creation, 2: trace calls, 4: keep slots), gas, gas price (16 bytes), value,
+/// sender, callee or new contract, code address, prefetched accounts (a later entry replaces an earlier one), additional
+/// warm addresses and slots, and the data.
 pub struct Message {
     pub spec: SpecId,
     pub precompiles: u16,
@@ -57,6 +58,8 @@ pub struct Message {
     pub value: U256,
     pub origin: Address,
     pub trace_calls: bool,
+    /// Whether the storage is as the previous message left it.
+    pub keeps_slots: bool,
     pub target: Target,
     pub known: AddressMap<HostAccount>,
     pub warm: AddressMap<HashSet<StorageKey>>,
@@ -81,6 +84,7 @@ impl Message {
             value,
             origin,
             trace_calls: flags & 2 != 0,
+            keeps_slots: flags & 4 != 0,
             target: if is_create { Target::Create { address: to } } else { Target::Call { to, code_address } },
             known: (0..reader.byte()).map(|_| (reader.address(), HostAccount::read(reader))).collect(),
             warm: warm(reader),
@@ -119,8 +123,8 @@ fn warm(reader: &mut Reader<'_>) -> AddressMap<HashSet<StorageKey>> {
 
 /// Encode the call trace (see `calls.rs`), then the result: status (`reason`), last opcode, gas left, gas refund, memory
 /// pages in use; output; logs (address, topics, data); written accounts (flags: 1 destroyed, 2 new code; nonce,
-/// balance, code, changed slots).
-pub fn write(out: &mut Vec<u8>, calls: &[u8], result: &FrameResult, environment: &Environment) {
+/// balance, code, changed slots). The changed slots also go into the host's cache.
+pub fn write(out: &mut Vec<u8>, calls: &[u8], result: &FrameResult, environment: &mut Environment) {
     blob(out, calls);
     let (journal, before) = (&environment.journaled_state.inner, &environment.journaled_state.database.known);
     let (ended, gas) = (result.instruction_result(), result.gas());
@@ -157,6 +161,7 @@ pub fn write(out: &mut Vec<u8>, calls: &[u8], result: &FrameResult, environment:
             for (slot, value) in account.changed_storage_slots() {
                 out.extend(slot.to_be_bytes::<32>());
                 out.extend(value.present_value.to_be_bytes::<32>());
+                environment.journaled_state.database.slots.insert((*address, *slot), value.present_value);
             }
             let slots = (out.len() - slots_at - 4) / 64;
             out[slots_at..slots_at + 4].copy_from_slice(&(slots as u32).to_le_bytes());
