@@ -1,4 +1,4 @@
-"""Fast-path HTTP server for plain keep-alive POSTs, which are nearly all the traffic on a JSON-RPC port.
+"""Fast-path HTTP server for plain POSTs, which are nearly all the traffic on a JSON-RPC port.
 
 aiohttp takes longer to handle such a request than most RPC methods take to run. Any other request (an upgrade, a health
 probe, a browser request, a head split across packets) is handed off to aiohttp, which then keeps the connection.
@@ -175,7 +175,7 @@ class FastPostProtocol(asyncio.Protocol):
         self._release_partial_body()
         body = bytes(received[head_end:end])
         del received[:end]
-        self._handler_task = self._loop.create_task(self._handle_request(handler, body))
+        self._handler_task = self._loop.create_task(self._handle_request(handler, body, closes=head.closes))
         self._handler_tasks.add(self._handler_task)
 
     def _find_handler(self, transport: asyncio.Transport, head: _Head, head_bytes: int) -> PostHandler | None:
@@ -203,13 +203,15 @@ class FastPostProtocol(asyncio.Protocol):
             transport.set_write_buffer_limits()
             self._hand_off(transport, bytes(received))
 
-    async def _handle_request(self, handler: PostHandler, body: bytes) -> None:
+    async def _handle_request(self, handler: PostHandler, body: bytes, *, closes: bool) -> None:
         reservation = self._service.request_budget.reserve(self._address, self._cancel_and_abort)
         reservation.grow(len(body))
         try:
             response = await handler(body)
             reservation.shrink()
-            await self._write(response)
+            await self._write(response, ("Connection: close",) if closes else ())
+            if closes and self.transport is not None:
+                self.transport.close()
         except (TimeoutError, asyncio.CancelledError) as error:
             self._abort()
             strip_exception(error)
@@ -228,11 +230,11 @@ class FastPostProtocol(asyncio.Protocol):
             self.transport.resume_reading()
             self._parse_request()
 
-    async def _write(self, response: PostResponse) -> None:
+    async def _write(self, response: PostResponse, headers: tuple[str, ...]) -> None:
         if self.transport is None:
             return
         head = _encode_response_head(
-            response.status, response.content_type, response.is_gzip, self._service.headers, int(time.time())
+            response.status, response.content_type, response.is_gzip, self._service.headers + headers, int(time.time())
         )
         body = response.body
         self.transport.write(b"%b\r\nContent-Length: %d\r\n\r\n%b" % (head, len(body), body[:WRITE_BYTES_MAX]))
@@ -288,6 +290,7 @@ class _Head(NamedTuple):
     path: str
     headers: Headers  # without Content-Length
     length: int
+    closes: bool  # the connection, after the response
 
 
 def _parse_head(raw: bytes) -> _Head | None:
@@ -297,7 +300,7 @@ def _parse_head(raw: bytes) -> _Head | None:
     length = "" if headers is None else headers.pop("content-length", "")
     if head is None or headers is None or not length.isdecimal() or int(length) > BODY_BYTES_MAX:
         return None
-    return _Head(head[1].decode(), headers, int(length))
+    return _Head(head[1].decode(), headers, int(length), headers.get("connection", "").lower() == "close")
 
 
 _parse_head_cached = lru_cache(HEAD_CACHE_SIZE)(_parse_head)
@@ -324,4 +327,5 @@ def _parse_headers(lines: bytes) -> dict[str, str] | None:
         if name in headers or name in AIOHTTP_ONLY_HEADERS:
             return None
         headers[name] = value.strip()
-    return headers if "host" in headers and headers.get("connection", "keep-alive").lower() == "keep-alive" else None
+    is_plain = headers.get("connection", "keep-alive").lower() in ("keep-alive", "close")
+    return headers if "host" in headers and is_plain else None

@@ -111,6 +111,16 @@ async def test_hands_off_to_aiohttp_mid_connection(server, special, status):
     assert second[0].split()[1] == str(status)
 
 
+async def test_connection_is_closed_after_the_response_if_the_client_asks(server, monkeypatch):
+    monkeypatch.delattr("flashblocks.actors.links.http.fast_path.FastPostProtocol._hand_off_to_aiohttp")
+    reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+    writer.write(request(CALL, "Connection: Close") + request(CALL))
+    received = await reader.read()
+    writer.close()
+    assert received.count(b'"result":"x"') == 1
+    assert b"\r\nConnection: close\r\n" in received
+
+
 async def test_pipelined_requests_are_answered_in_order(server):
     reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
     slow = orjson.dumps({"jsonrpc": "2.0", "id": 0, "method": "wait", "params": [0.05]})
