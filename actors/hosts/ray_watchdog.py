@@ -38,6 +38,8 @@ from flashblocks.actors.cluster.run_directory import is_locked
 from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE
 from flashblocks.actors.component.open_files import raise_open_files_limit
 from flashblocks.actors.hosts.ray_options import redact_command
+from flashblocks.tracing.log_sinks import flush_logs, stream_queue
+from flashblocks.tracing.sink_queue import Sink
 from flashblocks.wire.durable import PRIVATE_MODE, make_directory, write_file
 
 ROOT = "~/.flashblocks"
@@ -51,7 +53,7 @@ START_S_MAX = 120.0
 STOP_S_MAX = 15.0
 LOCK_TRIES_MAX = 50
 POLL_S = 0.2
-STDOUT = 1
+OUTPUT_BYTES_MAX = 256 * 1024  # of Ray's output, for each poll
 STARTING = "starting"
 RUNNING = "running"
 
@@ -156,6 +158,9 @@ class Watchdog:
         self._log_path = log
         self._sessions: list[Path] = []  # other sessions in Ray's temporary directory may be another program's
         self._trim_at = 0.0
+        # Unlike a pipe or the watchdog's own stdout, a file in memory neither blocks Ray nor breaks.
+        self._output = os.memfd_create("ray-output")
+        fcntl.fcntl(self._output, fcntl.F_SETFL, os.O_APPEND)
         self._lock = lock
         self._stopping = False
 
@@ -181,6 +186,9 @@ class Watchdog:
             _log("Ray is not running; restarting it")
             time.sleep(RESTART_PAUSE_S)
         self._stop_ray()
+        self._copy_output()
+        os.close(self._output)
+        flush_logs()
 
     def _on_stop_signal(self, *_: Any) -> None:
         self._stopping = True
@@ -190,7 +198,13 @@ class Watchdog:
         _log(redact_command(self._config.command))
         environment = {**os.environ, **self._config.environment}
         try:
-            starting = subprocess.Popen(self._config.command, env=environment, stdin=subprocess.DEVNULL)
+            starting = subprocess.Popen(
+                self._config.command,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=self._output,
+                stderr=self._output,
+            )
         except OSError as error:
             _log(f"cannot start Ray: {error}")
             return False
@@ -199,12 +213,19 @@ class Watchdog:
             if time.monotonic() > deadline:
                 _log(f"Ray did not start within {START_S_MAX:.0f} s")
                 break
+            self._copy_output()
             time.sleep(POLL_S)
+        self._copy_output()
         is_running = starting.returncode == 0 and bool(essential_children())
         self._write_state(RUNNING if is_running else STARTING)
         if is_running and (session := session_of(essential_children())):
             self._sessions = [*(each for each in self._sessions if each != session), session]
         return is_running
+
+    def _copy_output(self) -> None:
+        if output := os.pread(self._output, OUTPUT_BYTES_MAX, 0):
+            os.ftruncate(self._output, 0)
+            stream_queue(Sink.STDOUT).put(output)
 
     def _trim_logs(self) -> None:
         if time.monotonic() >= self._trim_at:
@@ -229,6 +250,7 @@ class Watchdog:
                     if self._config.again or GCS not in essential_children().values():
                         return False
                     _log("leaving the GCS running, so that it goes on restarting the actors on other hosts")
+            self._copy_output()
             self._trim_logs()
             time.sleep(POLL_S)
         return True
@@ -301,8 +323,7 @@ def state_text(state: str) -> bytes:
 
 
 def _log(text: str) -> None:
-    with contextlib.suppress(OSError):  # the disk is full
-        os.write(STDOUT, f"{time.strftime('%Y-%m-%dT%H:%M:%S')} {text}\n".encode())
+    stream_queue(Sink.STDOUT).put(f"{time.strftime('%Y-%m-%dT%H:%M:%S')} {text}\n".encode())
 
 
 def _write_when_space(write: Callable[[], object]) -> None:

@@ -19,10 +19,12 @@ from flashblocks.actors.cluster.reaper import descendants
 from flashblocks.actors.hosts import ray_watchdog
 from flashblocks.actors.hosts.ray_watchdog import WatchdogConfig, WatchdogFiles, launch
 from flashblocks.wire.durable import write_file
+from tests.tracing.broken_sinks import CONDITIONS, broken_stream
 from tests.waiting import wait_until
 
 WAIT_S_MAX = 40.0
 FAKE_RAY_SCRIPT = """#!/bin/sh
+echo Ray is starting || exit 1
 {directory}/raylet 1000 >/dev/null 2>&1 &
 until read -r name < /proc/$!/comm && [ "$name" = raylet ]; do :; done  # as `ray start` waits for it
 for other in log_monitor.py gcs_server; do
@@ -187,6 +189,7 @@ def test_head_without_storage_is_not_restarted(tmp_path: Path, monkeypatch: pyte
     os.kill(watched.raylet(), signal.SIGKILL)
     assert watched.process.wait(WAIT_S_MAX) == 0
     assert watched.starts.read_text().count("started") == 1
+    assert watched.files.log.read_text().count("Ray is starting") == 1
     assert "not restarting the Ray head" in watched.files.log.read_text()
 
 
@@ -198,16 +201,20 @@ def test_status_is_none_if_watchdog_exits_during_read(tmp_path: Path, monkeypatc
 
 
 @pytest.mark.extended
-def test_restarts_ray_while_its_log_cannot_be_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("condition", CONDITIONS)
+def test_restarts_ray_while_its_log_cannot_be_written(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, condition: str
+) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setattr(WatchdogFiles, "open_log", lambda _: os.open("/dev/full", os.O_WRONLY))
-    ray = WatchedRay(tmp_path)
-    try:
-        os.kill(ray.raylet(), signal.SIGKILL)
-        wait_until(lambda: ray.starts.read_text().count("started") == 2 and ray.is_running())
-    finally:
-        ray.process.terminate()
-    assert ray.process.wait(WAIT_S_MAX) == 0
+    with broken_stream(condition) as log:
+        monkeypatch.setattr(WatchdogFiles, "open_log", lambda _: os.dup(log))
+        ray = WatchedRay(tmp_path)
+        try:
+            os.kill(ray.raylet(), signal.SIGKILL)
+            wait_until(lambda: ray.starts.read_text().count("started") == 2 and ray.is_running())
+        finally:
+            ray.process.terminate()
+        assert ray.process.wait(WAIT_S_MAX) == 0
 
 
 @pytest.fixture(autouse=True)
