@@ -19,7 +19,7 @@ from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.rpc.arguments import parse_proof_keys
 from flashblocks.execution.rpc.arguments import parse_slot as read_slot
 from flashblocks.execution.rpc.proofs import account_proof
-from flashblocks.execution.rpc.serialization import block_json, included_transaction_json, receipts_json
+from flashblocks.execution.rpc.serialization import block_json, included_transaction_json, receipt_json, receipts_json
 from flashblocks.l1.chain import L1Block, L1Chain, L1TransactionRejected
 from flashblocks.l1.headers import BALANCE_WEI, BASE_FEE_WEI, BLOCK_TIME_S, CHAIN_ID, GAS_LIMIT, SEED
 from flashblocks.tracing.logs import Logger
@@ -181,7 +181,7 @@ class L1:
 
     async def _receipt(self, identifier: Any) -> Any:
         found = self.chain.locate_transaction(to_bytes(identifier, 32, "transaction hash"))
-        return None if found is None else receipts_json(found[0], only=found[1])[0]
+        return None if found is None else receipt_json(*found)
 
     async def _transaction(self, identifier: Any) -> Any:
         found = self.chain.locate_transaction(to_bytes(identifier, 32, "transaction hash"))

@@ -189,9 +189,9 @@ class RpcSender:
         seconds. A transaction that a fork could not serve is an error, which ends the client's polling.
         """
         wanted = to_bytes(tx_hash, 32)
-        sent_at = self._sent.sent_at(wanted)
-        if sent_at is not None:
-            await self._wait_for_receipt(wanted, sent_at)
+        transaction, sent_at = self._sent.get(wanted), self._sent.sent_at(wanted)
+        if transaction is not None and sent_at is not None:
+            await self._wait_for_receipt(transaction, sent_at)
         location = self._view.find_transaction_for_caller(wanted)
         if location is None and FORK_STATE_UNAVAILABLE in (reason := self._sent.drop_reason(wanted) or ""):
             raise RpcError(SERVER_ERROR, reason, data(wanted))
@@ -297,17 +297,16 @@ class RpcSender:
         cost = transaction.gas_limit * transaction.max_fee_per_gas + transaction.value
         return account is not None and account.nonce == transaction.nonce and account.balance >= cost
 
-    async def _wait_for_receipt(self, tx_hash: bytes, sent_at: float) -> None:
+    async def _wait_for_receipt(self, transaction: Transaction, sent_at: float) -> None:
         """Wait until the transaction is preconfirmed, or until it should have been."""
         caller = CALLER.get()
-        transaction = self._sent.get(tx_hash)
         client = caller.client_ip(self._trusted_proxies)
-        queried_at = sent_at if transaction is None else self._nonce_queried_at.get(transaction.sender, sent_at)
+        queried_at = self._nonce_queried_at.get(transaction.sender, sent_at)
         if not self._waiters.has_capacity(client):
             return
         with self._waiters.reserve(client):
-            if self._view.find_transaction(tx_hash) is None:
-                with self._waiters.watch(tx_hash) as included:
+            if not self._view.is_included(transaction):
+                with self._waiters.watch(transaction.hash) as included:
                     await asyncio.wait((included,), timeout=max(0.0, sent_at + self._receipt_s_max - self._now()))
             if not caller.user_agent:
                 await asyncio.sleep(min(queried_at, sent_at) + ETHERS_NONCE_CACHE_S - self._now())

@@ -82,15 +82,11 @@ class PreconfView(ChainView):
         return header_after(self.spec, pending, self._block_time_s)
 
     def find_transaction(self, tx_hash: bytes) -> tuple[RpcBlock, int] | None:
-        """Return the block and position of a transaction, searching sealed blocks before the open one; or None."""
-        sealed = self.chain.find_transaction(tx_hash)
-        if sealed is not None:
-            return sealed
+        """Return the block and position of a transaction, or None. The open block goes first, to survive a seal."""
         pending = self._driver.pending()
         position = None if pending is None else pending.find(tx_hash)
         if pending is not None and position is not None:
             return pending, position
-        # The EVM thread may have sealed the block between the two lookups; a preconfirmed transaction must not vanish.
         return self.chain.find_transaction(tx_hash)
 
     def is_included(self, transaction: Transaction) -> bool:

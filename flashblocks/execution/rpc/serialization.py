@@ -5,6 +5,8 @@ deployed Flashblocks nodes, an open block has its final number and an all-zero h
 flashblock, and clients must not expect to look it up later.
 """
 
+from collections.abc import Iterator
+from operator import attrgetter
 from typing import Any, Protocol
 
 from flashblocks.execution.chain.block import HASH_BYTES, BlockSummary
@@ -258,22 +260,13 @@ _L1_FIELDS = (
 )
 
 
-def _receipt_json(
-    tx: Transaction,
-    receipt: Receipt,
-    *,
-    block_hash: bytes,
-    number: int,
-    index: int,
-    first_log_index: int,
-    timestamps: Json,
-) -> Json:
+def _receipt_json(tx: Transaction, receipt: Receipt, location: Json, first_log_index: int) -> Json:
     """Serialize one receipt. `first_log_index` is the number of logs emitted earlier in the block."""
     obj: Json = {
-        "transactionHash": data(tx.hash),
-        "transactionIndex": quantity(index),
-        "blockHash": data(block_hash),
-        "blockNumber": quantity(number),
+        "transactionHash": location["transactionHash"],
+        "transactionIndex": location["transactionIndex"],
+        "blockHash": location["blockHash"],
+        "blockNumber": location["blockNumber"],
         "from": data(tx.sender),
         "to": None if tx.to is None else data(tx.to),
         "type": quantity(tx.type),
@@ -283,18 +276,7 @@ def _receipt_json(
         "effectiveGasPrice": quantity(receipt.effective_gas_price),
         "contractAddress": None if receipt.contract_address is None else data(receipt.contract_address),
         "logsBloom": data(receipt.bloom),
-        "logs": [
-            _log_json(
-                log,
-                block_hash=block_hash,
-                number=number,
-                timestamps=timestamps,
-                tx_hash=tx.hash,
-                index=index,
-                log_index=first_log_index + position,
-            )
-            for position, log in enumerate(receipt.logs)
-        ],
+        "logs": [_log_json(log, location, index) for index, log in enumerate(receipt.logs, first_log_index)],
     }
     if receipt.deposit_nonce is not None:
         obj["depositNonce"] = quantity(receipt.deposit_nonce)
@@ -306,74 +288,52 @@ def _receipt_json(
     return obj
 
 
-def receipts_json(block: RpcBlock, first: int = 0, *, only: int | None = None) -> list[Json]:
-    """Serialize a block's receipts from index `first` on, or `only` the one at that index.
-
-    Log indices are block-wide.
-    """
-    receipts = []
-    logs_before = 0
-    timestamps = _timestamp_fields(block.header.timestamp, block_time_ms(block))
-    for index, (tx, receipt) in enumerate(zip(block.transactions, block.receipts, strict=True)):
-        if index >= first if only is None else index == only:
-            receipts.append(
-                _receipt_json(
-                    tx,
-                    receipt,
-                    block_hash=block.hash,
-                    number=block.number,
-                    index=index,
-                    first_log_index=logs_before,
-                    timestamps=timestamps,
-                )
-            )
-        logs_before += len(receipt.logs)
-    return receipts
+def receipts_json(block: RpcBlock, first: int = 0, end: int | None = None) -> list[Json]:
+    """Serialize the receipts of the block's transactions `first` to `end` (exclusive). Log indices are block-wide."""
+    return [_receipt_json(*each) for each in _located_receipts(block, first, end)]
 
 
 def receipt_json(block: RpcBlock, index: int) -> Json:
     """Serialize the receipt of a block's transaction at `index`."""
-    return receipts_json(block, only=index)[0]
+    return receipts_json(block, index, index + 1)[0]
 
 
 def logs_json(block: RpcBlock, log_filter: LogFilter, first: int = 0, end: int | None = None) -> list[Json]:
     """Serialize the logs that match `log_filter` in the block's transactions `first` to `end` (exclusive)."""
     if not log_filter.may_match(block.header.logs_bloom):
         return []
-    found = []
-    log_index = 0
+    return [
+        _log_json(log, location, index)
+        for _, receipt, location, first_log_index in _located_receipts(block, first, end, log_filter)
+        for index, log in enumerate(receipt.logs, first_log_index)
+        if log_filter.matches(log)
+    ]
+
+
+def _located_receipts(
+    block: RpcBlock, first: int, end: int | None, log_filter: LogFilter | None = None
+) -> Iterator[tuple[Transaction, Receipt, Json, int]]:
+    """Yield each transaction, its receipt, the fields that its logs share, and the index of its first log.
+
+    With a filter, transactions without a matching log are skipped.
+    """
+    transactions, receipts = block.transactions, block.receipts
     timestamps = _timestamp_fields(block.header.timestamp, block_time_ms(block))
-    for index, (tx, receipt) in enumerate(zip(block.transactions[:end], block.receipts, strict=False)):
-        for position, log in enumerate(receipt.logs if index >= first else ()):
-            if log_filter.matches(log):
-                found.append(
-                    _log_json(
-                        log,
-                        block_hash=block.hash,
-                        number=block.number,
-                        timestamps=timestamps,
-                        tx_hash=tx.hash,
-                        index=index,
-                        log_index=log_index + position,
-                    )
-                )
+    in_block = {"blockHash": data(block.hash), "blockNumber": quantity(block.number), **timestamps}
+    log_index = sum(map(len, map(attrgetter("logs"), receipts[:first])))
+    for index, (tx, receipt) in enumerate(zip(transactions[first:end], receipts[first:end], strict=True), first):
+        if log_filter is None or any(map(log_filter.matches, receipt.logs)):
+            location = {**in_block, "transactionHash": data(tx.hash), "transactionIndex": quantity(index)}
+            yield tx, receipt, location, log_index
         log_index += len(receipt.logs)
-    return found
 
 
-def _log_json(
-    log: Log, *, block_hash: bytes, number: int, timestamps: Json, tx_hash: bytes, index: int, log_index: int
-) -> Json:
-    """Serialize one log."""
+def _log_json(log: Log, location: Json, log_index: int) -> Json:
     return {
         "address": data(log.address),
         "topics": [data(topic) for topic in log.topics],
         "data": data(log.data),
-        "blockHash": data(block_hash),
-        "blockNumber": quantity(number),
-        **timestamps,
-        "transactionHash": data(tx_hash),
-        "transactionIndex": quantity(index),
+        **location,
         "logIndex": quantity(log_index),
         "removed": False,
     }
