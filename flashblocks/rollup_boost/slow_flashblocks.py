@@ -20,12 +20,14 @@ A worst-case transaction takes seconds even on a busy machine, so this limit onl
 still sends heartbeats.
 """
 FIRST_POOL_FLASHBLOCK_WAIT_S_MAX = 0.3
-"""How long getPayload waits for the first pool transactions in a block that started after its timestamp.
+"""How long getPayload waits for the first pool transactions in a block that started late.
 
-Without this wait, the blocks that catch up after a delay would include no user transactions.
+Without this wait, the blocks that catch up after a delay would include no user transactions. On a busy machine the
+next block's first flashblock would then be larger still, and be too late again.
 """
-WORKING_BUILDER_WAIT_S_MAX = 0.6
+WORKING_BUILDER_WAIT_S_MAX = 1.0
 """The same wait after each flashblock of that block: its builder is alive, and may only be short of CPU time."""
+SEAL_LEAD_S_MAX = 0.1  # a getPayload this near the timestamp is on schedule, and an earlier one is on demand
 
 
 def record_heartbeat(context: CoreContext, block: BlockState | None, index: int, *, from_producer: bool) -> None:
@@ -68,17 +70,17 @@ def get_payload_deadline_s(context: CoreContext, block: BlockState) -> float | N
 
 
 def _awaits_early_flashblock(context: CoreContext, block: BlockState) -> bool:
-    """Return whether a block that is sealed right after its start still expects a flashblock.
+    """Return whether a block that is to be sealed still expects a flashblock.
 
-    A block that started late expects the first one with pool transactions. One that is sealed on demand needs index 0.
+    A block that is due expects the first one with pool transactions. One that is sealed on demand needs index 0.
     """
     attributes = block.attributes
     if attributes is None or attributes.no_tx_pool or block.is_single_flashblock:
         return False
-    is_late = attributes.due_s <= block.opened_s
-    if not is_late and not attributes.due_ms:
+    is_due = attributes.due_s <= context.now + SEAL_LEAD_S_MAX
+    if not is_due and not attributes.due_ms:
         return False
-    index = 1 if is_late else 0
+    index = 1 if is_due else 0
     expected = block.sent_to_builder and not block.distrust_reason and context.builder.connected is not False
     lacks = len(block.entries) <= index or block.entries[index].stage is not FlashblockStage.COMMITTED
     return expected and lacks and context.may_submit(block)

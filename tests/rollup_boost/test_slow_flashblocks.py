@@ -118,6 +118,15 @@ def test_catch_up_block_waits_for_pool_transactions(samples: SimpleNamespace) ->
     assert [response.flashblocks for response in of_type(harness.commit(1), ReturnEnvelopeAction)] == [2]
 
 
+def test_block_that_started_in_time_waits_for_its_first_pool_transactions_only(harness: CoreHarness) -> None:
+    harness.now = harness.core.blocks.current_block.attributes.due_s - 0.05
+    harness.receive(1)
+    harness.receive(2)
+    assert not of_type(harness.get_payload(), ReturnEnvelopeAction)
+    harness.validate(1)
+    assert [response.flashblocks for response in of_type(harness.commit(1), ReturnEnvelopeAction)] == [2]
+
+
 def test_catch_up_block_waits_only_briefly_for_a_silent_builder(samples: SimpleNamespace) -> None:
     harness = CoreHarness(samples)
     harness.now += 5
