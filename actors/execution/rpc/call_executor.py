@@ -26,6 +26,7 @@ ACTIVE_THREADS_MAX = 2
 CONCURRENT_CALLS_PER_CALLER = 12
 TIME_SLICE_S = 0.020
 GIL_SWITCH_S = 0.001  # how long an executing thread may block the event loop
+LOOP_WAIT_S_MAX = 0.1  # after each time slice of a congested executor
 
 T = TypeVar("T")
 
@@ -45,7 +46,8 @@ class CallExecutor:
         platform: Platform = REAL_PLATFORM,
     ) -> None:
         self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="calls")
-        self._scheduler = _RoundRobinScheduler(active_threads_max, throttled, platform.monotonic)
+        self._scheduler = _RoundRobinScheduler(active_threads_max, throttled, platform.monotonic, self._yield_to_loop)
+        self._has_threads = not platform.simulated
         self._trusted_proxies = trusted_proxies
         self.queue = CallQueue(THREADS_MAX, CONCURRENT_CALLS_PER_CALLER)
         if not platform.simulated:
@@ -93,6 +95,17 @@ class CallExecutor:
 
         return await self.run(finish)
 
+    def _yield_to_loop(self, call: QueuedCall) -> None:
+        """Block this thread until the event loop has caught up, if the executor is congested.
+
+        Beside executing threads, the loop waits for the GIL after each system call. It would need seconds to read and
+        reject a burst, which would meanwhile wait in the sockets, where no limit applies.
+        """
+        if self._has_threads and self.queue.is_congested:
+            caught_up = threading.Event()
+            call.may_start.get_loop().call_soon_threadsafe(caught_up.set)
+            caught_up.wait(LOOP_WAIT_S_MAX)
+
     def close(self) -> None:
         """Stop accepting work. Running calls end by themselves, because their time is bounded."""
         self._threads.shutdown(wait=False, cancel_futures=True)
@@ -101,7 +114,14 @@ class CallExecutor:
 class _RoundRobinScheduler:
     """Lets at most `active_threads_max` threads run, in order of arrival or of their last time slice."""
 
-    def __init__(self, active_threads_max: int, throttled: bool, monotonic: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        active_threads_max: int,
+        throttled: bool,
+        monotonic: Callable[[], float],
+        after_slice: Callable[[QueuedCall], None],
+    ) -> None:
+        self._after_slice = after_slice
         self._monotonic = monotonic
         self._free = active_threads_max
         self._throttled = throttled
@@ -123,6 +143,7 @@ class _RoundRobinScheduler:
         now = self._monotonic()
         if now < self._slice.began_s + TIME_SLICE_S or not (self._queue or self._throttled):
             return now
+        self._after_slice(self._slice.call)
         self._release()
         self._acquire()
         return self._monotonic()

@@ -2,7 +2,7 @@
 
 This is controlled delay (CoDel) as RPC servers use it, with a queue per client address. A call may wait for a whole
 interval, so a burst is absorbed. A backlog that has stood for an interval is overload once it makes a call fail. For
-the next interval, the calls of that address wait only briefly, so their retries cannot rebuild the backlog. Few of them
+some seconds, the calls of that address wait only briefly, so their retries cannot rebuild the backlog. Few of them
 run at once, because calls that share the CPU can all miss their timeouts together.
 """
 
@@ -22,7 +22,8 @@ from flashblocks.actors.links.jsonrpc.abandoned_reads import (
 )
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
 
-INTERVAL_S = 5.0
+INTERVAL_S = 4.0
+OVERLOAD_S = 5.0  # longer than the retries of client libraries
 TARGET_WAIT_S = 0.1
 BRIEF_S = 0.5
 """A backlog of cheap calls clears within this time, so a caller that leaves sooner is no sign of overload."""
@@ -56,6 +57,11 @@ class CallQueue:
         self._waiting: dict[str, dict[QueuedCall, None]] = {}  # by address, in the order of their turns
         self._backlog_since = math.inf
         self._overloaded: set[str] = set()
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether calls are waiting or an address is overloaded. Any thread may read it."""
+        return bool(self._waiting or self._overloaded)
 
     async def enter(self, address: str) -> QueuedCall:
         """Wait until the call may run; it must then `leave`. Raise RpcError if it cannot start in time."""
@@ -155,7 +161,7 @@ class CallQueue:
     def _begin_overload(self, addresses: Iterable[str]) -> None:
         added = [address for address in addresses if address not in self._overloaded]
         self._overloaded.update(added)
-        asyncio.get_running_loop().call_later(INTERVAL_S, self._end_overload, added)
+        asyncio.get_running_loop().call_later(OVERLOAD_S, self._end_overload, added)
         for address in added:
             for call in self._waiting.get(address, ()):
                 self._set_expiry(call)

@@ -153,6 +153,28 @@ async def test_running_call_stops_when_it_is_cancelled(executor: CallExecutor) -
     await until(lambda: executor.is_idle, "the thread has stopped")
 
 
+async def test_congested_threads_wait_for_a_busy_event_loop(
+    executor: CallExecutor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("flashblocks.actors.execution.rpc.call_executor.LOOP_WAIT_S_MAX", 3600.0)
+    released = threading.Event()
+    threads: set[int] = set()
+
+    def work() -> None:
+        while not released.is_set():
+            threads.add(threading.get_ident())
+            executor.clock()
+
+    calls = asyncio.gather(*(executor.run(work) for _ in range(CONCURRENT_CALLS_PER_CALLER + 1)))
+    await until(lambda: len(threads) == CONCURRENT_CALLS_PER_CALLER, "every thread has had a slice")
+    threads.clear()
+    released.wait(6 * TIME_SLICE_S)  # blocks the event loop
+    ran = len(threads)
+    released.set()
+    await calls
+    assert ran <= ACTIVE_THREADS_MAX
+
+
 async def test_number_of_active_threads_is_bounded(executor: CallExecutor) -> None:
     released = threading.Event()
     started: list[None] = []

@@ -119,7 +119,7 @@ async def test_retries_prolong_the_overload_without_the_shorter_wait(monkeypatch
 @pytest.mark.parametrize(
     ("requests", "options"),
     [
-        pytest.param(400, {"cost_s": 0.01}, id="a burst of four seconds"),
+        pytest.param(300, {"cost_s": 0.01}, id="a burst of three seconds"),
         pytest.param(1, {"cost_s": 0.02, "batch": 1000}, id="a long batch"),
         pytest.param(32, {"cost_s": 0.1, "batch": 6}, id="workers that keep a backlog"),
         pytest.param(1200, {"cost_s": 0.007, "transport": "websocket"}, id="a pipeline of cheap calls"),
