@@ -124,6 +124,8 @@ class Library:
     leader = _Private[Peer | None]("raftLeader")
     election_deadline = _Private[float]("raftElectionDeadline")
     """`tick` starts an election after this time on `clock`."""
+    heartbeat_deadline = _Private[float]("newAppendEntriesTime")
+    """A leader's `tick` sends a heartbeat after this time. Sending entries resets it."""
     is_transfer_target = _Private[bool]("transferInProgress")
     commit_index = _Private[int]("raftCommitIndex")
     last_applied = _Private[int]("raftLastApplied")
@@ -202,6 +204,8 @@ class Library:
 
     def submit(self, entry: bytes, callback: ProposalCallback) -> None:
         """Queue a log entry. Thread-safe; the callback runs on the Raft thread, or at once if the queue is full."""
+        # The tick that sends the entry would first send a heartbeat that is due, and wake each follower twice.
+        self.heartbeat_deadline = max(self.heartbeat_deadline, clock() + self.syncobj.conf.autoTickPeriod)
         self.syncobj._applyCommand(entry, callback)
 
     def transfer_leadership(self, node: Peer, callback: ProposalCallback) -> None:

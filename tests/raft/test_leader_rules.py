@@ -67,6 +67,24 @@ class TestCommits:
         propose(member)
         assert on_disk == [False, False] and member.is_on_disk()
 
+    def test_entry_replaces_a_heartbeat_that_is_due(self, member):
+        member.lead()
+        entry_counts = []
+
+        def record(node, message):
+            if (node.id, message["type"]) == ("a", "append_entries"):
+                entry_counts.append(len(message["entries"]))
+            return True
+
+        member.transport.send = record
+        period_s = member.settings.append_entries_period_s
+        member.now += period_s + STEP_S
+        propose(member)
+        assert entry_counts == [1]
+        member.now += period_s + STEP_S
+        member.tick()
+        assert entry_counts == [1, 0]
+
     def test_single_voter_commits_only_what_is_on_disk(self, make_member):
         member = make_member("b")
         member.start()
