@@ -15,7 +15,7 @@ from collections.abc import Callable, Container
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
-from flashblocks.actors.execution.rpc.call_queue import BUSY_MESSAGE, CallQueue, QueuedCall
+from flashblocks.actors.execution.rpc.call_queue import BUSY_MESSAGE, INTERVAL_S, CallQueue, QueuedCall
 from flashblocks.actors.execution.time_slicing import Steps
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
@@ -43,13 +43,14 @@ class CallExecutor:
         active_threads_max: int = ACTIVE_THREADS_MAX,
         throttled: bool = False,
         trusted_proxies: Container[str] = (),
+        wait_s_max: float = INTERVAL_S,
         platform: Platform = REAL_PLATFORM,
     ) -> None:
         self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="calls")
         self._scheduler = _RoundRobinScheduler(active_threads_max, throttled, platform.monotonic, self._yield_to_loop)
         self._has_threads = not platform.simulated
         self._trusted_proxies = trusted_proxies
-        self.queue = CallQueue(THREADS_MAX, CONCURRENT_CALLS_PER_CALLER)
+        self.queue = CallQueue(THREADS_MAX, CONCURRENT_CALLS_PER_CALLER, wait_s_max)
         if not platform.simulated:
             sys.setswitchinterval(GIL_SWITCH_S)
 

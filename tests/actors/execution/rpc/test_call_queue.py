@@ -172,3 +172,11 @@ async def test_call_does_not_start_if_its_caller_has_just_left():
     with pytest.raises(RpcError, match="disconnected"):
         await second
     assert not queue.running
+
+
+@pytest.mark.parametrize(("interval_s", "is_served"), [(INTERVAL_S, False), (600, True)])
+@on_virtual_clock
+async def test_long_interval_serves_the_whole_burst_of_a_patient_client(interval_s, is_served):
+    node = Node(cost_s=0.06)
+    node.queue = CallQueue(THREADS_MAX, CONCURRENT_CALLS_PER_CALLER, interval_s)
+    assert all(await asyncio.gather(*(node.serve() for _ in range(256)))) == is_served
