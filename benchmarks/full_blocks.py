@@ -19,6 +19,7 @@ import math
 import os
 import shutil
 import signal
+import statistics
 import subprocess
 import sys
 import time
@@ -29,7 +30,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from cluster_cost import FLASHBLOCKS, LATENCY_LIMITS_MS, Cluster, format_breakdown
-from helpers import CpuSpeedProbe, Figures, cpu_s, median_rows, print_rows
+from helpers import CpuSpeedProbe, Figures, cpu_s, print_rows
 
 from flashblocks.actors.cluster.endpoints import AccountEntry, decode_endpoints
 from flashblocks.actors.links.stream_reader import stream_messages
@@ -179,7 +180,10 @@ def measure_anvil(anvil: str, mgas_per_s: float, seconds: float) -> Figures:
 
 def print_table(results: dict[str, list[Figures]]) -> None:
     """Print each figure's median by subject, and each CPU time per swap relative to anvil's."""
-    rows = median_rows(results)
+    rows: dict[str, Figures] = defaultdict(dict)
+    for subject, turns in results.items():
+        for label in dict.fromkeys(label for figures in turns for label in figures):
+            rows[label][subject] = statistics.median(figures[label] for figures in turns if label in figures)
     cost = rows["one group: CPU ms per swap"]
     if "anvil" in cost:
         rows["one group: CPU time ÷ anvil's"] = {subject: ms / cost["anvil"] for subject, ms in cost.items()}

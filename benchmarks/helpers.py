@@ -7,7 +7,7 @@ import secrets
 import statistics
 import threading
 import time
-from collections import defaultdict, deque
+from collections import deque
 from multiprocessing.connection import Connection
 
 from flashblocks.actors.ingress.targets import PoolTarget
@@ -156,15 +156,6 @@ def cpu_s(pid: int) -> float:
         return time.clock_gettime(~pid << 3 | 2)
     except OSError:
         return 0.0
-
-
-def median_rows(results: dict[str, list[Figures]]) -> dict[str, Figures]:
-    """Return the median of each subject's measurements, by label and then by subject."""
-    rows: dict[str, Figures] = defaultdict(dict)
-    for subject, turns in results.items():
-        for label in dict.fromkeys(label for figures in turns for label in figures):
-            rows[label][subject] = statistics.median(figures[label] for figures in turns if label in figures)
-    return rows
 
 
 def print_rows(rows: dict[str, Figures], subjects: list[str]) -> None:

@@ -1,12 +1,14 @@
 """Measure the gas that each stage carries when it runs alone on one core, with full blocks of swaps.
 
-    python benchmarks/stages.py [--baseline OTHER/.venv/bin/flashblocks] [--blocks 6] [--turns 3] [--only builder]
+    python benchmarks/stages.py [--baseline OTHER/.venv/bin/flashblocks] [--blocks 12] [--only builder]
 
 Each stage is a real process with a data directory. This process plays its neighbours over sockets, on the other cores.
 The builder runs by the clock, with its own pacing, and is offered full blocks. The other stages get the next flashblock
-as soon as they have finished one, so their Mgas/s include the waits for this process, and are a lower bound.
-The slowest stage is an estimate of what a deployment with a core for each process carries.
-The releases take turns, and the table has the medians. The first block is a warm-up.
+as soon as they have finished one. They also wait for this process, so only their CPU time counts. The lowest figure is
+an estimate of what a deployment with a core for each process carries. Stages that do not work on each transaction need
+less CPU time than the ingress, as `full_blocks.py` shows.
+Shared cores vary in speed, so the releases alternate after each flashblock, or each of the builder's blocks. The first
+block is a warm-up.
 """
 
 from __future__ import annotations
@@ -19,7 +21,6 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
@@ -30,7 +31,7 @@ import msgpack
 import msgspec
 import structlog
 from cluster_cost import FLASHBLOCKS
-from helpers import Figures, cpu_s, median_rows, print_rows
+from helpers import Figures, cpu_s, print_rows
 from swap_blocks import BLOCK_TIME_S, SwapChain, block_attributes, create_swap_chain
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
@@ -146,7 +147,7 @@ def batches(swaps: Sequence[Transaction]) -> list[list[OutgoingTransaction]]:
     return [outgoing[at : at + FORWARDED_AT_ONCE] for at in range(0, len(outgoing), FORWARDED_AT_ONCE)]
 
 
-# Each of these functions drives one stage, and yields the gas of every block that the stage has finished.
+# Each of these functions drives one stage, and yields the gas of every step: a block of the builder, or a flashblock.
 
 
 async def drive_builder(stage: Stage) -> AsyncIterator[int]:
@@ -159,12 +160,11 @@ async def drive_builder(stage: Stage) -> AsyncIterator[int]:
     await subscriber.start()
     stage.push_async_callback(subscriber.close)
     head = ForkchoiceState(stage.chain.genesis_hash, ZERO_HASH, ZERO_HASH)
-    timestamp = int(time.time()) + 1
     for block in stage.chain.blocks:
-        starts_at, timestamp = timestamp, timestamp + BLOCK_TIME_S
+        starts_at = round(time.time())
         offered = batches(block.swaps)
         await asyncio.sleep(starts_at - SEAL_BEFORE_S - time.time())
-        payload_id = await engine.start_build(head, block_attributes(block.number, timestamp))
+        payload_id = await engine.start_build(head, block_attributes(block.number, starts_at + BLOCK_TIME_S))
         for position, batch in enumerate(offered, 1):
             link.forward(batch)
             await asyncio.sleep(starts_at - SEAL_BEFORE_S + BLOCK_TIME_S * position / len(offered) - time.time())
@@ -185,8 +185,8 @@ async def drive_fallback_el(stage: Stage) -> AsyncIterator[int]:
             while result["status"] == "WORKING":
                 result = msgpack.unpackb(await client.post_binary(APPLY_PATH, request))
             assert result["status"] == "VALID", result
+            yield flashblock.gas_used
         await EngineClient(client).set_head(ForkchoiceState(block.hash, ZERO_HASH, ZERO_HASH))
-        yield block.gas_used
 
 
 async def drive_rpc_node(stage: Stage) -> AsyncIterator[int]:
@@ -212,12 +212,12 @@ async def drive_rpc_node(stage: Stage) -> AsyncIterator[int]:
         raise TimeoutError(f"the rpc-node has no receipt of {tx_hash}")
 
     for block in stage.chain.blocks:
-        for frame, swaps in block.flashblocks:
+        for frame, swaps, gas_used in block.flashblocks:
             hashes = await asyncio.gather(*(rpc.call("eth_sendRawTransaction", data(each.raw)) for each in swaps))
             publish(proxies, msgspec.structs.replace(frame, epoch=EPOCH))
             await asyncio.gather(*map(wait_for_receipt, hashes))
+            yield gas_used
         publish(proxies, SealedFrame(block.number, block.hash, EPOCH))
-        yield block.gas_used
 
 
 async def drive_ingress(stage: Stage) -> AsyncIterator[int]:
@@ -239,15 +239,15 @@ async def drive_ingress(stage: Stage) -> AsyncIterator[int]:
     link = await stage.connect_link(rpc.url)
     await until(lambda: any(proxy.peers for proxy in proxies), "the ingress has subscribed")
     for block in stage.chain.blocks:
-        for frame, swaps in block.flashblocks:
+        for frame, swaps, gas_used in block.flashblocks:
             for batch in batches(swaps):
                 outcomes = await link.forward(batch)
                 assert all(each.code == CODE_ACCEPTED for each in outcomes), outcomes
             publish(proxies, msgspec.structs.replace(frame, epoch=EPOCH))
+            yield gas_used
         header = {"number": hex(block.number), "hash": data(block.hash), "parentHash": sealed[-1]["hash"], **fees}
         sealed.append({**header, "transactions": [data(each.hash) for each in block.swaps]})
         publish(proxies, SealedFrame(block.number, block.hash, EPOCH))
-        yield block.gas_used
 
 
 def publish(proxies: Sequence[FrameServer], frame: Frame) -> None:
@@ -263,36 +263,42 @@ DRIVERS = {
 }
 
 
-async def measure(command: Path, component: str, chain: SwapChain) -> Figures:
-    async with Stage(command, component, chain) as stage:
-        blocks = DRIVERS[component](stage)
-        await anext(blocks)
-        started_at, cpu_before_s = time.monotonic(), cpu_s(stage.pid)
-        mgas = sum([gas async for gas in blocks]) / 1e6
-        return {
-            f"{component}: Mgas/s": mgas / (time.monotonic() - started_at),
-            f"{component}: Mgas per CPU second": mgas / (cpu_s(stage.pid) - cpu_before_s),
+async def measure(releases: dict[str, Path], component: str, chain: SwapChain) -> dict[str, Figures]:
+    """Return one stage's figures, by label and then by release."""
+    async with AsyncExitStack() as stack:
+        stages = {
+            name: await stack.enter_async_context(Stage(command, component, chain))
+            for name, command in releases.items()
         }
+        drivers = {name: DRIVERS[component](stage) for name, stage in stages.items()}
+        steps_per_block = 1 if component == "builder" else len(chain.blocks[0].flashblocks)
+        for driver in steps_per_block * list(drivers.values()):
+            await anext(driver)
+        cpu_before_s = {name: cpu_s(stage.pid) for name, stage in stages.items()}
+        mgas, took_s = dict.fromkeys(releases, 0.0), dict.fromkeys(releases, 0.0)
+        for _ in range(steps_per_block * (len(chain.blocks) - 1)):
+            for name, driver in drivers.items():
+                started_at = time.monotonic()
+                mgas[name] += await anext(driver) / 1e6
+                took_s[name] += time.monotonic() - started_at
+        used_s = {name: cpu_s(stage.pid) - cpu_before_s[name] for name, stage in stages.items()}
+    rows = {f"{component}: Mgas per CPU second": {name: mgas[name] / used_s[name] for name in releases}}
+    if component == "builder":
+        rows["builder: sealed Mgas/s"] = {name: mgas[name] / took_s[name] for name in releases}
+    return rows
 
 
 async def compare(options: argparse.Namespace) -> None:
     chain = await create_swap_chain(options.blocks + 1, options.swaps)
     releases = {THIS_RELEASE: FLASHBLOCKS} | ({BASELINE: options.baseline} if options.baseline else {})
     components = options.only or list(DRIVERS)
-    results: dict[str, list[Figures]] = defaultdict(list)
-    for _ in range(options.turns):
-        for component in components:
-            for name, command in releases.items():
-                figures = await measure(command, component, chain)
-                print(name, *(f"{label} {value:.1f}" for label, value in figures.items()), sep=", ", file=sys.stderr)
-                results[name].append(figures)
-    rows = median_rows(results)
+    rows: dict[str, Figures] = {}
+    for component in components:
+        rows |= await measure(releases, component, chain)
+    rows["slowest stage: Mgas/s"] = {name: min(row[name] for row in rows.values()) for name in releases}
     for component in components if options.baseline else ():
         row = rows[f"{component}: Mgas per CPU second"]
         rows[f"{component}: CPU time, % of the baseline's"] = {THIS_RELEASE: 100 * row[BASELINE] / row[THIS_RELEASE]}
-    rows["slowest stage: Mgas/s"] = {
-        name: min(rows[f"{component}: Mgas/s"][name] for component in components) for name in releases
-    }
     print_rows(rows, list(releases))
 
 
@@ -301,11 +307,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n\n")[0])
     parser.add_argument("--baseline", type=Path, help="the flashblocks command of another release (default: none)")
     parser.add_argument("--only", action="append", choices=DRIVERS, help="a stage to measure (default: all)")
-    parser.add_argument("--blocks", type=int, default=6, help="blocks per measurement (default: %(default)s)")
+    parser.add_argument("--blocks", type=int, default=12, help="blocks per measurement (default: %(default)s)")
     parser.add_argument(
         "--swaps", type=int, default=FULL_FLASHBLOCK_SWAPS, help="swaps per flashblock (default and most: %(default)s)"
     )
-    parser.add_argument("--turns", type=int, default=1, help="measurements per release (default: %(default)s)")
     options = parser.parse_args()
     os.sched_setaffinity(0, OTHER_CORES or [STAGE_CORE])
     asyncio.run(compare(options))

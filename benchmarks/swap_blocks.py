@@ -36,6 +36,7 @@ class SwapFlashblock(NamedTuple):
 
     frame: FlashblockFrame
     swaps: list[Transaction]
+    gas_used: int
 
 
 class SwapBlock(NamedTuple):
@@ -43,7 +44,6 @@ class SwapBlock(NamedTuple):
 
     number: int
     hash: bytes
-    gas_used: int
     flashblocks: list[SwapFlashblock]
 
     @property
@@ -104,9 +104,10 @@ async def create_swap_chain(block_count: int, swaps_per_flashblock: int) -> Swap
             assert all(receipt.status for receipt in receipts)
             built = block.assemble()
             flashblock = build_flashblock(identifier, index, built, block.new_account_balances(), before)
-            flashblocks.append(SwapFlashblock(build_frame(flashblock, encode_body(flashblock), parent.hash), swaps))
+            frame = build_frame(flashblock, encode_body(flashblock), parent.hash)
+            flashblocks.append(SwapFlashblock(frame, swaps, sum(receipt.gas_used for receipt in receipts)))
         parent, state = built.header, built.state
-        blocks.append(SwapBlock(number, parent.hash, parent.gas_used, flashblocks))
+        blocks.append(SwapBlock(number, parent.hash, flashblocks))
     return SwapChain(genesis, first.hash, blocks)
 
 
