@@ -29,16 +29,19 @@ class SenderQueue(dict[int, PooledTransaction]):
     not tighten them.
     """
 
-    __slots__ = ("arrival_index_min", "cost", "fee_cap_max", "size_bytes", "tip_cap_max")
+    __slots__ = ("arrival_index_min", "cost", "fee_cap_max", "last_hash", "last_nonce", "size_bytes", "tip_cap_max")
 
     def __init__(self) -> None:
         self.cost = self.size_bytes = self.tip_cap_max = self.fee_cap_max = self.arrival_index_min = 0
+        self.last_nonce, self.last_hash = -1, b""  # of the highest nonce that it has had
 
     def add(self, pooled: PooledTransaction) -> None:
         """Add a transaction whose nonce is free."""
         tx = pooled.tx
         if not self or pooled.arrival_index < self.arrival_index_min:
             self.arrival_index_min = pooled.arrival_index
+        if tx.nonce >= self.last_nonce:
+            self.last_nonce, self.last_hash = tx.nonce, tx.hash
         self[tx.nonce] = pooled
         self.cost += pooled.cost
         self.size_bytes += len(tx.raw)
@@ -75,7 +78,7 @@ class BestTransactions:
         self._nonce_of = nonce_of
         self._heap: list[_HeapEntry] = []
         for sender, queue in queues.items():
-            if queue[max(queue)].tx.hash in included:
+            if queue.last_hash in included:
                 continue
             if (tip := min(queue.tip_cap_max, queue.fee_cap_max - base_fee)) >= 0:
                 self._heap.append((-tip, queue.arrival_index_min, sender, None))

@@ -416,7 +416,8 @@ class Journal:
     def touched_balances(self) -> dict[bytes, int]:
         """Return the balance, in wei, of each of the `touched_addresses`."""
         balances = self._balances_before.copy()
-        for address in self.touched_addresses().difference(balances) | self._touched:
+        # In order, because a few sorted runs are cheaper for the encoder to sort.
+        for address in sorted(self.touched_addresses().difference(balances) | self._touched):
             balances[address] = self.get_balance(address)
         return balances
 
