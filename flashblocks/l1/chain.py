@@ -79,6 +79,11 @@ class L1Block(msgspec.Struct, frozen=True):
         return len(self.transactions)
 
     @property
+    def log_counts(self) -> list[int]:
+        """The number of logs of each transaction."""
+        return [len(receipt.logs) for receipt in self.receipts]
+
+    @property
     def listing(self) -> BlockSummary:
         """The block summary that RPC responses need when full transactions are not requested."""
         return BlockSummary.from_transactions(self.header, self.transactions)

@@ -17,6 +17,7 @@ class PendingSnapshot:
     """
 
     __slots__ = (
+        "_log_counts",
         "_positions",
         "first_new_position",
         "header",
@@ -36,6 +37,7 @@ class PendingSnapshot:
         self.transactions: tuple[Transaction, ...] = followed.transactions(index)
         self.receipts: tuple[Receipt, ...] = sealed.receipts[: len(self.transactions)]
         self.first_new_position: int = len(self.transactions) - len(followed.flashblock(index).diff.transactions)
+        self._log_counts: list[int] | None = None
         shared = before is not None and (before.payload_id, before.index + 1) == (self.payload_id, index)
         self._positions: dict[bytes, int] = before._positions if shared and before is not None else {}
         for position in range(len(self._positions), len(self.transactions)):
@@ -55,6 +57,13 @@ class PendingSnapshot:
     def transaction_count(self) -> int:
         """The number of transactions in the block so far."""
         return len(self.transactions)
+
+    @property
+    def log_counts(self) -> list[int]:
+        """The number of logs of each transaction. It is kept, because every request for a receipt needs it."""
+        if self._log_counts is None:
+            self._log_counts = [len(receipt.logs) for receipt in self.receipts]
+        return self._log_counts
 
     @property
     def listing(self) -> BlockSummary:

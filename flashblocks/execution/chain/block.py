@@ -130,6 +130,11 @@ class ChainBlock:
         return (self._decoded or self._decode()).receipts
 
     @property
+    def log_counts(self) -> list[int]:
+        """The number of logs of each transaction."""
+        return [len(receipt.logs) for receipt in self.receipts]
+
+    @property
     def listing(self) -> BlockSummary:
         """The block's summary, which stays in memory after the body is evicted."""
         if self._listing is None:

@@ -6,7 +6,6 @@ flashblock, and clients must not expect to look it up later.
 """
 
 from collections.abc import Iterator
-from operator import attrgetter
 from typing import Any, Protocol
 
 from flashblocks.execution.chain.block import HASH_BYTES, BlockSummary
@@ -55,6 +54,10 @@ class RpcBlock(Protocol):
     @property
     def transaction_count(self) -> int:
         """The number of transactions."""
+
+    @property
+    def log_counts(self) -> list[int]:
+        """The number of logs of each transaction."""
 
     @property
     def listing(self) -> BlockSummary:
@@ -320,7 +323,7 @@ def _located_receipts(
     transactions, receipts = block.transactions, block.receipts
     timestamps = _timestamp_fields(block.header.timestamp, block_time_ms(block))
     in_block = {"blockHash": data(block.hash), "blockNumber": quantity(block.number), **timestamps}
-    log_index = sum(map(len, map(attrgetter("logs"), receipts[:first])))
+    log_index = sum(block.log_counts[:first])
     for index, (tx, receipt) in enumerate(zip(transactions[first:end], receipts[first:end], strict=True), first):
         if log_filter is None or any(map(log_filter.matches, receipt.logs)):
             location = {**in_block, "transactionHash": data(tx.hash), "transactionIndex": quantity(index)}
