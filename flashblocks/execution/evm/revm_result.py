@@ -93,10 +93,14 @@ def _apply_account_writes(state: BlockState, result: bytes, at: int, ran_on_this
         state.write(address, (nonce, _number(balance), code))
         if slots:
             end = at + 64 * slots
-            words = [(_number(slot), _number(value)) for slot, value in _SLOT.iter_unpack(result[at:end])]
+            words = _decode_slots(result[at:end])
             if not ran_on_this_state:  # read the old values first, which the undo log needs
                 for slot, _ in words:
                     state.get_storage(address, slot)
             state.write_slots(address, words)
             at = end
     return destroyed
+
+
+def _decode_slots(data: bytes) -> list[tuple[int, int]]:
+    return [(_number(slot), _number(value)) for slot, value in _SLOT.iter_unpack(data)]
