@@ -3,8 +3,8 @@
     python benchmarks/idle.py [--block-times 2,0.2] [--groups 5] [--seconds 30] [--baseline OTHER/bin/flashblocks]
 
 Each block time and release gets its own cluster, one after another. A wake-up is a voluntary context switch of any
-thread. A group's disk use after one day is extrapolated from the growth during the run. Traces, logs and the Raft
-journal are rotated, so they are capped at their size limits.
+thread. A group's disk use after one day is extrapolated from the growth during the run. The Raft journal counts
+with its size limit. Traces and logs are left out, because the whole cluster has one budget for them.
 """
 
 from __future__ import annotations
@@ -26,8 +26,6 @@ from helpers import CpuSpeedProbe, cpu_s
 
 from flashblocks.actors.cluster.reaper import descendants
 from flashblocks.actors.cluster.run_directory import STATE_FILE
-from flashblocks.tracing.log_sinks import LOG_FILE_BYTES_MAX
-from flashblocks.tracing.otlp_json import FILE_SIZE_BYTES_MAX, FILES_KEPT_MAX
 
 FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 NAME = "idle"
@@ -41,11 +39,8 @@ _PLACE = r"sequencer-(?P<group>\d+)/(?P<component>[^/]+)/"
 KINDS = {
     "blocks": re.compile(_PLACE + r"chain/(blocks|snapshot)-"),
     "transaction index": re.compile(_PLACE + r"chain/transactions\.db$"),
-    "traces": re.compile(_PLACE + "traces/"),
     "Raft": re.compile(_PLACE + "raft/log-"),
-    "logs": re.compile(r"logs/(?P<component>.+)-(?P<group>\d+)\.jsonl"),
 }
-CEILINGS = {"traces": FILES_KEPT_MAX * FILE_SIZE_BYTES_MAX, "logs": 2 * LOG_FILE_BYTES_MAX}  # per component
 RAFT_BYTES_MAX = 2 * 32 * 2**20 + 6 * 2**20
 """Two preallocated segments and a snapshot. The log is compacted every 2,000 entries; a segment holds 25,000."""
 
@@ -104,12 +99,12 @@ def file_sizes(data_dir: Path) -> dict[tuple[str, str, str], int]:
 def extrapolate_to_day(
     before: dict[tuple[str, str, str], int], after: dict[tuple[str, str, str], int], took: float
 ) -> BytesWritten:
-    """Extrapolate the observed growth to one day, by group and kind of file, up to each kind's size limit."""
+    """Extrapolate the observed growth to one day, by group and kind of file."""
     days: BytesWritten = defaultdict(Counter)
     for place, size in after.items():
         group, _, kind = place
         grown = size + (size - before.get(place, 0)) * DAY_S / took
-        days[group][kind] += RAFT_BYTES_MAX if kind == "Raft" else int(min(grown, CEILINGS.get(kind, grown)))
+        days[group][kind] += RAFT_BYTES_MAX if kind == "Raft" else int(grown)
     return days
 
 
