@@ -50,6 +50,7 @@ from flashblocks.replicated_state.commands import (
     decode_command,
     encode_command,
 )
+from flashblocks.replicated_state.hash_window import HashWindow
 from flashblocks.replicated_state.state import (
     RECENT_HASHES_MAX,
     REWOUND_HASHES_MAX,
@@ -118,7 +119,7 @@ class StateMachine:
     ) -> None:
         self._genesis = genesis_number, genesis_hash
         number, block_hash = restored_head or self._genesis
-        self._state = ReplicatedState(0, "", number, block_hash, None, (), recent_hashes=(block_hash,))
+        self._state = ReplicatedState(0, "", number, block_hash, None, (), recent_hashes=HashWindow.of([block_hash]))
         self._sealed_bytes = 0
 
     @property
@@ -233,9 +234,9 @@ class StateMachine:
             sealed_blocks=kept,
             rewinds=merge_rewind(state.rewinds, rewind_frame),
             rewind_count=state.rewind_count + 1,
-            rewound_hashes=rewound_hashes[-REWOUND_HASHES_MAX * self._retention_factor :],
-            recent_hashes=state.recent_hashes[: max(0, len(state.recent_hashes) - (state.head_number - command.number))]
-            or (command.block_hash,),
+            rewound_hashes=HashWindow.of(rewound_hashes[-REWOUND_HASHES_MAX * self._retention_factor :]),
+            recent_hashes=state.recent_hashes.without_last(state.head_number - command.number)
+            or HashWindow.of([command.block_hash]),
         )
         change = ChainRewound(command.epoch, command.node, command.number, command.block_hash, command.reason)
         return Accepted(), (change,)
@@ -416,7 +417,7 @@ class StateMachine:
             drop += 1
         rewound = self._state.rewound_hashes
         if block.block_hash in rewound:
-            rewound = tuple(gone for gone in rewound if gone != block.block_hash)
+            rewound = HashWindow.of(gone for gone in rewound if gone != block.block_hash)
         self._state = msgspec.structs.replace(
             self._state,
             head_number=block.number,
@@ -425,7 +426,7 @@ class StateMachine:
             sealed_blocks=tuple(kept[drop:]),
             finalized_number=max(self._state.finalized_number, min(final, block.number)),
             rewound_hashes=rewound,
-            recent_hashes=(*self._state.recent_hashes, block.block_hash)[-heads_max:],
+            recent_hashes=self._state.recent_hashes.appended(block.block_hash, heads_max),
         )
         return Accepted(), (BlockSealed(block.epoch, block.node, block.number, block.block_hash, block.fallback),)
 
