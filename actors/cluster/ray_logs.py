@@ -14,6 +14,7 @@ from pathlib import Path
 
 from flashblocks.actors.component.processes import is_alive
 from flashblocks.tracing.disk_budget import RAY_LOGS_BYTES_MAX
+from flashblocks.wire.durable import write_file
 
 TRIM_INTERVAL_S = 30.0
 LATEST_SESSION = "session_latest"  # a link in Ray's temporary directory
@@ -33,6 +34,20 @@ def session_of(pids: Iterable[int]) -> Path | None:
             if found := SESSION_OPTION.search(Path(f"/proc/{pid}/cmdline").read_bytes()):
                 return Path(os.fsdecode(found[1]))
     return None
+
+
+def record_session(listing: Path, session: Path) -> list[Path]:
+    """Add a session to the file that lists our own, and return those that still exist, the newest last.
+
+    The other sessions in Ray's temporary directory may be another program's.
+    """
+    sessions = [session]
+    with suppress(OSError):
+        listed = (Path(os.fsdecode(line)) for line in listing.read_bytes().splitlines())
+        sessions[:0] = [each for each in listed if each != session and each.is_absolute() and each.is_dir()]
+    with suppress(OSError):  # a full disk must not keep Ray from being restarted
+        write_file(listing, b"\n".join(map(os.fsencode, sessions)))
+    return sessions
 
 
 def trim_ray_logs(sessions: Iterable[Path], own_log: Path, bytes_max: int = RAY_LOGS_BYTES_MAX) -> None:

@@ -27,7 +27,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
-from flashblocks.actors.cluster.ray_logs import TRIM_INTERVAL_S, session_of, trim_ray_logs
+from flashblocks.actors.cluster.ray_logs import TRIM_INTERVAL_S, record_session, session_of, trim_ray_logs
 from flashblocks.actors.cluster.reaper import (
     PR_SET_CHILD_SUBREAPER,
     descendants,
@@ -156,10 +156,11 @@ class Watchdog:
     def __init__(self, config: WatchdogConfig, lock: int, log: Path) -> None:
         self._config = config
         self._log_path = log
-        self._sessions: list[Path] = []  # other sessions in Ray's temporary directory may be another program's
+        self._sessions: list[Path] = []
         self._trim_at = 0.0
         # Unlike a pipe or the watchdog's own stdout, a file in memory neither blocks Ray nor breaks.
-        self._output = os.memfd_create("ray-output")
+        # `os.memfd_create` is missing from Pythons that are built for an old glibc, such as conda-forge's.
+        self._output: int = ctypes.CDLL(None).memfd_create(b"ray-output", 0)
         fcntl.fcntl(self._output, fcntl.F_SETFL, os.O_APPEND)
         self._lock = lock
         self._stopping = False
@@ -219,7 +220,7 @@ class Watchdog:
         is_running = starting.returncode == 0 and bool(essential_children())
         self._write_state(RUNNING if is_running else STARTING)
         if is_running and (session := session_of(essential_children())):
-            self._sessions = [*(each for each in self._sessions if each != session), session]
+            self._sessions = record_session(self._log_path.with_suffix(".sessions"), session)
         return is_running
 
     def _copy_output(self) -> None:

@@ -3,7 +3,7 @@
 import os
 import subprocess
 
-from flashblocks.actors.cluster.ray_logs import FILE_BYTES_MIN, TAIL_BYTES, session_of, trim_ray_logs
+from flashblocks.actors.cluster.ray_logs import FILE_BYTES_MIN, TAIL_BYTES, record_session, session_of, trim_ray_logs
 
 UNUSED_PID = 5_000_000  # above Linux's limit
 
@@ -38,3 +38,12 @@ def test_the_largest_open_file_keeps_its_last_lines(tmp_path):
     kept = (tmp_path / "supervisor.log").read_bytes()
     assert kept.startswith(b"line 9") and kept.endswith(b"line 99999\nnext\n") and len(kept) < 2 * TAIL_BYTES
     assert smaller.stat().st_size == 2 * TAIL_BYTES
+
+
+def test_sessions_of_earlier_watchdogs_are_remembered_while_they_exist(tmp_path):
+    listing, first, deleted, last = (tmp_path / name for name in ("ray.sessions", "first", "deleted", "last"))
+    for session in (first, deleted, last):
+        session.mkdir()
+        record_session(listing, session)
+    deleted.rmdir()
+    assert record_session(listing, last) == [first, last]
