@@ -110,7 +110,7 @@ def test_trap_in_revm_falls_back_and_a_crash_is_still_reported(tmp_path, monkeyp
         writes = " ".join(f"7 {at} mstore" for at in (1_000_000, 2_000_000, 3_000_000, 4_000_000, 4_000_256))
         overrides = {CONTRACT: {"code": "0x" + assemble(f"{writes} 32 4000000 return").hex()}}
         assert int(call(url, "eth_call", {"to": CONTRACT}, "latest", overrides), 16) == 7
-        assert "unreachable" in logged(endpoints, "wasm EVM failed")[0]["error"]
+        assert "unreachable" in eventually(lambda: logged(endpoints, "wasm EVM failed"))[0]["error"]
         resource.prlimit(pid, resource.RLIMIT_CORE, (0, 0))
         os.kill(pid, signal.SIGSEGV)
         (crash,) = eventually(lambda: logged(endpoints, "the previous process crashed"))
