@@ -18,3 +18,11 @@ FlashblockTimeMs = Annotated[int, Meta(description="Time between flashblocks, in
 KeepBlocks = Annotated[
     int, Meta(ge=0, description="Delete the finalized blocks that are more than this many behind the head; 0 keeps all")
 ]
+CallWaitS = Annotated[
+    float,
+    Meta(
+        gt=0,
+        description="Seconds that an expensive read may wait in the queue before it is rejected; keep it below "
+        "half of the clients' timeout, or their retries prolong an overload",
+    ),
+]

@@ -86,7 +86,9 @@ class ExecutionClient:
         self._status = status or (lambda: {})
         self.live = live = self._open(callbacks)
         self.source = create_source(live)
-        self._executor = CallExecutor(active_threads_max=1, throttled=True, platform=platform)
+        self._executor = CallExecutor(
+            active_threads_max=1, throttled=True, wait_s_max=settings.call_wait_s_max, platform=platform
+        )
         secret = read_jwt_secret(settings.jwt_secret_path)
         self.backfill = ChainBackfill(live, settings.peer_urls, secret)
         intake = PoolIntake(

@@ -6,7 +6,16 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from flashblocks.actors.component.options import FlashblockTimeMs, GenesisPath, Group, Host, KeepBlocks, LogLevel, Name
+from flashblocks.actors.component.options import (
+    CallWaitS,
+    FlashblockTimeMs,
+    GenesisPath,
+    Group,
+    Host,
+    KeepBlocks,
+    LogLevel,
+    Name,
+)
 from flashblocks.actors.component.trusted_proxies import LOCAL, named_proxies
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import excluded
@@ -123,14 +132,7 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
         float, Meta(description="Calls per second allowed per client IP address; 0 means no limit")
     ] = 5_000.0
     per_ip_burst: Annotated[int, Meta(description="Calls allowed in one burst per client IP address")] = 10_000
-    call_wait_s_max: Annotated[
-        float,
-        Meta(
-            gt=0,
-            description="Seconds that an expensive read may wait in the queue before it is rejected; keep it below "
-            "half of the clients' timeout, or their retries prolong an overload",
-        ),
-    ] = 4.0
+    call_wait_s_max: CallWaitS = 4.0
     trusted_proxy_addresses: Annotated[
         tuple[str, ...],
         Meta(

@@ -48,7 +48,7 @@ class CallQueue:
     """Lets a limited number of calls run. Addresses take turns, and the calls of each start in order."""
 
     def __init__(self, running_max: int, running_per_address_max: int, interval_s: float = INTERVAL_S) -> None:
-        self._interval_s = interval_s
+        self.interval_s = interval_s
         self._running_max = running_max
         self._running_per_address_max = running_per_address_max
         self.running: list[QueuedCall] = []
@@ -91,8 +91,8 @@ class CallQueue:
             self.running.remove(call)
         else:
             self._stop_waiting(call)
-        is_wasted = has_failed and now >= call.arrived_at + (BRIEF_S if call.must_stop else self._interval_s)
-        if is_wasted and now >= self._backlog_since + self._interval_s and call.address not in self._overloaded:
+        is_wasted = has_failed and now >= call.arrived_at + (BRIEF_S if call.must_stop else self.interval_s)
+        if is_wasted and now >= self._backlog_since + self.interval_s and call.address not in self._overloaded:
             # If there are too many addresses to run a call of each, they have caused the backlog together.
             is_shared = len(self._counts) > self._running_max
             self._begin_overload(self._counts if is_shared else [call.address])
@@ -123,7 +123,7 @@ class CallQueue:
         if call.address in self._overloaded:
             expires_at = call.arrived_at + TARGET_WAIT_S
         else:  # a call may have spent its interval in a WebSocket, behind thousands of cheap ones
-            expires_at = max(call.arrived_at + self._interval_s, loop.time() + BRIEF_S)
+            expires_at = max(call.arrived_at + self.interval_s, loop.time() + BRIEF_S)
         if call.expiry is not None:
             call.expiry.cancel()
         call.expiry = loop.call_at(expires_at, self._stop_waiting, call)
