@@ -1,6 +1,7 @@
 """The table of `benchmarks/long_run.py` tells a leak from a cache that fills."""
 
 import importlib
+import mmap
 import os
 from pathlib import Path
 
@@ -27,6 +28,9 @@ def test_only_the_second_half_counts(growth):
 
 
 def test_sample_shows_an_allocation(growth):
-    before = growth.take_sample(os.getpid(), 0)
-    allocation = b"x" * 64_000_000
-    assert growth.take_sample(os.getpid(), 0).heap_mb > before.heap_mb + len(allocation) / 2e6
+    # A new mapping, because malloc may return pages that an earlier test has left resident.
+    with mmap.mmap(-1, 64_000_000, mmap.MAP_PRIVATE) as allocation:
+        before = growth.take_sample(os.getpid(), 0)
+        for offset in range(0, len(allocation), mmap.PAGESIZE):
+            allocation[offset] = 1
+        assert growth.take_sample(os.getpid(), 0).heap_mb > before.heap_mb + len(allocation) / 2e6
