@@ -1,6 +1,6 @@
 """Storage and transfer of state snapshots, implementing PySyncObj's serializer interface.
 
-The replicated state is immutable, so a short-lived thread writes the snapshot while commands continue; the leader never
+The replicated state is immutable, so a background thread writes the snapshot while commands continue; the leader never
 pauses and nothing is forked. A file consists of a header (the last two log entries that it covers), the state's parts,
 and a SHA-256 of both. It is installed atomically and loaded only if the checksum matches. A file that
 turns out to be damaged while it is sent is written anew from the state in memory.
@@ -11,8 +11,9 @@ from __future__ import annotations
 import hashlib
 import logging
 import os
-import threading
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
@@ -96,7 +97,9 @@ class SnapshotStore:
         self._on_no_chunk = on_no_chunk
         self._on_damaged = on_damaged
         self._clock = clock
-        self._writer: threading.Thread | None = None
+        # With a new thread for each snapshot, every arena of malloc would come to keep a snapshot's buffers.
+        self._writer = ThreadPoolExecutor(1, thread_name_prefix="raft-snapshot")
+        self._writing: Future[None] | None = None
         self._write_status = IDLE
         self._failed_at = 0.0
         self._compact_up_to = 0
@@ -116,10 +119,14 @@ class SnapshotStore:
         self._stored_index = snapshot.header.last[1]
         return snapshot
 
+    def wait_for_write(self) -> None:
+        """Block until no snapshot is being written."""
+        if self._writing is not None:
+            self._writing.result()
+
     def close(self) -> None:
         """Wait for any snapshot write to finish and close all files."""
-        if self._writer is not None:
-            self._writer.join()
+        self._writer.shutdown()
         self._stop_sending_all()
         if self._receiving is not None:
             self._receiving.close()
@@ -127,15 +134,14 @@ class SnapshotStore:
 
     def serialize(self, data: tuple[Any, LogEntry, LogEntry, Any], id_: int) -> None:
         """Start writing a snapshot of the current state in a background thread."""
-        if self._writer is not None:
+        if self._write_status != IDLE:
             return
         _, last, previous, _ = data
         members = self._overlay(last[1])
         header = SnapshotHeader((previous[0], previous[1], previous[2]), (last[0], last[1], last[2]), members)
         self._compact_up_to = self._first_index_to_keep()
         self._write_status = WRITING
-        self._writer = threading.Thread(target=self._write, args=(header, self._get_state()), name="raft-snapshot")
-        self._writer.start()
+        self._writing = self._writer.submit(self._write, header, self._get_state())
 
     def checkSerializing(self) -> tuple[int, int | None]:
         """Return the write status and the index up to which the log may be compacted."""
@@ -147,9 +153,6 @@ class SnapshotStore:
             return WRITING, self._compact_up_to
         outcome = self._write_status
         self._write_status = IDLE
-        if self._writer is not None:
-            self._writer.join()
-            self._writer = None
         self._stop_sending_all()
         return outcome, self._compact_up_to
 
@@ -166,9 +169,11 @@ class SnapshotStore:
                 os.fsync(file.fileno())
             temporary.rename(self._path)
             sync_directory(self._path.parent)
-        except OSError as error:
-            temporary.unlink(missing_ok=True)
-            self.failure = f"snapshot cannot be written: {error.strerror}"
+        except Exception as error:  # the executor would hide it, and the log would never be compacted again
+            with suppress(OSError):
+                temporary.unlink()
+            reason = error.strerror if isinstance(error, OSError) else repr(error)
+            self.failure = f"snapshot cannot be written: {reason}"
             _log.warning("%s: %s", self._path, self.failure)
             self._failed_at = self._clock()
             self._write_status = FAILED
@@ -227,8 +232,7 @@ class SnapshotStore:
         except JournalDamaged as error:
             _log.warning("rejected a peer's snapshot: %s", error)
             return False
-        if self._writer is not None:
-            self._writer.join()
+        self.wait_for_write()
         if index >= self._stored_index:  # an earlier one may end before the compacted journal begins
             incoming.rename(self._path)
             sync_directory(self._path.parent)

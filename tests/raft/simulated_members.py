@@ -269,8 +269,7 @@ class SimulatedNode:
         if not self.consensus.rejoin.is_active:
             assert self.journal.last_index >= self.applied_index, f"{self.name} votes without entries that it had"
             self.applied_index = max(self.applied_index, self.consensus.library.last_applied)
-        if self.consensus._restorer.snapshots._writer is not None:
-            self.consensus._restorer.snapshots._writer.join()
+        self.consensus._restorer.snapshots.wait_for_write()
         if self.consensus.role() == LEADER and self.world.proposes and self.world.random.random() < 0.3:
             self.propose()
 

@@ -2,7 +2,6 @@
 
 import pytest
 
-from flashblocks.raft import snapshots
 from flashblocks.raft.consensus import FOLLOWER_WAIT_S, REPORT_INTERVAL_S
 from flashblocks.raft.journal import SNAPSHOT_FILE, JournalDamaged
 from flashblocks.raft.leader_loss import DISK_FULL
@@ -105,7 +104,7 @@ class TestEntries:
             entries = (entry(index, 1) for index in range(member.journal.last_index + 1, last + 1))
             member.append(1, (member.journal.last_index, 1), *entries, commit=last)
             member.tick()
-            member.consensus._restorer.snapshots.close()
+            member.consensus._restorer.snapshots.wait_for_write()
             member.tick()
             assert member.journal[0][1] == (1 if last == 4 else 21)
         member.restart_after_power_loss()
@@ -231,19 +230,19 @@ class TestSnapshots:
         assert member.library.last_applied == 20
 
     def test_own_snapshot_in_progress_does_not_replace_a_received_one(self, member, tmp_path, monkeypatch):
-        class LateThread:
-            def __init__(self, target, args, name):
+        class LateWriter:
+            def submit(self, target, *args):
                 self._work = [lambda: target(*args)]
+                return self
 
-            def start(self):
-                pass
-
-            def join(self):
+            def result(self):
                 while self._work:
                     self._work.pop()()
 
+            shutdown = result
+
         received = snapshot_up_to(tmp_path, 20, 2)
-        monkeypatch.setattr(snapshots.threading, "Thread", LateThread)
+        monkeypatch.setattr(member.consensus._restorer.snapshots, "_writer", LateWriter())
         member.append(2, (4, 2), commit=4)
         member.library.must_compact = True
         member.tick()

@@ -50,9 +50,27 @@ def store_in(directory, machine=None, clock=None, backlog=lambda node: 0, on_dam
 
 def write(store: SnapshotStore) -> tuple[int, int | None]:
     store.serialize((None, LAST, PREVIOUS, None), 8)
-    assert store._writer is not None
-    store._writer.join()
+    store.wait_for_write()
     return store.checkSerializing()
+
+
+def test_one_thread_writes_every_snapshot_even_after_an_unexpected_error(tmp_path, monkeypatch):
+    threads = []
+
+    def parts(state):
+        threads.append(threading.current_thread())
+        if len(threads) == 1:
+            raise MemoryError
+        return [b"state"]
+
+    monkeypatch.setattr(snapshots, "snapshot_parts", parts)
+    monkeypatch.setattr(snapshots, "RETRY_S", 0)
+    store = store_in(tmp_path)
+    assert (write(store), store.failure) == ((FAILED, 5), "snapshot cannot be written: MemoryError()")
+    assert (write(store), store.failure) == ((WRITTEN, 5), None)
+    store.close()
+    assert threads[0] is threads[1]
+    assert not threads[0].is_alive()
 
 
 def test_snapshot_is_written_in_background_and_read_back(tmp_path):
