@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.rotation import PARTS, SPLIT_FILES, select_part
+from tests.rotation import LONGEST_FILES, PARTS, SPLIT_FILES, select_part
 
 ROOT = Path(__file__).parents[1]
 
@@ -19,8 +19,16 @@ def test_parts_are_disjoint_complete_and_even_and_keep_files_whole():
     assert {(len(part.intersection(whole)), len(part.intersection(split))) for part in parts} == {(4, 1), (6, 1)}
 
 
-def test_split_files_exist():
-    assert all((ROOT / path).exists() for path in SPLIT_FILES)
+def test_longest_files_have_a_part_each():
+    longest = [f"{path}::test" for path in LONGEST_FILES]
+    others = [f"tests/hosts/test_{file}.py::test" for file in range(15)]
+    parts = [select_part(others + longest, part) for part in range(1, PARTS + 1)]
+    assert all({each} in parts for each in longest)
+    assert sorted(test for part in parts for test in part) == sorted(others + longest)
+
+
+def test_listed_files_exist():
+    assert all((ROOT / path).exists() for path in (*SPLIT_FILES, *LONGEST_FILES))
 
 
 @pytest.mark.extended
