@@ -28,6 +28,8 @@ MAGIC: Final = b"FBRSNAP\x01"
 CHUNK_BYTES: Final = 256 * 1024
 LINK_BACKLOG_BYTES_MAX: Final = 4 * 1024 * 1024
 """Snapshot chunks are sent only while the link's backlog is below this, so that they do not delay live entries."""
+SYNC_BYTES: Final = 4 * 1024 * 1024
+"""A snapshot is synced in steps of this size, because the journal's syncs wait for the same disk."""
 RETRY_S: Final = 5.0
 """Delay before retrying after a snapshot could not be written."""
 _LENGTH_BYTES: Final = 8
@@ -163,7 +165,7 @@ class SnapshotStore:
                 digest = hashlib.sha256()
                 for part in _parts(header, state):
                     digest.update(part)
-                    file.write(part)
+                    _append(file, part)
                 file.write(digest.digest())
                 file.flush()
                 os.fsync(file.fileno())
@@ -220,7 +222,7 @@ class SnapshotStore:
             self._receiving = incoming.open("wb")
         if self._receiving is None:
             return False
-        self._receiving.write(chunk)
+        _append(self._receiving, chunk)
         if not last:
             return False
         self._receiving.flush()
@@ -265,6 +267,13 @@ def first_index_to_keep(log: Journal, applied_index: int, entries_max: int, byte
     return log[0][1] + position
 
 
+def _append(file: BinaryIO, data: bytes) -> None:
+    file.write(data)
+    if file.tell() % SYNC_BYTES < len(data):
+        file.flush()
+        os.fdatasync(file.fileno())
+
+
 def _parts(header: SnapshotHeader, state: ReplicatedState) -> Any:
     encoded = msgspec.msgpack.encode(header)
     yield MAGIC + len(encoded).to_bytes(_LENGTH_BYTES, "big") + encoded
@@ -272,7 +281,7 @@ def _parts(header: SnapshotHeader, state: ReplicatedState) -> Any:
 
 
 def _decode(data: bytes, path: Path) -> Snapshot:
-    is_intact = hashlib.sha256(data[:-_DIGEST_BYTES]).digest() == data[-_DIGEST_BYTES:]
+    is_intact = hashlib.sha256(memoryview(data)[:-_DIGEST_BYTES]).digest() == data[-_DIGEST_BYTES:]
     if is_intact and data.startswith(MAGIC[:-1]) and data[: len(MAGIC)] > MAGIC:
         raise NewerFormat(f"{path} has format {data[len(MAGIC) - 1]}, but this release reads format {MAGIC[-1]}")
     if not is_intact or not data.startswith(MAGIC):

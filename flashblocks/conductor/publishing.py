@@ -76,7 +76,7 @@ def frames_from(state: ReplicatedState, number: int, index: int) -> list[Flashbl
     """
     frames: list[FlashblockFrame] = []
     blocks: list[SealedBlock | CommittedFlashblocks] = [
-        block for block in state.sealed_blocks if block.number >= number
+        block for block in state.common_blocks if block.number >= number
     ]
     if state.open_block is not None and state.open_block.number >= number:
         blocks.append(state.open_block)

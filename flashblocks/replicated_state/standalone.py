@@ -25,7 +25,7 @@ from flashblocks.replicated_state.commands import (
     SnapshotRestored,
     StateChange,
 )
-from flashblocks.replicated_state.state import CommittedFlashblocks, ReplicatedState, SealedBlock, snapshot_parts
+from flashblocks.replicated_state.state import CommittedFlashblocks, ReplicatedState, SealedBlock
 from flashblocks.replicated_state.state_machine import ApplyResult, StateMachine
 
 EPOCH_FIRST: Final = 1
@@ -87,13 +87,13 @@ class StandaloneStateMachine:
         """Number of the newest block known to be sealed by a quorum."""
         self._first_block: SealedBlock | None = None
         self._state_machine = StateMachine(*(genesis or state.head))
-        self._state_machine.restore(b"".join(snapshot_parts(state)))
+        self._state_machine.continue_from(state)
         for command in log:  # unchanged, so that each has the result that it would have with a quorum
             self._apply(command)
         self._claimant = self.state.owner
         self.epoch = max(self.state.epoch, EPOCH_FIRST)
         owned = msgspec.structs.replace(self.state, epoch=self.epoch, owner=node)
-        self._state_machine.restore(b"".join(snapshot_parts(owned)))
+        self._state_machine.continue_from(owned)
 
     @property
     def state(self) -> ReplicatedState:

@@ -16,6 +16,7 @@ without a lock, and a snapshot can be written while further commands are applied
 from __future__ import annotations
 
 import hashlib
+from itertools import accumulate
 from typing import Final
 
 import msgspec
@@ -53,6 +54,8 @@ from flashblocks.replicated_state.commands import (
 from flashblocks.replicated_state.hash_window import HashWindow
 from flashblocks.replicated_state.state import (
     RECENT_HASHES_MAX,
+    RECOVERABLE_BLOCKS,
+    RECOVERABLE_BYTES_MAX,
     REWOUND_HASHES_MAX,
     SEALED_BLOCKS_MAX,
     SEALED_BYTES_MAX,
@@ -103,9 +106,9 @@ __all__ = [
 FLASHBLOCKS_PER_BLOCK_MAX: Final = 256
 
 RECENT_BLOCKS: Final = 32
-"""Sealed blocks that are kept up to `SEALED_BYTES_MAX`: a minute, which is enough for a group to restart."""
+"""Common blocks that are kept up to `SEALED_BYTES_MAX`. Members of different releases must agree on these limits."""
 OLDER_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Older blocks are kept only while the window is smaller than this. Execution clients fetch the rest from peers."""
+"""Older common blocks are kept only while all of them together are smaller than this."""
 
 
 ApplyResult = tuple[CommandResult, tuple[StateChange, ...]]
@@ -120,7 +123,7 @@ class StateMachine:
         self._genesis = genesis_number, genesis_hash
         number, block_hash = restored_head or self._genesis
         self._state = ReplicatedState(0, "", number, block_hash, None, (), recent_hashes=HashWindow.of([block_hash]))
-        self._sealed_bytes = 0
+        self._common_bytes = 0
 
     @property
     def state(self) -> ReplicatedState:
@@ -221,9 +224,10 @@ class StateMachine:
     def _apply_rewind(self, command: Rewind) -> ApplyResult:
         state = self._state
         kept = tuple(block for block in state.sealed_blocks if block.number <= command.number)
-        rewound_hashes = (*state.rewound_hashes, *(block.block_hash for block in state.sealed_blocks[len(kept) :]))
+        discarded = (block.block_hash for block in state.common_blocks if block.number > command.number)
+        rewound_hashes = (*state.rewound_hashes, *discarded)
         rewind_frame = _to_rewind_frame(command, era_for_rewind_count(state.rewind_count + 1))
-        self._sealed_bytes = sum(block.size_bytes for block in kept)
+        self._common_bytes = sum(block.size_bytes for block in kept[state.extra_count :])
         self._state = msgspec.structs.replace(
             state,
             epoch=command.epoch,
@@ -232,6 +236,7 @@ class StateMachine:
             head_hash=command.block_hash,
             open_block=None,
             sealed_blocks=kept,
+            extra_count=min(state.extra_count, len(kept)),
             rewinds=merge_rewind(state.rewinds, rewind_frame),
             rewind_count=state.rewind_count + 1,
             rewound_hashes=HashWindow.of(rewound_hashes[-REWOUND_HASHES_MAX * self._retention_factor :]),
@@ -276,7 +281,7 @@ class StateMachine:
 
     def _append_below_head(self, command: Append) -> ApplyResult:
         """Handle an append at a sealed height: accept only a duplicate of the committed flashblock."""
-        block = self._state.sealed_block(command.number)
+        block = self._common_block(command.number)
         if block is None:
             return _reject(RejectionReason.WRONG_NUMBER, f"block {command.number} is sealed and no longer retained")
         if block.payload_id != command.payload_id:
@@ -393,8 +398,13 @@ class StateMachine:
     def _is_sealed_as(self, number: int, block_hash: bytes) -> bool:
         if (number, block_hash) == self._state.head:
             return True
-        block = self._state.sealed_block(number)
+        block = self._common_block(number)
         return block is not None and block.block_hash == block_hash
+
+    def _common_block(self, number: int) -> SealedBlock | None:
+        state = self._state
+        is_common = state.head_number - number < len(state.sealed_blocks) - state.extra_count
+        return state.sealed_block(number) if is_common else None
 
     @property
     def _retention_factor(self) -> int:
@@ -407,14 +417,17 @@ class StateMachine:
         blocks_max = SEALED_BLOCKS_MAX * factor
         heads_max = RECENT_HASHES_MAX * factor
         kept = [*self._state.sealed_blocks, block]
-        self._sealed_bytes += block.size_bytes
-        drop = 0
-        while (count := len(kept) - drop) > 1 and (
+        self._common_bytes += block.size_bytes
+        first_common = self._state.extra_count
+        while (count := len(kept) - first_common) > 1 and (
             count > blocks_max
-            or self._sealed_bytes > (OLDER_BYTES_MAX if count > RECENT_BLOCKS * factor else SEALED_BYTES_MAX)
+            or self._common_bytes > (OLDER_BYTES_MAX if count > RECENT_BLOCKS * factor else SEALED_BYTES_MAX)
         ):
-            self._sealed_bytes -= kept[drop].size_bytes
-            drop += 1
+            self._common_bytes -= kept[first_common].size_bytes
+            first_common += 1
+        candidates = kept[-min(blocks_max, RECOVERABLE_BLOCKS) : first_common]
+        totals = accumulate(each.size_bytes for each in reversed(candidates))
+        extra_count = sum(self._common_bytes + total <= RECOVERABLE_BYTES_MAX for total in totals)
         rewound = self._state.rewound_hashes
         if block.block_hash in rewound:
             rewound = HashWindow.of(gone for gone in rewound if gone != block.block_hash)
@@ -423,7 +436,8 @@ class StateMachine:
             head_number=block.number,
             head_hash=block.block_hash,
             open_block=None,
-            sealed_blocks=tuple(kept[drop:]),
+            sealed_blocks=tuple(kept[first_common - extra_count :]),
+            extra_count=extra_count,
             finalized_number=max(self._state.finalized_number, min(final, block.number)),
             rewound_hashes=rewound,
             recent_hashes=self._state.recent_hashes.appended(block.block_hash, heads_max),
@@ -445,15 +459,19 @@ class StateMachine:
             check_state_invariants(state)
         except AssertionError as error:
             raise SnapshotError("snapshot violates the state machine's invariants") from error
-        self._state = state
-        self._sealed_bytes = sum(block.size_bytes for block in state.sealed_blocks)
+        self.continue_from(state)
         return SnapshotRestored(state.epoch, state.owner, state.head_number, state.head_hash)
+
+    def continue_from(self, state: ReplicatedState) -> None:
+        """Replace the state with one that is known to be valid."""
+        self._state = state
+        self._common_bytes = sum(block.size_bytes for block in state.common_blocks)
 
     def check_invariants(self) -> None:
         """Raise AssertionError if an invariant is violated. Tests and the simulator call this after every command."""
         check_state_invariants(self._state)
         check_digests(self._state)
-        assert self._sealed_bytes == sum(block.size_bytes for block in self._state.sealed_blocks)
+        assert self._common_bytes == sum(block.size_bytes for block in self._state.common_blocks)
 
 
 _DUPLICATE: Final[ApplyResult] = (Accepted(duplicate=True), ())

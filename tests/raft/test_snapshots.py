@@ -1,5 +1,6 @@
 """Tests of snapshots: written in the background, transferred in chunks, and loaded only if intact."""
 
+import os
 import threading
 from types import SimpleNamespace
 
@@ -71,6 +72,16 @@ def test_one_thread_writes_every_snapshot_even_after_an_unexpected_error(tmp_pat
     store.close()
     assert threads[0] is threads[1]
     assert not threads[0].is_alive()
+
+
+def test_large_snapshot_is_synced_in_steps(tmp_path, monkeypatch):
+    sizes = []
+    monkeypatch.setattr(snapshots, "SYNC_BYTES", 1_000_000)
+    monkeypatch.setattr(os, "fdatasync", lambda descriptor: sizes.append(os.fstat(descriptor).st_size))
+    store = store_in(tmp_path, machine_with_blocks(5, bytes(700_000)))
+    write(store)
+    store.close()
+    assert [size // 700_000 for size in sizes] == [2, 3, 5]
 
 
 def test_snapshot_is_written_in_background_and_read_back(tmp_path):

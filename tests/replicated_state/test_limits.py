@@ -76,7 +76,7 @@ def test_latest_of_several_rewinds_is_recognised_as_a_duplicate():
 
 def test_window_keeps_blocks_that_fill_its_bytes_exactly(monkeypatch):
     monkeypatch.setattr(state_machine_module, "SEALED_BYTES_MAX", 2 * len(fallback().payload))
-    assert len(machine_with(fallback(), fallback(2, parent=hash_of("fallback 1"))).state.sealed_blocks) == 2
+    assert len(machine_with(fallback(), fallback(2, parent=hash_of("fallback 1"))).state.common_blocks) == 2
 
 
 def valid_state():
@@ -130,7 +130,13 @@ def test_snapshot_that_violates_an_invariant_is_refused(violate):
 
 @pytest.mark.parametrize(
     ("limit", "size"),
-    [("SEALED_BLOCKS_MAX", 2), ("REWOUND_HASHES_MAX", 2), ("RECENT_HASHES_MAX", 3), ("SEALED_BYTES_MAX", None)],
+    [
+        ("SEALED_BLOCKS_MAX", 2),
+        ("REWOUND_HASHES_MAX", 2),
+        ("RECENT_HASHES_MAX", 3),
+        ("SEALED_BYTES_MAX", None),
+        ("RECOVERABLE_BYTES_MAX", None),
+    ],
 )
 def test_state_may_reach_each_limit_but_not_exceed_it(monkeypatch, limit, size):
     state = replace(valid_state(), rewound_hashes=(b"a", b"b"))

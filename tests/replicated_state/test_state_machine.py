@@ -350,10 +350,12 @@ class TestRetainedWindow:
         assert machine.sealed_block(2) is None
 
     def test_window_is_bounded_in_bytes_but_keeps_newest_block(self, monkeypatch):
-        monkeypatch.setattr(state_machine_module, "SEALED_BYTES_MAX", 1000)
+        monkeypatch.setattr(state_machine_module, "SEALED_BYTES_MAX", 500)
+        monkeypatch.setattr(state_machine_module, "RECOVERABLE_BYTES_MAX", 800)
         machine = machine_with()
         seal_fallback_blocks(machine, 3, payload=b"x" * 400)
         assert [block.number for block in machine.state.sealed_blocks] == [2, 3]
+        assert [block.number for block in machine.state.common_blocks] == [3]
         seal_fallback_blocks(machine, 1, payload=b"x" * 2000)
         assert [block.number for block in machine.state.sealed_blocks] == [4]
 
@@ -363,7 +365,7 @@ class TestRetainedWindow:
         monkeypatch.setattr(state_machine_module, "OLDER_BYTES_MAX", 1000)
         machine = machine_with()
         seal_fallback_blocks(machine, 5, payload=b"x" * size)
-        assert [block.number for block in machine.state.sealed_blocks] == kept
+        assert [block.number for block in machine.state.common_blocks] == kept
 
     def test_state_is_immutable(self):
         machine = machine_with(append())
