@@ -49,7 +49,7 @@ def raft_overrides(clock: VirtualClock) -> list[Override]:
         (library, "logger", NULL_LOGGER),
         (library, "createPoller", lambda kind: _Poller(running_process())),
         (syncobj, "Waker", lambda poller: poller),
-        (snapshots, "threading", SimpleNamespace(Thread=_SnapshotThread)),
+        (snapshots, "ThreadPoolExecutor", _SnapshotThread),
     ]
 
 
@@ -189,15 +189,20 @@ class _Poller:
 
 
 class _SnapshotThread:
-    """Writes a snapshot a moment after it was started, or when it is joined."""
+    """An executor and its future. It writes a snapshot a moment after the submission, or when it is waited for."""
 
-    def __init__(self, target: Callable[..., None], args: tuple[Any, ...], name: str) -> None:
-        self._work: Callable[[], None] | None = partial(target, *args)
+    def __init__(self, max_workers: int, thread_name_prefix: str) -> None:
+        self._work: Callable[[], None] | None = None
 
-    def start(self) -> None:
-        running_process().after(SNAPSHOT_WRITE_S, self.join)
+    def submit(self, target: Callable[..., None], *args: Any) -> _SnapshotThread:
+        self._work = partial(target, *args)
+        running_process().after(SNAPSHOT_WRITE_S, self.result)
+        return self
 
-    def join(self) -> None:
+    def shutdown(self) -> None:
+        self.result()
+
+    def result(self) -> None:
         work, self._work = self._work, None
         if work is not None:
             work()
