@@ -15,6 +15,13 @@ from flashblocks.replicated_state.state import NewerSnapshot
 from flashblocks.replicated_state.state_machine import SnapshotError, StateMachine
 
 
+class MisnumberedLog(JournalDamaged):
+    """An earlier release took the genesis block for block 0, so it rejected every block, and the log can be dropped.
+
+    Correcting the snapshot instead would let members diverge: each would accept the rejected entries after its own.
+    """
+
+
 class Restorer:
     """Owns a member's snapshots, and restores its log, state and membership from them. Runs on the Raft thread."""
 
@@ -81,6 +88,12 @@ class Restorer:
             raise NewerFormat(str(error)) from error
         except SnapshotError as error:
             raise JournalDamaged(str(error)) from error
+        number = self._settings.genesis_number
+        if number and self._state_machine.head == (0, self._settings.genesis_hash):
+            raise MisnumberedLog(
+                f"the log has no block, because it began at block 0 instead of {number}; if no leader is elected "
+                "once all conductors run this release, start them all with empty data directories"
+            )
         header = snapshot.header
         _, index, term = header.last
         # A log that has the snapshot's last entry stays, because later entries may be acknowledged (Raft, section 7).

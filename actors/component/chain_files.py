@@ -37,7 +37,7 @@ def read_genesis_hash(given: str, genesis_path: str) -> bytes:
     for path in _chain_file_paths(genesis_path):
         try:
             chain = read_json(path)
-            found = chain["genesis_hash"] if path.name == CHAIN_FILE else chain["genesis"]["l2"]["hash"]
+            found = chain["genesis_hash"] if path.name == CHAIN_FILE else _nested_field(chain, "genesis", "l2", "hash")
             return to_bytes(found, 32, "genesis_hash")
         except (OSError, ValueError, LookupError, TypeError):
             continue
@@ -72,11 +72,21 @@ def _chain_file_paths(genesis_path: str) -> tuple[Path, ...]:
 
 
 def read_genesis_number(genesis_path: str) -> int:
-    """Return the genesis block number from `chain.json`. It is 0 unless the chain is a fork."""
-    try:
-        return int(read_json(Path(genesis_path).with_name(CHAIN_FILE)).get("genesis_number", 0))
-    except (OSError, ValueError, TypeError):
-        return 0
+    """Return the genesis block number from `chain.json`, a rollup.json or the genesis itself; 0 if none has it."""
+    for path in _chain_file_paths(genesis_path):
+        with suppress(OSError, ValueError):
+            document = read_json_outline(path)
+            for keys in ("genesis_number",), ("genesis", "l2", "number"), ("number",):
+                if (found := _nested_field(document, *keys)) is not None:
+                    return parse_uint(found, ".".join(keys), 64)
+    return 0
+
+
+def _nested_field(document: Any, *keys: str) -> Any:
+    """Return the value under these keys, which match in any case as in op-node and geth; None if there is none."""
+    for key in keys:
+        document = with_canonical_keys(document, [key]).get(key) if isinstance(document, dict) else None
+    return document
 
 
 def read_block_time_s(data_dir: Path) -> int | float | None:

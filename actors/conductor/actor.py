@@ -48,6 +48,7 @@ from flashblocks.actors.conductor.rewinds import RewindRpc
 from flashblocks.actors.conductor.rollup_boost_client import RollupBoostClient
 from flashblocks.actors.conductor.rpc import ConductorRpc
 from flashblocks.actors.conductor.settings import Settings
+from flashblocks.actors.conductor.start_block import StartBlockCheck
 from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.stream import StreamOutput
 from flashblocks.actors.conductor.switches import ConductorSwitches
@@ -111,6 +112,7 @@ class Conductor:
         self._peer_secret = derive_peer_secret(raft_settings.password)
         self._create_streams(restore, registry)
         self._create_control(raft_settings.genesis_number)
+        self._start_check = StartBlockCheck(genesis, self.control.core, self.op_node, self.execution, log)
         self._create_peer_links()
         self._create_servers(registry)
         self._lifeline = platform.lifeline(settings.op_node_url, self._on_op_node_connection)
@@ -297,6 +299,7 @@ class Conductor:
             "supervise raft": self.journal.supervise(),
             "rollup-boost connection": self.rollup_boost.run(),
             "check neighbours": self.neighbours.run(),
+            "check start block": self._start_check.run(),
             "public stream": self.stream_server.run(),
         }.items():
             self.control.tasks.spawn(loop, name)
@@ -465,7 +468,8 @@ class Conductor:
         group = describe_group(self.control.core, self.control.unhealthy_for_s, self.op_node_repair.failure, builder)
         configured = {*self.settings.raft_peers, *self.settings.raft_joining_peers}
         voters = describe_voters({each.id for each in self.raft.members() if each.voter}, configured, self.clock)
-        return [*self.neighbours.problems, *self._refused_callers.problems(), *voters, *group]
+        configuration = [*self._start_check.problems, *self.neighbours.problems]
+        return [*configuration, *self._refused_callers.problems(), *voters, *group]
 
     def check(self) -> None:
         """Assert the invariants that hold between events."""

@@ -96,6 +96,9 @@ class BuilderWatch:
     async def _common_ancestor(self, below: int) -> int:
         """Return the number of a committed block on the builder's chain. One that is too old to compare counts."""
         number, step = min(below - 1, to_int(await self._client.call("eth_blockNumber"))), 1
+        oldest = self._state.head_number + 1 - len(self._state.recent_hashes)
         while number > 0 and self._state.hash_at(number) not in (None, await block_hash_at(self._client, number)):
-            number, step = max(0, number - step), 2 * step
+            # The oldest known block is never skipped, because the chain may begin there.
+            number = max(oldest if number > oldest else 0, number - step)
+            step *= 2
         return number

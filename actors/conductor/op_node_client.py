@@ -9,12 +9,13 @@ from enum import Enum, auto
 from typing import Any
 
 from flashblocks.actors.component.switches import CONDUCTOR_USER_AGENT
-from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcOtherChain, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import BatchResponse, call_batch
 from flashblocks.conductor.events import OpNodeStatus
 from flashblocks.conductor.operations import is_stopped
 from flashblocks.conductor.successors import format_fork_schedule
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.chain_identity import UNKNOWN_CHAIN
 from flashblocks.wire.engine import Envelope, ExecutionPayload
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
@@ -62,6 +63,8 @@ class OpNodeClient:
         self.is_upstream = False
         self.is_resetting = False
         """Whether the last status had no head. Upstream's op-node reports none at startup and during a reset."""
+        self.other_chain = UNKNOWN_CHAIN
+        """The op-node's chain, if it refused the last status query because that is not the conductor's."""
         self._is_identified = False
         self._queued_number: int | None = None
         self._unfinalized_number = 1
@@ -91,8 +94,10 @@ class OpNodeClient:
             status = _parse_status(responses, clock_offset_s, self._cached_fork_schedule, self.is_upstream)
         except (RpcRejected, RpcNoResponse, WireError) as error:
             self.forget()
+            self.other_chain = error.chain if isinstance(error, RpcOtherChain) else UNKNOWN_CHAIN
             self._log.debug("op-node status query failed", error=str(error))
             return None
+        self.other_chain = UNKNOWN_CHAIN
         if status.peers is None:  # op-node logs every call of an unknown method
             self._methods = STATUS_METHODS[:-1]
         if status.head_number == self._queued_number:
@@ -111,6 +116,15 @@ class OpNodeClient:
         if rollup != self._rollup_config:
             self._rollup_config, self._fork_schedule = rollup, format_fork_schedule(rollup)
         return self._fork_schedule
+
+    @property
+    def genesis(self) -> tuple[int, bytes] | None:
+        """The number and the hash of the genesis block according to the op-node's latest status, if that has them."""
+        try:
+            block = self._rollup_config["genesis"]["l2"]
+            return int(block["number"]), to_bytes(block["hash"], 32)
+        except (TypeError, KeyError, ValueError):
+            return None
 
     def payload_version(self, timestamp: int) -> int:
         """Return the engine_getPayload version for a block, according to the op-node's latest status."""

@@ -165,7 +165,7 @@ class OpNodeRepair:
         block = await read_block(number)
         if block is None or block.payload.block_hash != block_hash:
             raise WireError(f"block {number} cannot be read; add debug to the client's --http.api")
-        if block.payload.parent_hash == ZERO_HASH:  # the genesis block has no sibling
+        if not block.payload.transactions:  # only the genesis block lacks L1 attributes, and it has no sibling
             await self._switch_to(await self._first_new_block(number + 1, read_block))
             return
         attributes = sibling_attributes(block)

@@ -16,6 +16,7 @@ from flashblocks.conductor.edge import EdgeCut, EdgePort
 from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.sealing_strategies import UpstreamStrategy
 from flashblocks.conductor.transfers import Stay, StayReason
+from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.jsonrpc import RpcError
 
@@ -99,14 +100,19 @@ def _describe_lag(core: ConductorCore, repair_failure: str) -> str:
     number, block_hash = core.op_node_head or (core.observed.head_number, b"")
     if core.observed.op_node_resetting:
         cause = "it is in a reset"
-    elif core.derived_head is not None and core.derived_head[0] and not state.is_canonical(*core.derived_head):
+    elif core.derived_head is not None and _is_uncommitted(state, *core.derived_head):
         cause = "it has derived other blocks from L1; start all conductors with --reorg-recovery-enabled to adopt them"
-    elif number > state.head_number or state.hash_at(number) not in (None, block_hash):
+    elif _is_uncommitted(state, number, block_hash):
         cause = "that block is not on the committed chain"
     else:
         cause = "it is catching up"
     text = f"op-node is at block {number}, and the committed head is {state.head_number}: {cause}"
     return f"{text}; {repair_failure}" if repair_failure else text
+
+
+def _is_uncommitted(state: ReplicatedState, number: int, block_hash: bytes) -> bool:
+    """Return whether a block is known not to be on the committed chain. A resetting op-node reports block 0."""
+    return number > state.head_number or (number > 0 and state.hash_at(number) not in (None, block_hash))
 
 
 class RefusedCallers:

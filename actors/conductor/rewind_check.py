@@ -186,8 +186,12 @@ class RewindCheck:
             return  # a sibling can be built
         if not await self._has_method("debug_getRawBlock", quantity(number)):
             raise RpcError(SERVER_ERROR, "its execution client cannot go back that far; add debug to --http.api")
-        if number == 0 and not await self._has_method("eth_getBalance", PROBED_ACCOUNT, "latest"):
+        if await self._is_genesis(number) and not await self._has_method("eth_getBalance", PROBED_ACCOUNT, "latest"):
             raise RpcError(SERVER_ERROR, "its execution client, op-reth, cannot go back to the genesis block")
+
+    async def _is_genesis(self, number: int) -> bool:
+        """Return whether this is the chain's first block. Any other start block has the L1 attributes transaction."""
+        return number == self._genesis_number and not (await self._block(quantity(number))).get("transactions")
 
     async def _has_method(self, method: str, *params: Any) -> bool:
         try:

@@ -105,13 +105,12 @@ class _EnginePort:
         chain = self._client.live.chain
         head = chain.head
         now = asyncio.get_running_loop().time
-        ancestors = [chain.canonical_hash(number) for number in range(head.number)]
+        ancestors = [chain.canonical_hash(number) for number in range(chain.genesis_number, head.number)]
         if wanted not in ancestors and self._on_disk_until.get(wanted, 0.0) <= now():
             response = await self._move_head(wanted, attributes)
             if self._is_reth and chain.canonical_hash(head.number) != head.hash:
-                removed = (
-                    each for number, each in enumerate([*ancestors, head.hash]) if each != chain.canonical_hash(number)
-                )
+                former = enumerate([*ancestors, head.hash], chain.genesis_number)
+                removed = (each for number, each in former if each != chain.canonical_hash(number))
                 self._on_disk_until = dict.fromkeys(filter(None, removed), now() + REMOVAL_S)
             return response
         if attributes is None:

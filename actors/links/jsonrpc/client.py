@@ -42,6 +42,14 @@ class RpcResponseTooLarge(RpcNoResponse):
     """The response exceeded `RESPONSE_SIZE_BYTES_MAX` and was discarded."""
 
 
+class RpcOtherChain(RpcNoResponse):
+    """The server refused the call, because it belongs to `chain`."""
+
+    def __init__(self, message: str, chain: ChainIdentity = UNKNOWN_CHAIN) -> None:
+        super().__init__(message)
+        self.chain = chain
+
+
 class RpcClient:
     """JSON-RPC client for one server over keep-alive HTTP. With a JWT secret, each request carries a fresh token.
 
@@ -127,7 +135,8 @@ class RpcClient:
         headers = {**headers, **self._chain_headers, **bearer_header(self._secret, time.time())}
         status, raw = await self._request(method, url, body, timeout_s, headers)
         if status == HTTPStatus.MISDIRECTED_REQUEST and self._chain_headers:
-            raise RpcNoResponse(self._other_chain.report(ChainIdentity.decode(raw[:200].decode(errors="replace"))))
+            other = ChainIdentity.decode(raw[:200].decode(errors="replace"))
+            raise RpcOtherChain(self._other_chain.report(other), other)
         return status, raw
 
     async def _request(

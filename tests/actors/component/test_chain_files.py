@@ -3,7 +3,12 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.component.chain_files import read_chain_id, read_genesis_hash, read_jwt_secret
+from flashblocks.actors.component.chain_files import (
+    read_chain_id,
+    read_genesis_hash,
+    read_genesis_number,
+    read_jwt_secret,
+)
 from flashblocks.wire.keys import keys_of
 
 HASH = "0x" + "ab" * 32
@@ -23,6 +28,24 @@ def test_reads_hash_and_chain_id_from_rollup_json(tmp_path: Path) -> None:
     rollup.write_text(json.dumps({"genesis": {"l2": {"hash": HASH, "number": 0}}, "l2_chain_id": 901}))
     assert read_genesis_hash("", str(rollup)) == b"\xab" * 32
     assert read_chain_id(str(rollup)) == 901
+
+
+@pytest.mark.parametrize(
+    ("chain", "file", "number"),
+    [
+        (None, {"genesis": {"l2": {"number": 42}}}, 42),
+        (None, {"Genesis": {"L2": {"Number": 42}}}, 42),
+        (None, {"number": "0x2a"}, 42),
+        ({"genesis_hash": HASH}, {"number": "0x2a"}, 42),
+        ({"genesis_number": 42}, {}, 42),
+        (None, {"genesis": []}, 0),
+    ],
+)
+def test_reads_genesis_number_from_any_file(tmp_path: Path, chain: dict | None, file: dict, number: int) -> None:
+    if chain is not None:
+        (tmp_path / "chain.json").write_text(json.dumps(chain))
+    (tmp_path / "file.json").write_text(json.dumps(file))
+    assert read_genesis_number(str(tmp_path / "file.json")) == number
 
 
 @pytest.mark.parametrize("content", [None, "{", "{}", '{"genesis_hash": "0x12"}'])
