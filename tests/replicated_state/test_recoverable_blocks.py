@@ -52,7 +52,7 @@ def history(rewind_target):
 
 @pytest.mark.parametrize(
     ("size", "blocks_min"),
-    [(66_000, RECOVERABLE_BLOCKS), (1_900_000, RETH_UNSTORED_BLOCKS_MAX), (3_900_000, RETH_PERSISTENCE_THRESHOLD + 1)],
+    [(66_000, RECOVERABLE_BLOCKS), (2_500_000, RETH_UNSTORED_BLOCKS_MAX), (5 << 20, RETH_PERSISTENCE_THRESHOLD + 1)],
 )
 def test_large_blocks_are_retained_within_the_limits(size, blocks_min):
     machine = StateMachine(0, hash_of(0))
