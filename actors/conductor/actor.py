@@ -38,6 +38,7 @@ from flashblocks.actors.conductor.problems import (
     RefusedCallers,
     describe_cut,
     describe_group,
+    describe_reset,
     describe_voters,
     explain_stay,
 )
@@ -469,7 +470,8 @@ class Conductor:
         configured = {*self.settings.raft_peers, *self.settings.raft_joining_peers}
         voters = describe_voters({each.id for each in self.raft.members() if each.voter}, configured, self.clock)
         configuration = [*self._start_check.problems, *self.neighbours.problems]
-        return [*configuration, *self._refused_callers.problems(), *voters, *group]
+        reset = describe_reset(self.op_node.reset_awaited_s)
+        return [*configuration, *self._refused_callers.problems(), *voters, *reset, *group]
 
     def check(self) -> None:
         """Assert the invariants that hold between events."""

@@ -66,6 +66,8 @@ class OpNodeClient:
         self.other_chain = UNKNOWN_CHAIN
         """The op-node's chain, if it refused the last status query because that is not the conductor's."""
         self._is_identified = False
+        self._head_to_leave: bytes | None = None
+        self._reset_requested_at = 0.0
         self._queued_number: int | None = None
         self._unfinalized_number = 1
         self._on_imported = on_imported
@@ -104,6 +106,8 @@ class OpNodeClient:
             self._queued_number = None
             self._on_imported(status.head_number)
         self._unfinalized_number = max(status.head_number, status.finalized_number + 1)
+        if status.head_hash != self._head_to_leave:
+            self._head_to_leave = None
         self.is_resetting = not any(status.head_hash)
         return None if self.is_resetting else status
 
@@ -197,13 +201,21 @@ class OpNodeClient:
             self._on_imported(envelope.payload.block_number)
         return True
 
-    async def reset(self) -> bool:
-        """Reset the derivation pipeline so that the op-node rereads its engine's head; return True on success."""
+    @property
+    def reset_awaited_s(self) -> float:
+        """How long upstream's op-node has stayed on a head that a reset must take from it."""
+        return 0.0 if self._head_to_leave is None else asyncio.get_running_loop().time() - self._reset_requested_at
+
+    async def reset(self, head_to_leave: bytes | None = None) -> bool:
+        """Reset the derivation pipeline so that the op-node rereads its engine's head; return whether it accepted."""
         try:
             await self.client.call("admin_resetDerivationPipeline")
         except (RpcRejected, RpcNoResponse) as error:
             self._log.warning("failed to reset op-node", error=str(error))
             return False
+        if self.is_upstream and head_to_leave != self._head_to_leave:
+            self._head_to_leave = head_to_leave
+            self._reset_requested_at = asyncio.get_running_loop().time()
         return True
 
     async def rewind(self, number: int, block_hash: bytes) -> RewindOutcome:

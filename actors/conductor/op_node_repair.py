@@ -66,7 +66,7 @@ class OpNodeRepair:
         self.failure = ""
         status = await self._op_node.status()
         head = None if status is None else status.head_number
-        if status is not None and await self._needs_reset(status) and await self._op_node.reset():
+        if status is not None and await self._needs_reset(status) and await self._op_node.reset(status.head_hash):
             self._reset_from_hash = status.head_hash
             head = await self._head_number()
         self._log.warning("op-node stalled; backfilling blocks", block=head, below=below_number)
@@ -77,9 +77,14 @@ class OpNodeRepair:
             last = min(below_number - 1, head + BACKFILL_BATCH_BLOCKS)
             for number in range(head + 1, last + 1):
                 envelope = await self._blocks.fetch(number)
-                if envelope is None or not await self._op_node.push_block(envelope):
-                    why = "no client in --peer-execution-urls has" if envelope is None else "it refuses"
-                    self.failure = f"{why} block {number}"
+                if envelope is None:
+                    self.failure = (
+                        f"no client in --peer-execution-urls has block {number}; add one that has it, or rewind the "
+                        f"chain to block {number - 1} if every node has lost it"
+                    )
+                    return
+                if not await self._op_node.push_block(envelope):
+                    self.failure = f"it refuses block {number}"
                     return
             head = await self._wait_for_import(last)
 
@@ -141,9 +146,10 @@ class OpNodeRepair:
             was_sequencing = bool(await self._op_node.active()) and await self._op_node.stop()
             if not await self._wait_for_execution_rewind(block_hash):
                 return RewindOutcome.TIMED_OUT
-        if not await self._op_node.reset():
+        is_discarded = status.head_number >= number and status.head_hash != block_hash
+        if not await self._op_node.reset(status.head_hash if is_discarded else None):
             return RewindOutcome.REJECTED
-        if not await self._wait_for_reset(status, number, block_hash, read_block):
+        if is_discarded and not await self._wait_for_reset(status, number, block_hash, read_block):
             return RewindOutcome.TIMED_OUT
         self.failure = ""
         if was_sequencing:
@@ -211,7 +217,7 @@ class OpNodeRepair:
     ) -> bool:
         """Return whether the op-node leaves the discarded blocks. It begins its reset at the next L1 block."""
         waited_s = 0.0
-        while before.head_number >= number and before.head_hash != block_hash:
+        while True:
             await asyncio.sleep(POLL_S)
             status = await self._op_node.status()
             if self._op_node.is_resetting:
@@ -224,7 +230,6 @@ class OpNodeRepair:
             with contextlib.suppress(*CALL_ERRORS):  # a forkchoice update of the op-node may have undone the rewind
                 if not await self._is_head(block_hash):
                     await self._lower_execution_head(number, block_hash, read_block)
-        return True
 
     async def _execution_head_number(self) -> int:
         return to_int(await self._execution.call("eth_blockNumber"))

@@ -18,10 +18,13 @@ from flashblocks.conductor.sealing_strategies import UpstreamStrategy
 from flashblocks.conductor.transfers import Stay, StayReason
 from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import RpcError
 
 LASTING_S: Final = 10.0
 """How long a group is unhealthy before that is a problem. It usually catches up sooner."""
+RESET_S: Final = 5.0
+"""How long a reset is awaited before that is a problem. No call shows whether op-node will ever carry it out."""
 REFUSAL_S: Final = 300.0
 """How long a refused caller is listed. op-batcher repeats a failed call every ten seconds."""
 REFUSED_CALLERS_MAX: Final = 8
@@ -29,7 +32,7 @@ USUAL_CALLERS: Final = {"conductor_commitUnsafePayload": "op-node"} | dict.fromk
 
 
 def describe_group(core: ConductorCore, unhealthy_s: float, repair_failure: str, builder: str | None) -> Iterator[str]:
-    """Yield a sentence for each reason why the group stays behind, or does not use its builder.
+    """Yield a sentence for each reason why the group stands still, stays behind, or does not use its builder.
 
     Args:
         unhealthy_s: How long the group has had its current health.
@@ -44,6 +47,12 @@ def describe_group(core: ConductorCore, unhealthy_s: float, repair_failure: str,
     strategy = core.sealer.strategy
     if not isinstance(strategy, UpstreamStrategy):
         return
+    head = core.op_node_head
+    if core.control.paused and not core.control.active and head is not None and head == core.sealer.abandoned_head:
+        yield (
+            f"op-node was stopped inside block {head[0]}, and the conductor has sealed that block; to go on, resume "
+            f"the conductors, repeat force-active-sequencer, or call admin_startSequencer with {data(head[1])}"
+        )
     if reason is UnhealthyReason.ROLLUP_BOOST_PARTIAL and builder is None:
         yield (
             "rollup-boost reports that the builder is down or behind; set the conductor's --builder-url, because "
@@ -54,6 +63,15 @@ def describe_group(core: ConductorCore, unhealthy_s: float, repair_failure: str,
         if strategy.execution_mode in ("", "enabled"):
             cause = "it prefers the fallback EL's blocks, as it does in dry_run or with --block-selection-policy"
         yield f"only sealed blocks are published from rollup-boost, because {cause}"
+
+
+def describe_reset(awaited_s: float) -> Iterator[str]:
+    """Yield a sentence if op-node has accepted a reset, and has not carried it out."""
+    if awaited_s >= RESET_S:
+        yield (
+            "op-node has not carried out its reset, which normally begins at the next L1 block; if it has "
+            "--l2.follow.source, it ignores resets, so restart op-node"
+        )
 
 
 def explain_stay(core: ConductorCore) -> str | None:

@@ -41,6 +41,8 @@ class UpstreamPrograms(msgspec.Struct, frozen=True, kw_only=True):
     builder: Literal["built-in", "op-rbuilder"] = "built-in"
     client_apis: tuple[str, ...] = ("eth", "debug", "miner")
     has_admin_api: bool = True
+    follows_source: bool = False
+    """Whether op-node has `--l2.follow.source`, so that it never steps its derivation pipeline."""
     reset_s: float = 0.05
     """How long an op-node's reset takes. A real one's grows with the chain, up to a sequencing window."""
 

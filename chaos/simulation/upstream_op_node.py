@@ -116,6 +116,7 @@ class UpstreamOpNode:
         self._reach_fault_point = platform.fault_point
         self._config = config
         self._l1 = l1
+        self._follows_source = programs.follows_source
         self._reset_s = programs.reset_s
         self._engine = EngineClient(platform.rpc_client(addresses.engine_url))
         url = addresses.conductor_url
@@ -186,8 +187,9 @@ class UpstreamOpNode:
 
     async def _request_reset(self) -> None:
         self.resets_requested += 1
-        self._must_reset = True  # carried out at the next L1 block
-        self._unfinished_reset()
+        if not self._follows_source:
+            self._must_reset = True  # carried out at the next L1 block
+            self._unfinished_reset()
 
     def _unfinished_reset(self) -> Reset:
         if not self.resets or self.resets[-1].ended_at < math.inf:
@@ -263,7 +265,8 @@ class UpstreamOpNode:
         has_moved = previous != self._l1_head
         if has_moved or self._now() >= self._gap_check_at:
             self._on_event()
-        if self.head is None or (has_moved and (self._must_reset or not self._is_canonical(previous.id))):
+        steps_pipeline = has_moved and not self._follows_source
+        if self.head is None or (steps_pipeline and (self._must_reset or not self._is_canonical(previous.id))):
             await self._reset()
 
     async def _reset(self) -> None:

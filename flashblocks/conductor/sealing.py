@@ -126,6 +126,8 @@ class Sealer:
         self.strategy: SealingStrategy = BuiltInStrategy(router)
         self.finalized_number = 0
         """The finalized block number to record in seals."""
+        self.abandoned_head: tuple[int, bytes] | None = None
+        """The newest block that was sealed because an operator had stopped the sequencer inside it."""
         self._context = context
         self._upstream_health = upstream_health
         self._router = router
@@ -387,6 +389,8 @@ class Sealer:
         self._jobs.popleft()
         self._engine_call.abandon()
         if job.is_abandoned:
+            if job.payload is not None:
+                self.abandoned_head = job.payload.number, job.payload.block_hash
             self._abandoned_retry_at = self._context.now + (0.0 if error is None else self._block_time_s)
             self._sync.expedite()
             return

@@ -5,6 +5,7 @@ from dataclasses import replace
 from functools import partial
 
 import structlog
+from msgspec import structs
 
 from flashblocks.actors.builder import actor as builder
 from flashblocks.actors.conductor import actor as conductor
@@ -119,4 +120,5 @@ class DoubleStack(Stack):
         engine = self.url(client, "engine") if owner == VERIFIER else self.url(f"{owner}/rollup-boost")
         conductor_url = None if owner == VERIFIER else self.url(f"{owner}/conductor")
         addresses = OpNodeAddresses(PORTS["rpc"], engine, conductor_url, *peers)
-        return UpstreamOpNode(self.options, addresses, self.config, self._l1, platform)
+        options = structs.replace(self.options, follows_source=self.options.follows_source and owner != VERIFIER)
+        return UpstreamOpNode(options, addresses, self.config, self._l1, platform)

@@ -276,6 +276,8 @@ class RealStack(Stack):
         command = self._known("op-node", "op-node", name, values)
         if self.options.client == "op-reth":
             command.append("--l2.enginekind=reth")
+        if self.options.follows_source and owner != VERIFIER:
+            command.append(f"--l2.follow.source={self.url(f'{VERIFIER}/op-node')}")
         if not self.options.has_admin_api:
             command.remove("--rpc.enable-admin")
         sequencer_flags = ("--sequencer.", "--conductor.", "--p2p.sequencer.")

@@ -61,7 +61,7 @@ class Options(UpstreamPrograms, frozen=True):
     has_own_rollup_boost: bool = False
     has_state_roots: bool = True
     blocks_in_memory: int = 0
-    """How many of its newest blocks op-reth always loses when it is killed. With its defaults, it loses up to two."""
+    """How many of its newest blocks op-reth always loses when it is killed. The doubles lose every block."""
     has_batcher: bool = False
     """Whether op-batcher runs, L1 has deposits, and op-rbuilder adds a transaction of its own. Not for the doubles."""
 

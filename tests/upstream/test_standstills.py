@@ -1,0 +1,115 @@
+"""The chain recovers from what stops upstream's programs, or `problems` names a cure that works."""
+
+import asyncio
+import re
+
+import pytest
+
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.replicated_state import state_machine
+from flashblocks.wire.hexadecimal import quantity
+from tests.upstream.operations import wait_for_blocks
+from tests.upstream.runner import DOUBLES, on_stacks
+from tests.upstream.stack import VERIFIER
+
+pytestmark = pytest.mark.extended
+
+
+async def wait_for_problem(stack, group, pattern, seconds=10):
+    async def find():
+        return re.search(pattern, "\n".join((await stack.status(group))["problems"]))
+
+    return await stack.until(find, f"{group} reports {pattern!r}", seconds)
+
+
+async def assert_recovers(stack):
+    await stack.wait_until_steady()
+    await stack.assert_nothing_lost()
+    assert not [each for group in stack.groups for each in (await stack.status(group))["problems"]]
+
+
+async def restart(stack, *names):
+    for name in names:
+        await stack.kill(name)
+    for name in names:
+        await stack.start(name)
+
+
+async def lose_power_beyond_the_common_blocks(stack, monkeypatch):
+    monkeypatch.setattr(state_machine, "RECENT_BLOCKS", 2)
+    monkeypatch.setattr(state_machine, "OLDER_BYTES_MAX", 0)
+    await stack.wait_for_head(await stack.start_conductors(), 5)
+    group = [f"a/{each}" for each in ("client", "builder", "rollup-boost", "op-node", "conductor")]
+    await restart(stack, f"{VERIFIER}/client", f"{VERIFIER}/op-node", *group)
+
+
+@on_stacks(DOUBLES, client="op-reth", groups="a")
+async def test_blocks_that_every_client_lost_are_recovered(stack, monkeypatch):
+    await lose_power_beyond_the_common_blocks(stack, monkeypatch)
+    await assert_recovers(stack)
+    assert not stack.rewinds
+
+
+@on_stacks(DOUBLES, client="op-geth", groups="a")
+async def test_blocks_that_exist_nowhere_can_be_discarded(stack, monkeypatch):
+    monkeypatch.setattr(state_machine, "RECOVERABLE_BLOCKS", 3)
+    await lose_power_beyond_the_common_blocks(stack, monkeypatch)
+    advice = await wait_for_problem(stack, "a", r"rewind the chain to block (\d+)", 20)
+    await stack.call("a/conductor", "conductor_rewind", quantity(int(advice[1])), None, "test")
+    await assert_recovers(stack)
+
+
+@on_stacks(DOUBLES, client="op-reth", groups="ab", follows_source=True)
+async def test_op_node_that_ignores_the_reset_of_a_rewind_is_named_until_it_restarts(stack):
+    leader = await stack.start_conductors()
+    await stack.wait_for_head(leader, 3)
+    await stack.call(f"{leader}/conductor", "conductor_rewind", "0x1", None, "test")
+    for group in stack.groups:
+        await wait_for_problem(stack, group, "--l2.follow.source.*restart op-node")
+    for _ in range(20):  # the conductor repeats the reset meanwhile
+        await asyncio.sleep(1)
+        await wait_for_problem(stack, leader, "restart op-node", 0.01)
+    await restart(stack, f"{VERIFIER}/client", *(f"{each}/op-node" for each in (*stack.groups, VERIFIER)))
+    await assert_recovers(stack)
+
+
+@on_stacks(DOUBLES, client="op-reth", groups="ab", follows_source=True)
+async def test_follower_that_ignores_the_reset_after_its_client_lost_blocks_is_named(stack):
+    (follower,) = set(stack.groups) - {await stack.start_conductors()}
+    await restart(stack, f"{follower}/client")
+    await wait_for_problem(stack, follower, "restart op-node", 15)
+    await restart(stack, f"{follower}/op-node")
+    await assert_recovers(stack)
+
+
+@on_stacks(DOUBLES, client="op-reth", groups="ab", follows_source=True)
+async def test_follower_that_ignores_the_reset_after_an_l1_reorg_is_named(stack):
+    (follower,) = set(stack.groups) - {await stack.start_conductors()}
+    await wait_for_blocks(stack, 9)
+    await stack.reorganise_l1(7)
+    await wait_for_problem(stack, follower, "restart op-node", 20)
+    await restart(stack, f"{follower}/op-node")
+    await assert_recovers(stack)
+
+
+@pytest.mark.parametrize("is_overridden", [False, True])
+@on_stacks(DOUBLES, client="op-reth", groups="ab")
+async def test_force_active_sequencer_works_when_it_is_repeated(stack, is_overridden):
+    """op-conductor-ops stops the sequencer, waits a second, and starts one on the hash that the stop returned."""
+    target = leader = await stack.start_conductors()
+    for group in stack.groups:
+        await stack.call(f"{group}/conductor", "conductor_pause")
+    if is_overridden:
+        (target,) = set(stack.groups) - {leader}
+        await stack.call(f"{target}/conductor", "conductor_overrideLeader", True)
+        await stack.call(f"{target}/op-node", "admin_overrideLeader")
+    await stack.wait_for_open_block(leader)
+    stopped_at = await stack.call(f"{leader}/op-node", "admin_stopSequencer")
+    await asyncio.sleep(1)
+    with pytest.raises(RpcRejected, match="block hash does not match"):
+        await stack.call(f"{target}/op-node", "admin_startSequencer", stopped_at)
+    advice = await wait_for_problem(stack, leader, r"repeat force-active-sequencer.*(0x\w+)", 1)
+    await stack.call(f"{target}/op-node", "admin_startSequencer", advice[1])
+    await stack.assert_nothing_lost()
+    await asyncio.sleep(1)  # until the conductor has polled its op-node
+    assert not (await stack.status(leader))["problems"]
