@@ -241,6 +241,8 @@ class ClientCalls:
         try:
             block = await self._clients[target].rpc.call("eth_getBlockByNumber", "latest", False)
             number = to_int(block["number"], "number")
+            if block.get("transactions") == []:  # only the genesis block lacks L1 attributes
+                number = 0
             return HeadPolledEvent(target, to_int(block["timestamp"], "timestamp"), number=number)
         except (RpcRejected, RpcNoResponse, WireError, TypeError, KeyError) as error:
             return HeadPolledEvent(target, failure=f"eth_getBlockByNumber: {error}")

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from flashblocks.actors.cluster.client import EXECUTION_CLIENTS
 from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.component.chain_files import read_genesis_number
 from flashblocks.actors.execution.store.fault_points import marker_path
 from flashblocks.actors.execution.sync.state_sync import DURING_STATE_SYNC
 from flashblocks.actors.execution.sync.sync_server import WHILE_SERVING_STATE
@@ -77,13 +78,14 @@ class ForcedStateSync(FileDamage):
 
 async def wait_until_pruned(target: DrillTarget, timeout_s: float) -> None:
     """Wait until no execution client has the block after genesis. Raises DrillError after `timeout_s`."""
+    first = read_genesis_number(target.endpoints().genesis) + 1
 
     async def has_pruned(url: str) -> bool:
         try:
             block = await target.client(url).call("eth_getBlockByNumber", "earliest", False)
         except (RpcRejected, RpcNoResponse):
             return False
-        return block is not None and int(block["number"], 16) > 1
+        return block is not None and int(block["number"], 16) > first
 
     urls = [group.actors[actor].rpc for group in target.groups() for actor in EXECUTION_CLIENTS]
     deadline = time.monotonic() + timeout_s

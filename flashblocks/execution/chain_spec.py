@@ -65,6 +65,7 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
     """A chain's id and fork schedule, in Unix seconds; None means never. Karst implies Osaka plus OP's own limits."""
 
     chain_id: int
+    genesis_number: int = 0
     ecotone_time: int | None = 0
     fjord_time: int | None = 0
     granite_time: int | None = 0
@@ -165,6 +166,7 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
         optimism = config.get("optimism") or {}
         return ChainSpec(
             chain_id=config["chainId"],
+            genesis_number=_parse_int(genesis.get("number") or 0),
             holocene_time=holocene,
             isthmus_time=config.get("isthmusTime"),
             jovian_time=jovian,

@@ -75,6 +75,7 @@ class HeadPolledEvent(BaseEvent, frozen=True):
     timestamp_s: float = 0
     failure: str = ""
     number: int = 1
+    """The head's number, or 0 for the genesis block even if the chain begins later."""
 
 
 class FlashblockReceivedEvent(BaseEvent, frozen=True):

@@ -175,7 +175,9 @@ class RpcReads:
         """eth_capabilities: return the oldest block for each kind of data."""
         head, kept = await self._view.latest(), self._view.states_kept
         chain = self._view.chain
-        oldest = 0 if chain.earliest_number == chain.genesis_number else chain.earliest_number
+        oldest = chain.earliest_number
+        if oldest == chain.genesis_number and (state := chain.head.state) is not None and state.is_forked:
+            oldest = 0  # the live chain has the older blocks
         blocks: dict[str, Any] = {"disabled": False, "oldestBlock": quantity(oldest)}
         if (oldest_state := chain.oldest_state_number()) > chain.genesis_number:
             oldest = oldest_state  # after a state sync or a rewind, it is above the oldest block
@@ -218,7 +220,9 @@ class RpcReads:
         """eth_feeHistory. If the last block is the open one, its gas usage so far is reported."""
         wanted = count if isinstance(count, int) and not isinstance(count, bool) else to_int(count)
         values = read_percentiles(percentiles)
-        found = await self._view.find_state_block(parse_block_id(newest))
+        name = parse_block_id(newest)
+        self._view.check_not_before_genesis(name)
+        found = await self._view.find_state_block(name)
         if found is None:
             raise RpcError(SERVER_ERROR, f"request beyond head block: requested {newest}, head {self._head_number()}")
         if wanted == 0:
@@ -412,6 +416,7 @@ class RpcReads:
             if found is None:
                 raise RpcError(SERVER_ERROR, "unknown block")
             return await self._format_block(found, lambda: logs_json(found, wanted))
+        self._view.check_not_before_genesis(wanted.from_block)
         first, last = await self._view.find_block(wanted.from_block), await self._view.find_block(wanted.to_block)
         start = _height(first, wanted.from_block, self._head_number())
         end = _height(last, wanted.to_block, self._head_number())

@@ -48,6 +48,12 @@ class ChainView:
         if max(first, self.chain.genesis_number + 1) <= min(last, self.chain.earliest_number - 1):
             raise self._pruned_error()
 
+    def check_not_before_genesis(self, name: BlockId) -> None:
+        """Raise RpcError if a range names a block below the genesis block, which op-reth also treats as pruned."""
+        if name.number is not None and name.number < self.chain.genesis_number:
+            text = f"pruned history unavailable: this chain begins at block {self.chain.genesis_number}"
+            raise RpcError(PRUNED_HISTORY, text)
+
     def _pruned_error(self) -> RpcError:
         text = (
             f"pruned history unavailable: this node's oldest block is {self.chain.earliest_number}, "

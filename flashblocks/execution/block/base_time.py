@@ -107,8 +107,9 @@ class ExpectedBlockTime(msgspec.Struct, frozen=True):
         if not spec.is_denim(parent.timestamp):
             return ExpectedBlockTime(parent.number + 1, timestamp * 1000, may_be_later=False)
         time_ms = parent.timestamp * 1000 + read_millis_part(state) + BLOCK_TIME_MS
-        # The genesis timestamp may be years old, so block 1 may carry the time at which the chain was started.
-        return ExpectedBlockTime(parent.number + 1, time_ms, may_be_later=spec.skips_lost_time or not parent.number)
+        # The genesis timestamp may be years old, so the next block may carry the time at which the chain was started.
+        is_first = parent.number == spec.genesis_number
+        return ExpectedBlockTime(parent.number + 1, time_ms, may_be_later=spec.skips_lost_time or is_first)
 
     def find_error(self, timestamp: int, transactions: Sequence[bytes]) -> str | None:
         """Return why the block's second transaction is not the expected BaseTime deposit, or None if it is."""

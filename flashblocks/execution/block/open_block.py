@@ -170,7 +170,8 @@ class OpenBlock:
         working = BlockState(state, Environment.from_header(spec, header, block_hashes))
         run_system_calls(working, header.parent_hash, header.parent_beacon_root)
         expected_time = ExpectedBlockTime.for_child(spec, parent, state, header.timestamp)
-        if expected_time is not None and (not parent.number or not spec.is_denim(parent.timestamp)):
+        is_first = parent.number == spec.genesis_number and not state.is_forked  # a fork begins with the contract
+        if expected_time is not None and (is_first or not spec.is_denim(parent.timestamp)):
             install_implementation(working)
         only_deposits = spec.is_deposits_only(parent.timestamp, header.timestamp)
         block = OpenBlock(spec, header, working, only_deposits=only_deposits, expected_time=expected_time)
