@@ -416,14 +416,17 @@ class RpcReads:
             if found is None:
                 raise RpcError(SERVER_ERROR, "unknown block")
             return await self._format_block(found, lambda: logs_json(found, wanted))
-        self._view.check_not_before_genesis(wanted.from_block)
         first, last = await self._view.find_block(wanted.from_block), await self._view.find_block(wanted.to_block)
-        start = _height(first, wanted.from_block, self._head_number())
-        end = _height(last, wanted.to_block, self._head_number())
+        heights = range(self._view.chain.genesis_number, self._head_number() + 1)
+        start = _height(first, wanted.from_block, heights)
+        end = _height(last, wanted.to_block, heights)
         if start > end and wanted.from_block.number is not None and wanted.to_block.number is None:
             return []
         if start > end:
             raise RpcError(INVALID_PARAMS, "invalid block range params")
+        start = max(start, heights.start)  # indexers begin at block 0
+        if start > end:
+            return []
         if last is None:
             text = f"block range extends beyond current head block: requested {end}, head {self._head_number()}"
             raise RpcError(INVALID_PARAMS, text)
@@ -469,10 +472,10 @@ def _raw_transaction_at(found: RpcBlock | None, position: int) -> str | None:
     return None if found is None or position >= found.transaction_count else data(found.transactions[position].raw)
 
 
-def _height(found: RpcBlock | None, name: BlockId, head: int) -> int:
-    """Return the number of a found or future block. Raises RpcError for any other missing block."""
+def _height(found: RpcBlock | None, name: BlockId, heights: range) -> int:
+    """Return the number of a found block, or of one outside the chain's `heights`. Raises RpcError for any other."""
     if found is not None:
         return found.number
-    if name.number is not None and name.number > head:
+    if name.number is not None and name.number not in heights:
         return name.number
     raise RpcError(SERVER_ERROR, "unknown block")

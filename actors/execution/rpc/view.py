@@ -49,7 +49,7 @@ class ChainView:
             raise self._pruned_error()
 
     def check_not_before_genesis(self, name: BlockId) -> None:
-        """Raise RpcError if a range names a block below the genesis block, which op-reth also treats as pruned."""
+        """Raise RpcError if the block is below the genesis block, which op-reth also treats as pruned."""
         if name.number is not None and name.number < self.chain.genesis_number:
             text = f"pruned history unavailable: this chain begins at block {self.chain.genesis_number}"
             raise RpcError(PRUNED_HISTORY, text)

@@ -43,11 +43,18 @@ async def test_history_begins_at_the_genesis_block_also_after_a_restart(tmp_path
         assert [capabilities[kind]["oldestBlock"] for kind in ("blocks", "state")] == [hex(FIRST)] * 2
 
 
-@pytest.mark.parametrize("query", [("eth_getLogs", {"fromBlock": "0x0"}), ("eth_feeHistory", "0x1", hex(FIRST - 1))])
-async def test_range_below_the_genesis_block_is_refused_with_its_number(tmp_path, query):
+@pytest.mark.parametrize("is_stored", [False, True])
+async def test_log_query_may_begin_below_the_genesis_block(tmp_path, is_stored):
+    async with running_fallback_el(tmp_path, FACTORY, data_dir=str(tmp_path / "data") * is_stored) as (_, driver):
+        await driver.build_block()
+        for last in ("latest", hex(FIRST - 1)):
+            assert await driver.rpc.call("eth_getLogs", {"fromBlock": "0x0", "toBlock": last}) == []
+
+
+async def test_fee_history_below_the_genesis_block_is_refused_with_its_number(tmp_path):
     async with running_fallback_el(tmp_path, FACTORY) as (_, driver):
         with pytest.raises(RpcRejected, match=f"begins at block {FIRST}") as raised:
-            await driver.rpc.call(*query)
+            await driver.rpc.call("eth_feeHistory", "0x1", hex(FIRST - 1))
     assert raised.value.code == PRUNED_HISTORY
 
 
