@@ -70,7 +70,11 @@ class UpstreamClient:
         await self.rpc.close()
 
     async def apply(
-        self, frame: FlashblockFrame, prefix: Callable[[], Envelope | None], execution_result: bytes = b""
+        self,
+        frame: FlashblockFrame,
+        prefix: Callable[[], Envelope | None],
+        execution_result: bytes = b"",
+        deferred_bodies: tuple[bytes, ...] = (),
     ) -> ApplyResult:
         """Have the client execute a flashblock.
 
@@ -78,10 +82,13 @@ class UpstreamClient:
             frame: The flashblock to execute.
             prefix: Returns the block up to this flashblock, for a client that only accepts complete blocks.
             execution_result: The other client's result for this flashblock, if available.
+            deferred_bodies: Those of the preceding flashblocks that the client lacks. If they do not fit into the
+                request, it reports a gap.
         """
         if not self.is_external:
-            fits = len(frame.body) + len(execution_result) < FRAME_SIZE_BYTES_MAX - FRAME_OVERHEAD_BYTES_MAX
-            request = encode_frame(CommittedFrame(frame, execution_result) if execution_result and fits else frame)
+            extra_bytes = len(execution_result) + sum(map(len, deferred_bodies))
+            fits = 0 < extra_bytes < FRAME_SIZE_BYTES_MAX - FRAME_OVERHEAD_BYTES_MAX - len(frame.body)
+            request = encode_frame(CommittedFrame(frame, execution_result, deferred_bodies) if fits else frame)
             try:
                 return _decode_apply_result(await self.rpc.post_binary(APPLY_PATH, request))
             except RpcNoResponse as error:
@@ -195,7 +202,7 @@ class ClientCalls:
         client = self._clients[apply.target]
         started = time.perf_counter()
         result = await client.apply(
-            frame, lambda: self._assemble_prefix(apply.payload_id, frame), apply.execution_result
+            frame, lambda: self._assemble_prefix(apply.payload_id, frame), apply.execution_result, apply.deferred_bodies
         )
         took_s = time.perf_counter() - started
         ended = time.time()

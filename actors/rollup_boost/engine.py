@@ -170,12 +170,12 @@ class EngineProxy:
             self._metrics.observe("forward_duration", time.perf_counter() - started, **labels)
 
     def resume_builder(self, payload_id: bytes, attributes: PayloadAttributes | None) -> None:
-        """Repeat this payload's forkchoice update to the builder, in order with the other builder calls."""
+        """Send this payload's forkchoice update to the builder, in order with the other builder calls."""
         update = self._updates.get(payload_id)
         if update is not None:
             params, traceparent = update
             params = params if attributes is None else [params[0], attributes.to_json()]
-            self._log.info("builder reconnected; resuming block", payload_id=data(payload_id), traceparent=traceparent)
+            self._log.info("builder caught up; resuming block", payload_id=data(payload_id), traceparent=traceparent)
             self._spawn(self._repeat_forkchoice(params, payload_id, traceparent))
 
     def notify_applied(self) -> None:
@@ -258,7 +258,7 @@ class EngineProxy:
             self._log.info("resuming open block", payload_id=data(forward.payload_id), **_trace_headers())
             identifier = forward.payload_id
             attributes = forward.attributes.to_json()
-        if to_builder and identifier:
+        if identifier:
             self._updates[identifier] = [state, attributes], CALLER.get().traceparent
             while len(self._updates) > UPDATES_KEPT_MAX:
                 del self._updates[next(iter(self._updates))]

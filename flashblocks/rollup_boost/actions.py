@@ -31,13 +31,15 @@ class ForwardForkchoiceAction(BaseAction, frozen=True):
 class ApplyFlashblockAction(BaseAction, frozen=True):
     """Have a client execute a flashblock. The result is an `ApplyResultEvent`.
 
-    `execution_result` is the fallback EL's result, which the builder can reuse.
+    `execution_result` is the fallback EL's result, which the builder can reuse. `deferred_bodies` are those of the
+    empty flashblocks that the client must apply first.
     """
 
     target: EngineTarget
     payload_id: bytes
     frame: FlashblockFrame
     execution_result: bytes = b""
+    deferred_bodies: tuple[bytes, ...] = ()
 
 
 class BuildFallbackFlashblockAction(BaseAction, frozen=True):
@@ -64,7 +66,7 @@ class RequestResendAction(BaseAction, frozen=True):
 
 
 class ResumeBuilderAction(BaseAction, frozen=True):
-    """Repeat this block's forkchoice update to a builder that has reconnected and caught up.
+    """Send this block's forkchoice update to a builder that has caught up.
 
     `attributes` replace those of the update.
     """

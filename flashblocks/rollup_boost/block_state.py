@@ -121,7 +121,7 @@ class BlockState:
     heartbeat_deadline_s: float = 0.0  # until when its producer is assumed to be working on it
     sent_to_builder: bool = False
     builder_confirmed: bool = False
-    builder_reconnected: bool = False
+    builder_awaits_update: bool = False  # it gets the forkchoice update once it has caught up
     builder_deadline_s: float = 0.0  # until when getPayload waits for the flashblock of a single-flashblock block
     payload_requested: bool = False
     uses_fallback_payload: bool = False
@@ -207,6 +207,13 @@ class BlockState:
     def is_fully_committed(self) -> bool:
         """Whether all flashblocks so far are committed, and no rewind has discarded them."""
         return self.committed_count == len(self.entries) and not self.rewound
+
+    def are_empty(self, start: int, stop: int) -> bool:
+        """Return whether this range has flashblocks, and all of them are committed and leave the block as it was."""
+        if not 0 < start < stop <= len(self.entries):
+            return False
+        before, last = self.entries[start - 1].frame.block_hash, self.entries[stop - 1]
+        return last.stage is FlashblockStage.COMMITTED and last.frame.block_hash == before and is_resumable(before)
 
     def is_committed_as(self, block_hash: bytes) -> bool:
         """Return whether all flashblocks are committed and form the block with this hash."""

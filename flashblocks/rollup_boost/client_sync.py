@@ -1,6 +1,9 @@
 """Keep both execution clients in sync with a block by applying its flashblocks in order, one at a time, with retries.
 
 The fallback EL executes every received flashblock to validate it. The builder receives only committed flashblocks.
+
+An empty flashblock changes nothing but the next index, so a follower defers it. It goes along with the next flashblock
+that has transactions, or when the group takes over the block. If the block ends first, it is never sent.
 """
 
 from collections.abc import Sequence
@@ -36,11 +39,17 @@ def apply_next(
     cursor = _cursor(block, target)
     if cursor.in_flight_digest or cursor.retries_exhausted or cursor.next_index >= len(block.entries):
         return None
+    if not context.leading and block.attributes is None and block.are_empty(cursor.next_index, len(block.entries)):
+        return None
     if cursor.next_index >= (len(block.entries) if is_fallback and not block.done else block.committed_count):
         return None
     if context.peer(target).connected is False or (not is_fallback and context.mode is ExecutionMode.DISABLED):
         return None
-    entry = block.entries[cursor.next_index]
+    index = cursor.next_index
+    # A client of an earlier release ignores deferred flashblocks and reports a gap, so a retry sends only one.
+    while block.are_empty(index, index + 1) and index + 1 < block.committed_count and not cursor.failures:
+        index += 1
+    entry = block.entries[index]
     if block.payload_requested and entry.stage is FlashblockStage.RECEIVED:
         return None  # too late to be included in the block, so validation is pointless
     if now < cursor.not_before_s:
@@ -50,12 +59,15 @@ def apply_next(
     if (
         not is_fallback
         and block.fallback_cursor.in_flight_digest
-        and block.fallback_cursor.next_index <= cursor.next_index
+        and block.fallback_cursor.next_index <= index
+        and not block.are_empty(index, index + 1)
     ):
         return None  # wait for the fallback EL's execution result, which is sent along
     cursor.in_flight_digest = entry.frame.digest
+    execution_result = b"" if is_fallback else entry.execution_result
+    deferred_bodies = tuple(each.frame.body for each in block.entries[cursor.next_index : index])
     context.actions.append(
-        ApplyFlashblockAction(target, block.payload_id, entry.frame, b"" if is_fallback else entry.execution_result)
+        ApplyFlashblockAction(target, block.payload_id, entry.frame, execution_result, deferred_bodies)
     )
     return None
 
@@ -64,6 +76,9 @@ def apply_remaining(
     context: CoreContext, target: EngineTarget, block: BlockState, parents: Sequence[BlockState]
 ) -> float | None:
     """Like `apply_next` for a finished block, if the client has started it or it is a single flashblock."""
+    cursor = _cursor(block, target)
+    if block.are_empty(cursor.next_index, block.committed_count):
+        cursor.next_index = block.committed_count
     return apply_next(context, target, block, parents) if _has_remaining(target, block) else None
 
 
@@ -77,7 +92,7 @@ def has_executed(context: CoreContext, target: EngineTarget, block: BlockState) 
     last = block.entries[-1]
     if target is EngineTarget.BUILDER and last.from_local_builder and not last.frame.single_flashblock:
         return None
-    if cursor.next_index >= block.committed_count:
+    if cursor.next_index >= block.committed_count or block.are_empty(cursor.next_index, block.committed_count):
         return True
     in_progress = _has_remaining(target, block) and not cursor.failures and context.peer(target).connected is not False
     return False if in_progress else None
@@ -90,15 +105,15 @@ def _has_remaining(target: EngineTarget, block: BlockState) -> bool:
 
 
 def resume_builder(context: CoreContext, block: BlockState) -> None:
-    """Let a reconnected builder resume the block once all flashblocks are committed and it has executed them.
+    """Let the builder resume the block once all flashblocks are committed and it has executed them.
 
     If it resumed earlier, it would build flashblocks that conflict with those still in flight.
     """
-    if not block.builder_reconnected or not block.sent_to_builder or block.payload_requested or block.distrust_reason:
+    if not block.builder_awaits_update or not block.sent_to_builder or block.payload_requested or block.distrust_reason:
         return
     in_sync = block.builder_cursor.next_index == block.committed_count == len(block.entries)
     if block.payload_id == context.blocks.current_id and in_sync:
-        block.builder_reconnected = False
+        block.builder_awaits_update = False
         attributes = external_builder.resume(block) if context.is_builder_external else None
         context.actions.append(ResumeBuilderAction(block.payload_id, attributes))
 
@@ -151,7 +166,7 @@ def on_peer_event(
                 _reset_cursors(context, target, from_start=True)
                 for block in context.blocks:
                     if target is EngineTarget.BUILDER:
-                        block.builder_reconnected = True
+                        block.builder_awaits_update = True
                         block.fallback_active = False
         case HeadPolledEvent():
             peer.on_poll_result(event.failure)
@@ -169,8 +184,8 @@ def on_peer_event(
 
 def _on_valid(event: ApplyResultEvent, block: BlockState, cursor: ExecutionCursor) -> None:
     cursor.failures = 0
-    if cursor.next_index == event.index:
-        cursor.next_index += 1
+    if cursor.next_index == event.index or block.are_empty(cursor.next_index, event.index):
+        cursor.next_index = event.index + 1
     entry = block.entries[event.index]
     if event.target is EngineTarget.FALLBACK_EL:
         entry.execution_result = event.execution_result

@@ -183,6 +183,10 @@ class RollupBoostCore:
             block.decode()  # flashblocks that a previous leader committed
             self._early_flashblocks.clear()
         block.sent_to_builder = block.sent_to_builder or to_builder
+        lacking = block.builder_cursor.next_index
+        if to_builder and not context.is_builder_external and block.are_empty(lacking, lacking + 1):
+            block.builder_awaits_update = True  # without the deferred flashblocks, it would build their indices again
+            to_builder = False
         resumed = external_builder.resume(block) if to_builder and context.is_builder_external else None
         context.actions.append(
             actions.ForwardForkchoiceAction(event.token, to_builder, event.attributes, event.payload_id, 0, resumed)
@@ -277,7 +281,7 @@ class RollupBoostCore:
         if block.done and not block.committed_count and not block.rewound:
             # op-node began another build during this commit, but no other block can be sealed on that parent now.
             block.done = False
-            block.builder_reconnected = True
+            block.builder_awaits_update = True
         self._end_blocks_through(frame.number, but=block)
         if not block.commit(frame, context.now):
             context.count("committed_flashblock_gap", "", f"block {frame.number} index {frame.index}")

@@ -62,11 +62,13 @@ class FlashblockFrame(msgspec.Struct, frozen=True, array_like=True):
 class CommittedFrame(msgspec.Struct, frozen=True, array_like=True):
     """Conductor to rollup-boost: a quorum has stored this flashblock, so it is permanently part of the block.
 
-    rollup-boost sends the same frame to its builder, with the fallback EL's `execution_result` attached.
+    rollup-boost sends the same frame to its builder, with the fallback EL's `execution_result` attached. Both
+    execution clients first apply `deferred_bodies`: the preceding empty flashblocks that they have not been sent yet.
     """
 
     frame: FlashblockFrame
     execution_result: bytes = b""
+    deferred_bodies: tuple[bytes, ...] = ()
 
 
 class CandidateFrame(msgspec.Struct, frozen=True, array_like=True):
@@ -172,7 +174,7 @@ FRAME_TYPES: dict[str, type[Frame]] = {
     "gap": AnnounceGapFrame,
 }
 FRAME_TAGS = {kind: name for name, kind in FRAME_TYPES.items()}
-OPTIONAL_FIELD_COUNTS: dict[type[Frame], int] = {FlashblockFrame: 2, CommittedFrame: 1, HealthFrame: 1}
+OPTIONAL_FIELD_COUNTS: dict[type[Frame], int] = {FlashblockFrame: 2, CommittedFrame: 2, HealthFrame: 1}
 """Number of optional trailing fields per frame type. They are omitted from the encoding when unset."""
 
 

@@ -150,6 +150,7 @@ FRAME = FlashblockFrame(3, 100, 0, b"\1" * 8, b"\2" * 32, b"\3" * 32, body_diges
     [
         FRAME,
         CommittedFrame(FRAME),
+        CommittedFrame(FRAME, deferred_bodies=(FRAME.body,)),
         CommittedFrame(msgspec.structs.replace(FRAME, previous=(98, 10))),
         RejectedFrame(100, 4, b"\1" * 8, "stale_epoch"),
         CandidateFrame(b"\1" * 8, 4, (b"first", b"second")),
@@ -166,7 +167,7 @@ def test_frames_round_trip(frame):
 
 def test_frames_tolerate_fields_that_a_later_release_appends():
     fields = msgspec.structs.astuple(FRAME)
-    assert decode_frame(msgpack.packb(["committed", [*fields, "new"], b"", "new"])) == CommittedFrame(FRAME)
+    assert decode_frame(msgpack.packb(["committed", [*fields, "new"], b"", [], "new"])) == CommittedFrame(FRAME)
     assert decode_frame(msgpack.packb(["sealed", 100, b"\3" * 32, 7, {"new": 1}])) == SealedFrame(100, b"\3" * 32, 7)
 
 

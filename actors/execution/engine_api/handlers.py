@@ -269,10 +269,12 @@ class EngineApi:
         try:
             frame = frames.decode_frame(body)
             shared_result = EMPTY_RESULT
+            deferred = []
             if isinstance(frame, frames.CommittedFrame):
                 shared_result = (
                     ExecutionResult.from_bytes(frame.execution_result) if frame.execution_result else EMPTY_RESULT
                 )
+                deferred = [decode_body(each) for each in frame.deferred_bodies]
                 frame = frame.frame
             if not isinstance(frame, frames.FlashblockFrame):
                 raise WireError("expected a flashblock frame")
@@ -282,10 +284,13 @@ class EngineApi:
         committed = frame.epoch > 0
         if committed and frame.index == 0:
             self.sync.announce(frame.number - 1)
-        outcome = await self._apply_jobs.poll(
-            (frame.digest, committed),
-            lambda: self._live.apply(flashblock, committed=committed, shared_result=shared_result),
-        )
+
+        async def apply() -> tuple[ValidationResult, float]:
+            for each in deferred:  # if one fails, the result is a gap, and the caller sends that one alone
+                await self._live.apply(each, committed=committed)
+            return await self._live.apply(flashblock, committed=committed, shared_result=shared_result)
+
+        outcome = await self._apply_jobs.poll((frame.digest, committed), apply)
         if outcome is None:
             return PostResponse(msgpack.packb({"status": WORKING}))
         result, took_s = outcome

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from pathlib import Path
+from unittest import mock
 
 import aiohttp
 import pytest
@@ -210,6 +211,29 @@ async def test_committed_frames_reach_both_clients_of_a_follower(world: World, t
                 "the client has executed them as committed",
             )
         assert [one.index for one in harness.streamed] == list(range(count))
+
+
+@on_virtual_clock
+async def test_follower_takes_over_after_empty_flashblocks_that_its_clients_lack(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, platform=world.platform) as harness:
+        await harness.open_block()
+        await until(lambda: len(harness.conductor.committed) == 4, "four flashblocks are committed")
+        harness.conductor.leading = False
+        await harness.restart_boost()
+        await harness.restart_builder()
+        executor = harness.builder.client.live.executor
+        await until(executor.blocks, "the builder follows the block")
+        await asyncio.sleep(0.1)
+        assert executor.blocks()[0].last_index == 0
+        count = len(harness.conductor.committed)
+        harness.conductor.set_leading(True)
+        with mock.patch.object(harness.boost.calls, "apply", wraps=harness.boost.calls.apply) as apply:
+            await harness.engine.start_build(
+                ForkchoiceState(harness.head.hash, bytes(32), bytes(32)), harness.attributes()
+            )
+            await until(lambda: len(harness.conductor.committed) > count, "the block continues")
+        assert [each.args[0].frame.index for each in apply.call_args_list] == [count - 1, count - 1, count]
+        assert harness.boost.core.blocks.current_block.entries[count].from_local_builder
 
 
 @on_virtual_clock
