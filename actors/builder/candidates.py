@@ -272,7 +272,10 @@ class CandidateBuilder:
                 case SleepStep(until_s):
                     await asyncio.sleep(max(0.0, until_s - began_s))
                 case DoneStep():
-                    self._on_event(CandidateBuiltEvent(build.payload_id, build.index))
+                    long_running_s = due_s - build.due_s
+                    self._on_event(
+                        CandidateBuiltEvent(build.payload_id, build.index, pacer.executed_s + long_running_s)
+                    )
                     return
 
     async def _wait_for_arrival(self, seconds: float) -> None:

@@ -14,6 +14,7 @@ node followed a leader that died), building continues at k+1 and nothing is stre
 """
 
 import enum
+from bisect import bisect
 
 from flashblocks.builder import events
 from flashblocks.builder.actions import (
@@ -27,8 +28,10 @@ from flashblocks.builder.actions import (
 )
 from flashblocks.builder.pacing import CATCH_UP_LAG_S
 from flashblocks.builder.schedule import FlashblockTiming, is_in_first_half, trigger_times_s
+from flashblocks.builder.starvation import StarvationDetector
 
 RECENT_PAYLOADS_MAX = 16
+TRIGGER_RESOLUTION_S = 0.001
 COMMIT_LATENCY_S = 0.03  # about how long a flashblock takes to be committed
 EXTRA_DEADLINE_S_DEFAULT = 20.0  # how long after its timestamp a payload may still be requested
 
@@ -49,6 +52,8 @@ class BuilderCore:
         self._timing = timing
         self._extra_deadline_s = extra_deadline_s
         self._resolved: list[bytes] = []
+        self._starvation = StarvationDetector()
+        self._execution_s = 0.0  # of the candidate
         self.phase = JobPhase.IDLE
         self.has_candidate = False
         """Whether the flashblock being built has an assembled candidate."""
@@ -199,13 +204,21 @@ class BuilderCore:
         if not self.has_candidate:
             return []  # published as soon as there is a candidate
         published = PublishAction(self.payload_id, self.index, now_s - due_s, waited)
+        if len(self.triggers) > 1:  # the only trigger of a block that catches up leaves no time to build
+            self._starvation.record(now_s, now_s - due_s, self._execution_s)
         self._consume_trigger(now_s)
         self.index += 1
         return [published, *self._start_next_flashblock()]
 
     def _consume_trigger(self, now_s: float) -> None:
-        """Advance to the next trigger, skipping past ones. Their budget shares carry over."""
+        """Advance to the next trigger, skipping past ones. Their budget shares carry over.
+
+        A starved builder also skips those within the next interval, and so builds at most every second flashblock.
+        """
         self.used_triggers += 1
+        if self._starvation.is_starved(now_s):
+            resume_s = now_s + self._timing.flashblock_time_ms / 1000 + TRIGGER_RESOLUTION_S
+            self.used_triggers = bisect(self.triggers, resume_s, self.used_triggers)
         while self.used_triggers < len(self.triggers) - 1 and self.triggers[self.used_triggers] <= now_s:
             self.used_triggers += 1
 
@@ -221,6 +234,7 @@ class BuilderCore:
             return []
         waited = not self.has_candidate and now_s > self.triggers[self.used_triggers]
         self.has_candidate = True
+        self._execution_s = event.execution_s
         self.failed = False
         return self._advance(now_s, waited=waited)
 

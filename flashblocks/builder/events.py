@@ -22,6 +22,7 @@ class CandidateBuiltEvent(BaseEvent, frozen=True):
 
     payload_id: bytes
     index: int
+    execution_s: float = 0.0  # the time that its transactions took, without waits for a CPU
 
 
 class BuildFailedEvent(BaseEvent, frozen=True):

@@ -68,6 +68,35 @@ def test_on_time_block_publishes_base_and_ten_flashblocks_at_their_triggers() ->
     assert core.phase is JobPhase.COMPLETE
 
 
+def build_block(core: BuilderCore, began: int, late_s: float = 0.0, execution_s: float = 0.0, lag_s: int = 0) -> list:
+    """Return when each flashblock was due, in ms, if it is published `late_s` after that."""
+    name = began.to_bytes(8)
+    core.step(PayloadAttributesEvent(name, T0 + began + 2 - lag_s), T0 + began)
+    core.step(CandidateBuiltEvent(name, 0), T0 + began)
+    due_ms = []
+    while core.phase is JobPhase.BUILDING:
+        due_s = core.triggers[core.used_triggers]
+        due_ms.append(round((due_s - T0 - began) * 1000))
+        core.step(CandidateBuiltEvent(name, core.index, execution_s), due_s + late_s)
+        core.check_invariants()
+    return due_ms
+
+
+def test_starved_builder_builds_every_second_flashblock_until_the_stalls_end() -> None:
+    core = BuilderCore(FlashblockTiming())
+    assert build_block(core, 0, late_s=0.06) == [90, 290, 490, 890, 1290, 1690]
+    assert build_block(core, 2) == list(range(90, 2000, 400))
+    assert build_block(core, 8) == list(range(90, 2000, 200))
+
+
+@pytest.mark.parametrize(("late_s", "execution_s", "lag_s"), [(0.04, 0.0, 0), (0.15, 0.06, 0), (0.15, 0.0, 2)])
+def test_jitter_execution_and_catching_up_are_not_starvation(late_s, execution_s, lag_s) -> None:
+    core = BuilderCore(FlashblockTiming())
+    for began in 0, 2, 4:
+        build_block(core, began, late_s, execution_s, lag_s)
+    assert len(build_block(core, 6)) == 10
+
+
 def test_a_late_update_gets_fewer_and_larger_flashblocks() -> None:
     core = BuilderCore(FlashblockTiming())
     log = drive(core, core.step(PayloadAttributesEvent(A, T0 + 2), T0 + 1.2), T0 + 1.2, T0 + 2)
