@@ -21,6 +21,7 @@ from flashblocks.raft.replication import Message
 OFFSET_S_MAX: Final = 3.0
 """A member whose clock is further from the quorum's time does not lead."""
 EXCHANGE_INTERVAL_S: Final = 0.5
+STARVED_EXCHANGE_INTERVAL_S: Final = 1.0
 ROUND_TRIP_S_MAX: Final = 1.0
 """Slower responses are ignored, because a reading is only exact to half of its round trip."""
 READING_AGE_S_MAX: Final = EXCHANGE_INTERVAL_S + ROUND_TRIP_S_MAX
@@ -63,11 +64,12 @@ class PeerClocks:
         """Return the message that asks a peer for its clocks."""
         return {"type": "ask_time", "sent_at": self._monotonic()}
 
-    def start_round_if_due(self) -> bool:
+    def start_round_if_due(self, *, is_starved: bool = False) -> bool:
         """Return whether to ask all peers now: periodically, and after a jump that all clocks may have made."""
         now = self._monotonic()
         own_wall_s = self._read_clocks().wall - now
-        if now - self._requested_at < EXCHANGE_INTERVAL_S and abs(own_wall_s - self._own_wall_s) <= OFFSET_S_MAX:
+        interval_s = STARVED_EXCHANGE_INTERVAL_S if is_starved else EXCHANGE_INTERVAL_S
+        if now - self._requested_at < interval_s and abs(own_wall_s - self._own_wall_s) <= OFFSET_S_MAX:
             return False
         self._requested_at = now
         self._own_wall_s = own_wall_s

@@ -501,17 +501,28 @@ class ConductorCore:
         if epoch and self._may_build_before_claim:
             self.router.set_pipelined_epoch(epoch)
             control.on_claimed()
-        self.poller.poll_op_node(
-            control.health, control.operation_count, is_up=self.observed.op_node_up, is_follower=self._is_idle_follower
-        )
-        if self._rollup_boost_up:
-            self.poller.poll_rollup_boost()
+        self._poll_health()
         if self.observed.op_node_up:
             self._sync.advance()
         if not self.transfers.has_own_request:
             self.transfer_plan = plan = self._plan_transfer()
             if not self.override.holds_control_loop:
                 self._operations.run_control_table(plan.target if isinstance(plan, Transfer) else None)
+
+    def _poll_health(self) -> None:
+        control, observed, now = self.control, self.observed, self.context.now
+        is_follower = self._is_idle_follower
+        is_starved = self.context.raft_status.shared_stall_s > 0
+        # Only a poll shows that upstream's op-node has imported a block.
+        may_pause = is_starved and is_follower and control.health.healthy and not self._sync.pushes_are_queued
+        observed.update_poll_pause(now, may_pause=may_pause)
+        if now < observed.polls_resume_at:
+            return
+        self.poller.poll_op_node(
+            control.health, control.operation_count, is_up=observed.op_node_up, is_follower=is_follower
+        )
+        if self._rollup_boost_up:
+            self.poller.poll_rollup_boost()
 
     def _plan_transfer(self) -> TransferPlan:
         context = self.context

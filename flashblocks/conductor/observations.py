@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
+from typing import Final
 
 from flashblocks.conductor.context import StepContext
 from flashblocks.conductor.control_table import ControlState
@@ -17,6 +18,9 @@ from flashblocks.conductor.faults import Fault
 from flashblocks.conductor.health import ROLLUP_BOOST_HEALTHY, ROLLUP_BOOST_PARTIAL, HealthLimits
 from flashblocks.conductor.lag import HeadHistory, is_in_sync
 from flashblocks.conductor.watchdog import ProgressWatchdog
+
+POLL_PAUSE_S: Final = 1.5
+"""A follower's pause between health checks while all hosts lack CPU time: the least that a leader then waits longer."""
 
 
 class Observations:
@@ -28,6 +32,8 @@ class Observations:
     def __init__(self, limits: HealthLimits) -> None:
         self.limits = limits
         self.committed_heads = HeadHistory()
+        self.polls_resume_at = -math.inf
+        """The end of the latest pause in the health checks. Silence counts only from then."""
         self.op_node_up = False
         self.op_node_responded_at = -math.inf
         self.op_node_status: OpNodeStatus | None = None
@@ -56,7 +62,7 @@ class Observations:
         """Record that the connection to the op-node opened or closed."""
         self.op_node_up = up
         if not up:
-            self.op_node_responded_at = -math.inf
+            self.op_node_responded_at = self.polls_resume_at = -math.inf
             self.op_node_resetting = False
 
     def on_op_node_status(self, now: float, status: OpNodeStatus) -> None:
@@ -81,6 +87,13 @@ class Observations:
         self.rollup_boost_status = status
         self.rollup_boost_responded_at = now
 
+    def update_poll_pause(self, now: float, *, may_pause: bool) -> None:
+        """Pause the health checks once both components have responded since the last pause, or end the pause."""
+        if not may_pause:
+            self.polls_resume_at = min(self.polls_resume_at, now)
+        elif min(self.op_node_responded_at, self.rollup_boost_responded_at) > self.polls_resume_at:
+            self.polls_resume_at = now + POLL_PAUSE_S
+
     def is_recent(self, now: float, number: int) -> bool:
         """Return whether a node whose head is the committed block `number` lags little enough to be in sync."""
         return is_in_sync(self.committed_heads.lag_s(now, number))
@@ -89,7 +102,10 @@ class Observations:
     def deadlines(self) -> tuple[float, float]:
         """The times after which the op-node and rollup-boost count as unresponsive."""
         silence_s_max = self.limits.silence_s_max
-        return self.op_node_responded_at + silence_s_max, self.rollup_boost_responded_at + silence_s_max
+        return (
+            max(self.op_node_responded_at, self.polls_resume_at) + silence_s_max,
+            max(self.rollup_boost_responded_at, self.polls_resume_at) + silence_s_max,
+        )
 
 
 def find_faults(
@@ -137,7 +153,7 @@ def _op_node_faults(
     limits = observed.limits
     if not observed.op_node_up:
         yield Fault.OP_NODE_DOWN
-    elif now - observed.op_node_responded_at > limits.silence_s_max:
+    elif now - max(observed.op_node_responded_at, observed.polls_resume_at) > limits.silence_s_max:
         yield Fault.OP_NODE_SILENT
     if context.peers.majority_disagrees_with(status.fork_schedule):
         yield Fault.OTHER_FORKS
@@ -159,7 +175,7 @@ def _engine_faults(now: float, observed: Observations) -> Iterator[Fault]:
     if status is None:
         yield Fault.STARTING if observed.rollup_boost_responded_at == -math.inf else Fault.ROLLUP_BOOST_DOWN
         return
-    if now - observed.rollup_boost_responded_at > observed.limits.silence_s_max:
+    if now - max(observed.rollup_boost_responded_at, observed.polls_resume_at) > observed.limits.silence_s_max:
         yield Fault.ROLLUP_BOOST_SILENT
     if status == ROLLUP_BOOST_PARTIAL and 0 < observed.partial_count <= observed.limits.partial_tolerance_limit:
         yield Fault.BUILDER_TOLERATED
