@@ -5,6 +5,8 @@
 Each block time and release gets its own cluster, one after another. A wake-up is a voluntary context switch of any
 thread. A group's disk use after one day is extrapolated from the growth during the run. The Raft journal counts
 with its size limit. Traces and logs are left out, because the whole cluster has one budget for them.
+
+Wait for the load average to fall first. Otherwise the components postpone loading the interpreter into the measurement.
 """
 
 from __future__ import annotations

@@ -89,6 +89,12 @@ def test_starved_builder_builds_every_second_flashblock_until_the_stalls_end() -
     assert build_block(core, 8) == list(range(90, 2000, 200))
 
 
+def test_large_flashblock_ends_the_starvation() -> None:
+    core = BuilderCore(FlashblockTiming())
+    build_block(core, 0, late_s=0.06)
+    assert len(build_block(core, 2, late_s=0.06, execution_s=0.03)) == 10
+
+
 @pytest.mark.parametrize(("late_s", "execution_s", "lag_s"), [(0.04, 0.0, 0), (0.15, 0.06, 0), (0.15, 0.0, 2)])
 def test_jitter_execution_and_catching_up_are_not_starvation(late_s, execution_s, lag_s) -> None:
     core = BuilderCore(FlashblockTiming())
