@@ -305,7 +305,7 @@ class EngineApi:
             "execution_us": int(took_s * 1e6),
         }
         # Share the result, so that this group's builder need not execute it again.
-        if committed and shared_result == EMPTY_RESULT:
+        if committed and shared_result == EMPTY_RESULT and flashblock.diff.transactions:
             executor = self._live.executor
             get_result = executor.full_execution_result if result.status == VALID else executor.execution_result
             response["found"] = get_result(frame.payload_id, frame.index).to_bytes()

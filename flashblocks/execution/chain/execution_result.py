@@ -59,6 +59,12 @@ class ExecutionResult(msgspec.Struct, frozen=True, array_like=True):
             and keccak256(outcome.header) == flashblock.diff.block_hash
         )
 
+    def for_empty_successor(self) -> "ExecutionResult":
+        """Return the result of an empty flashblock that follows this one, which must have an outcome."""
+        assert self.outcome is not None
+        header, root = self.outcome.header, self.outcome.changes.root
+        return ExecutionResult(outcome=FlashblockOutcome(header, StateDiff(root, root, (), {}), (), keccak256(header)))
+
     def to_bytes(self) -> bytes:
         """Encode this result as MessagePack."""
         return msgspec.msgpack.encode(self)

@@ -208,9 +208,12 @@ class FlashblockExecutor:
             if opened is None:
                 return ValidationResult(UNKNOWN_PARENT, 0)
             before = opened.steps[flashblock.index - 1] if flashblock.index else None
-            outcome = shared_result.outcome if shared_result.has_outcome_for(flashblock) else None
+            result = shared_result
+            if committed and not flashblock.diff.transactions and before and before.shared_result:
+                result = before.shared_result.for_empty_successor()  # executing it would build the state
+            outcome = result.outcome if result.has_outcome_for(flashblock) else None
             if outcome is not None and outcome.previous_hash == opened.hash_before(flashblock.index):
-                step = FlashblockStep(flashblock, None, shared_result=shared_result)
+                step = FlashblockStep(flashblock, None, shared_result=result)
             elif outcome is not None and before is not None and not before.committed:
                 return ValidationResult(GAP, opened.committed_index + 1)  # this client built other flashblocks
             else:

@@ -269,3 +269,19 @@ def test_outcome_is_shared_for_empty_flashblock(block_factory, monkeypatch):
     monkeypatch.setattr(OpenBlock, "assemble", None)
     executor, bad_results = follow_with_full_results(block_factory, stream, full_results)
     assert executor.insert_into_chain(stream[-1].diff.block_hash) and bad_results == []
+
+
+def test_empty_flashblock_after_a_shared_outcome_does_not_build_the_state(block_factory):
+    pieces = [[block_factory.transfer(0, 0)], [], [], [block_factory.transfer(1, 0)], []]
+    stream = block_factory.flashblocks(block_factory.block.header, block_factory.state, pieces)
+    validator, builder = (FlashblockExecutor(block_factory.chain()) for _ in range(2))
+    for each in stream:
+        validator.apply(each)
+        result = validator.full_execution_result(each.payload_id, each.index)
+        shared = {"shared_result": result} if each.diff.transactions else {}
+        assert run_to_completion(builder.apply_steps(each, committed=True, **shared)).status == "VALID"
+    followed = builder.followed_block(stream[0].payload_id)
+    assert not any(step.assembled or step.materialized for step in followed.steps)
+    assert followed.copy_open_block().assemble().header.hash == stream[-1].diff.block_hash
+    other_hash = msgspec.structs.replace(stream[3], index=len(stream))
+    assert builder.apply(other_hash, committed=True).status == "INVALID"
