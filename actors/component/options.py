@@ -18,6 +18,7 @@ FlashblockTimeMs = Annotated[int, Meta(description="Time between flashblocks, in
 KeepBlocks = Annotated[
     int, Meta(ge=0, description="Delete the finalized blocks that are more than this many behind the head; 0 keeps all")
 ]
+CALL_WAIT_S_DEFAULT = 4.0
 CallWaitS = Annotated[
     float,
     Meta(

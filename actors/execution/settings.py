@@ -7,7 +7,16 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from flashblocks.actors.component.options import CallWaitS, GenesisPath, Group, Host, KeepBlocks, LogLevel, Name
+from flashblocks.actors.component.options import (
+    CALL_WAIT_S_DEFAULT,
+    CallWaitS,
+    GenesisPath,
+    Group,
+    Host,
+    KeepBlocks,
+    LogLevel,
+    Name,
+)
 
 EnginePort = Annotated[int, Meta(description="TCP port of the Engine API; 0 picks a free port")]
 RpcPort = Annotated[int, Meta(description="TCP port of the Ethereum JSON-RPC; 0 picks a free port")]
@@ -46,7 +55,7 @@ class ExecutionSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
         list[str], Meta(description="RPC URLs of other execution clients, used to backfill missed blocks")
     ] = []
     keep_blocks: KeepBlocks = 0
-    call_wait_s_max: CallWaitS = 4.0
+    call_wait_s_max: CallWaitS = CALL_WAIT_S_DEFAULT
     rewindable: Annotated[
         bool,
         Meta(

@@ -7,6 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from flashblocks.actors.component.options import (
+    CALL_WAIT_S_DEFAULT,
     CallWaitS,
     FlashblockTimeMs,
     GenesisPath,
@@ -132,7 +133,7 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
         float, Meta(description="Calls per second allowed per client IP address; 0 means no limit")
     ] = 5_000.0
     per_ip_burst: Annotated[int, Meta(description="Calls allowed in one burst per client IP address")] = 10_000
-    call_wait_s_max: CallWaitS = 4.0
+    call_wait_s_max: CallWaitS = CALL_WAIT_S_DEFAULT
     trusted_proxy_addresses: Annotated[
         tuple[str, ...],
         Meta(

@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from flashblocks.actors.component.options import CALL_WAIT_S_DEFAULT
 from flashblocks.actors.links.jsonrpc.abandoned_reads import (
     DISCONNECTED_MESSAGE,
     REQUEST,
@@ -22,7 +23,7 @@ from flashblocks.actors.links.jsonrpc.abandoned_reads import (
 )
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
 
-INTERVAL_S = 4.0
+INTERVAL_S = CALL_WAIT_S_DEFAULT
 OVERLOAD_S = 5.0  # longer than the retries of client libraries
 TARGET_WAIT_S = 0.1
 BRIEF_S = 0.5
