@@ -45,6 +45,8 @@ class UpstreamPrograms(msgspec.Struct, frozen=True, kw_only=True):
     """Whether op-node has `--l2.follow.source`, so that it never steps its derivation pipeline."""
     reset_s: float = 0.05
     """How long an op-node's reset takes. A real one's grows with the chain, up to a sequencing window."""
+    has_req_resp: bool = True
+    """Whether op-node fetches missing blocks from its peers. Since v1.16.13, it leaves that to its execution client."""
 
 
 def forkchoice(block_hash: bytes) -> ForkchoiceState:

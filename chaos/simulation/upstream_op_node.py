@@ -1,7 +1,7 @@
-"""A stand-in for upstream's op-node v1.16.11 with p2p and `--syncmode=consensus-layer`, and an L1 that reorganises.
+"""A stand-in for upstream's op-node with p2p and `--syncmode=consensus-layer`, and an L1 that reorganises.
 
 It has upstream's defaults, and `tests/upstream/test_contract.py` compares it with the real program. It derives only the
-blocks that a test puts on L1, and finalizes none.
+blocks that a test puts on L1, and finalizes none. It stands for v1.16.11, or for v1.19.1 without `has_req_resp`.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ class OpNodeAddresses(NamedTuple):
     peer_urls: Sequence[str]
     """The other op-nodes, to which it gossips."""
     peer_client_urls: Sequence[str]
-    """Their execution clients, which answer its requests for missing blocks."""
+    """Their execution clients, which serve the blocks that it or its own client asks for."""
 
 
 class UpstreamOpNode:
@@ -117,6 +117,7 @@ class UpstreamOpNode:
         self._config = config
         self._l1 = l1
         self._follows_source = programs.follows_source
+        self._has_req_resp = programs.has_req_resp
         self._reset_s = programs.reset_s
         self._engine = EngineClient(platform.rpc_client(addresses.engine_url))
         url = addresses.conductor_url
@@ -328,21 +329,46 @@ class UpstreamOpNode:
             del self._queue[envelope.payload.block_hash]
 
     async def _fill_gap(self) -> None:
-        """Ask the peers for missing blocks after two block times without a new head and without a pending reset."""
+        """Ask for missing blocks after two block times without a new head and without a pending reset."""
         is_due = self._now() >= self._gap_check_at
         if is_due or self._must_reset:
             self._gap_check_at = self._now() + 2 * self._config.block_time_s
-        if is_due and not self._must_reset and self._queue:
-            end = min(each.payload.block_number for each in self._queue.values())
-            self._tasks.spawn(self._fetch(range(self._known_head.number + 1, end)))
+        if not is_due or self._must_reset or not self._queue:
+            return
+        first = min(self._queue.values(), key=lambda each: each.payload.block_number)
+        missing = range(self._known_head.number + 1, first.payload.block_number)
+        if self._has_req_resp:
+            self._tasks.spawn(self._fetch(missing))
+        elif missing:
+            try:
+                await self._insert(first)  # on whichever branch it is
+            except ENGINE_ERRORS:
+                self._tasks.spawn(self._sync_client(first))
 
     async def _fetch(self, numbers: range) -> None:
         for client in self._peer_clients:
             with suppress(*RPC_ERRORS):
                 for number in numbers:
-                    block = Block.from_rlp(to_bytes(await client.call("debug_getRawBlock", quantity(number))))
-                    self._enqueue(envelope_from_block(block))
+                    self._enqueue(await _read_payload(client, quantity(number)))
                 return
+
+    async def _sync_client(self, target: Envelope) -> None:
+        """Do what op-reth does for a head whose ancestors it lacks. The op-node notices at its next check for a gap."""
+        for client in self._peer_clients:
+            with suppress(*ENGINE_ERRORS, *RPC_ERRORS):
+                head = await self._read_block("latest")
+                branch = [target]
+                while not await self._extends_client_chain(branch[-1]):
+                    branch.append(await _read_payload(client, data(branch[-1].payload.parent_hash)))
+                for envelope in reversed(branch):
+                    await self._engine.new_payload(envelope)
+                if await self._read_block("latest") == head:  # a later forkchoice update replaces the target
+                    await self._engine.set_head(forkchoice(target.payload.block_hash))
+                return
+
+    async def _extends_client_chain(self, envelope: Envelope) -> bool:
+        parent = await self._engine.block(quantity(envelope.payload.block_number - 1))
+        return parent is not None and parent["hash"] == data(envelope.payload.parent_hash)
 
     # Sequencing
 
@@ -393,6 +419,10 @@ class UpstreamOpNode:
 
 async def _constant(result: Any) -> Any:
     return result
+
+
+async def _read_payload(client: RpcClient, block: str) -> Envelope:
+    return envelope_from_block(Block.from_rlp(to_bytes(await client.call("debug_getRawBlock", block))))
 
 
 async def _gossip(peer: RpcClient, envelope: Envelope) -> None:
