@@ -4,6 +4,7 @@ import asyncio
 import random
 import shutil
 
+from flashblocks.wire.hexadecimal import to_int
 from tests.upstream.stack import BLOCK_TIME_S
 
 
@@ -29,6 +30,18 @@ async def kill_leaders(stack, component, count):
         gaps_ms.append(round(1000 * stack.longest_gap_s(killed_at)))
         await stack.start(name)
     return gaps_ms
+
+
+async def lose_power(stack):
+    """Kill and restart the groups and the verifier, and return the block numbers at which the clients restarted."""
+    clients, *others = map(stack.names_of, ("client", "builder", "rollup-boost", "op-node", "conductor"))
+    await asyncio.gather(*(stack.kill(name) for names in (clients, *others) for name in names))
+    await asyncio.gather(*map(stack.start, clients))
+    heads = [to_int(await stack.call(name, "eth_blockNumber")) for name in clients]
+    print(f"block {max(number for _, number, *_ in stack.flashblocks)} was open, and the clients restarted at {heads}")
+    for names in others:
+        await asyncio.gather(*map(stack.start, names))
+    return heads
 
 
 async def stop_the_chain(stack, *, is_op_conductor=False):

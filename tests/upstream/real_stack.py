@@ -227,6 +227,8 @@ class RealStack(Stack):
                 return [self._ours(component, self.rpc_node_settings(name))]
             case "client" if self.options.client == "op-reth":
                 _, *arguments = self._reth_command("fallback-el", "reth", name)
+                arguments.remove("--port=0")
+                arguments += self._reth_peer_flags(name)
                 return [["op-reth", *arguments, f"--http.api={','.join(self.options.client_apis)}"]]
             case "client":
                 return self._geth_commands(name)
@@ -248,6 +250,17 @@ class RealStack(Stack):
         kept = self.options.blocks_in_memory
         memory = [f"--engine.memory-block-buffer-target={kept}", f"--engine.persistence-threshold={kept + 2}"]
         return [*self._known(component, program, name, values), *SMALL_RETH, *(memory if kept else ())]
+
+    def _reth_peer_flags(self, name):
+        """Connect a client to all others, from which it fetches the blocks that its op-node has missed."""
+        keys = {f"{owner}/client": keccak256(f"{owner}/p2p".encode()) for owner in (*self.groups, VERIFIER)}
+        own = keys.pop(name)
+        peers = (f"enode://{public_key(key)[-64:].hex()}@{self.address(each, 'p2p')}" for each, key in keys.items())
+        return [
+            f"--port={self.port(name, 'p2p')}",
+            f"--p2p-secret-key-hex={own.hex()}",
+            f"--trusted-peers={','.join(peers)}",
+        ]
 
     def _geth_commands(self, name):
         values = {"engine_host": HOST, "engine_port": self.port(name, "engine"), "rpc_port": self.port(name)}

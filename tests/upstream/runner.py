@@ -1,6 +1,6 @@
 """Runs one test on the doubles, and also on the real programs if they are on the PATH.
 
-Each kind of stack comes twice: with op-geth and our builder, and with op-reth and op-rbuilder.
+Each kind of stack comes twice: at Jovian with op-geth and our builder, and at Karst with op-reth and op-rbuilder.
 """
 
 import asyncio
@@ -48,7 +48,8 @@ def on_stacks(*kinds, **options):
 
     def decorate(test):
         def run(kind, client, tmp_path, **arguments):
-            chosen = Options(**{"client": client, "builder": BUILDERS[client], **options})
+            usual = {"client": client, "builder": BUILDERS[client], "has_req_resp": client == "op-geth"}
+            chosen = Options(**usual | options)
             (run_on_doubles if kind == DOUBLES else run_on_real_programs)(partial(test, **arguments), tmp_path, chosen)
 
         names = ["kind", "client", "tmp_path", *list(inspect.signature(test).parameters)[1:]]

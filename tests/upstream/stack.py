@@ -41,8 +41,9 @@ RPC_ERRORS = (RpcRejected, RpcNoResponse)
 
 
 @cache
-def transfer(account, nonce):
+def transfer(account, nonce, data_bytes=0):
     fields = {"to": account.address, "max_fee_per_gas": 10**10, "max_priority_fee_per_gas": 10**6}
+    fields |= {"data": bytes(data_bytes), "gas_limit": 21_000 + 10 * data_bytes}
     return data(sign_transaction(account.private_key, chain_id=DEFAULT_CHAIN_ID, nonce=nonce, **fields))
 
 
@@ -90,7 +91,8 @@ class Stack:
         self.password_path = str(directory / "raft-password")
 
     def create_chain(self, timestamp, l1_genesis):
-        genesis = default_genesis(timestamp=timestamp, jovian_time=0)
+        karst_time = 0 if self.options.client == "op-reth" else None  # op-geth's last upgrade is Jovian
+        genesis = default_genesis(timestamp=timestamp, jovian_time=0, karst_time=karst_time)
         self.config = rollup_config_from_genesis(genesis, load_genesis(genesis)[1].hash, l1_genesis, BLOCK_TIME_S)
         (self.directory / "genesis.json").write_text(json.dumps(genesis))
         (self.directory / "rollup.json").write_text(json.dumps(self.config.to_json() | {"seq_window_size": 3600}))
@@ -172,11 +174,14 @@ class Stack:
             "execution_urls": [self.url(f"{group}/client") for group in self.groups],
         }
 
+    def names_of(self, component):
+        owners = [*self.groups, *([VERIFIER] if component in ("client", "op-node") else [])]
+        return [f"{owner}/{component}" for owner in owners]
+
     async def start_all(self):
         """Start everything but the conductors, and the users."""
         for component in ("client", "builder", "rollup-boost", "op-node"):
-            owners = [*self.groups, *([VERIFIER] if component in ("client", "op-node") else [])]
-            await asyncio.gather(*(self.start(f"{owner}/{component}") for owner in owners))
+            await asyncio.gather(*map(self.start, self.names_of(component)))
         for group in self.groups:
             url = self.url(f"{group}/conductor", "ws", "ws") + "/ws"
             stream = self.platform.frame_client(url, self._on_frame, on_foreign=self._on_json)
@@ -346,6 +351,9 @@ class Stack:
         times += [at for at in first_seen.values() if at > since]
         return max(later - earlier for earlier, later in pairwise([*times, self.now()]))
 
+    def _is_withdrawn(self, epoch, number):
+        return any(each.epoch > epoch and each.number < number for each in self.rewinds.values())
+
     async def broken_preconfirmations(self):
         """Wait until every node has the same block above all that was published so far, and compare that chain with it.
 
@@ -359,7 +367,7 @@ class Stack:
             rewinds = list(self.rewinds.values())
             published = {}
             for epoch, number, index, hashes in seen:
-                if not any(each.epoch > epoch and each.number < number for each in rewinds):
+                if not self._is_withdrawn(epoch, number):
                     place = self._places[epoch, number, index, frozenset(hashes)]
                     published.setdefault(number, []).append((place, hashes))
             tips = [await self.block(owner, max(published) + 1) for owner in (*self.groups, VERIFIER)]
@@ -380,7 +388,8 @@ class Stack:
 
     async def assert_nothing_lost(self):
         async def has_evidence():
-            return any(self.user_transactions.intersection(hashes) for *_, hashes in self.flashblocks)
+            kept = (hashes for epoch, number, _, hashes in self.flashblocks if not self._is_withdrawn(epoch, number))
+            return any(map(self.user_transactions.intersection, kept))
 
         await self.until(has_evidence, "a user's transaction is published")
         promised, broken = await self.broken_preconfirmations()

@@ -197,7 +197,8 @@ async def test_chain_continues_if_the_conductor_dies_while_the_client_is_on_the_
     block = await stack.payload("a", target)
     engine = EngineClient(stack.client("a/rollup-boost"))
     payload_id = await engine.start_build(forkchoice(block.payload.parent_hash), sibling_attributes(block))
-    await engine.new_payload(sibling := await engine.get_payload(payload_id))
+    version = stack.config.payload_version(block.payload.timestamp)
+    await engine.new_payload(sibling := await engine.get_payload(payload_id, version=version))
 
     async def is_on_sibling():
         await engine.set_head(forkchoice(sibling.payload.block_hash))

@@ -49,6 +49,17 @@ async def read_block(stack, number):
     return Block.from_rlp(to_bytes(await stack.call("a/client", "debug_getRawBlock", quantity(number))))
 
 
+async def build(stack, parent_hash, attributes):
+    engine = EngineClient(stack.client(BOOST))
+    payload_id = await engine.start_build(forkchoice(parent_hash), attributes)
+    return await engine.get_payload(payload_id, version=stack.config.payload_version(attributes.timestamp))
+
+
+async def build_child(stack, parent):
+    attributes = replace(sibling_attributes(parent), timestamp=parent.payload.timestamp + BLOCK_TIME_S)
+    return await build(stack, parent.payload.block_hash, attributes)
+
+
 async def health(stack):
     return (await stack.client(BOOST).get("/healthz"))[0]
 
@@ -100,15 +111,8 @@ async def test_op_node_imports_a_posted_block_without_gossiping_it(stack):
     await stack.wait_for_head("a", 3)
     number = await stop_sequencer(stack)
     last = envelope_from_block(await read_block(stack, number))
-    engine = EngineClient(stack.client(BOOST))
-
-    async def build(parent_hash, attributes):
-        return await engine.get_payload(await engine.start_build(forkchoice(parent_hash), attributes))
-
-    sibling = await build(last.payload.parent_hash, sibling_attributes(last))
-    child = await build(
-        last.payload.block_hash, replace(sibling_attributes(last), timestamp=last.payload.timestamp + 2)
-    )
+    sibling = await build(stack, last.payload.parent_hash, sibling_attributes(last))
+    child = await build_child(stack, last)
     await stack.call(OP_NODE, "admin_postUnsafePayload", sibling.to_json())
     await asyncio.sleep(1)
     assert (await stack.head("a"))["hash"] == data(last.payload.block_hash), "a block at its height is dropped silently"
@@ -118,15 +122,28 @@ async def test_op_node_imports_a_posted_block_without_gossiping_it(stack):
     assert (await stack.head(VERIFIER))["number"] == number
 
 
+@on_stacks(client="op-reth", groups="a")
+async def test_op_node_makes_a_block_beyond_a_gap_its_head_even_on_another_branch(stack):
+    await stack.start_sequencer_without_conductor("a")
+    await stack.wait_for_head("a", 2)
+    number = await stop_sequencer(stack)
+    last = await stack.payload("a", number)
+    block = await build(stack, last.payload.parent_hash, sibling_attributes(last))
+    for _ in range(2):
+        await EngineClient(stack.client(BOOST)).new_payload(block)
+        block = await build_child(stack, block)
+    await stack.call(f"{VERIFIER}/op-node", "admin_postUnsafePayload", block.to_json())
+    await stack.wait_for_head(VERIFIER, number + 2)
+    assert (await stack.block(VERIFIER, "latest"))["hash"] == data(block.payload.block_hash)
+
+
 @on_stacks(groups="a")
 async def test_op_node_retries_a_failed_import_only_when_it_gets_another_block(stack):
     await stack.start_sequencer_without_conductor("a")
     await stack.wait_for_head("a", 3)
     number = await stop_sequencer(stack)
     last = envelope_from_block(await read_block(stack, number))
-    engine = EngineClient(stack.client(BOOST))
-    attributes = replace(sibling_attributes(last), timestamp=last.payload.timestamp + 2)
-    child = await engine.get_payload(await engine.start_build(forkchoice(last.payload.block_hash), attributes))
+    child = await build_child(stack, last)
     await stack.kill(BOOST)
     await stack.call(OP_NODE, "admin_postUnsafePayload", child.to_json())
     await asyncio.sleep(1)
@@ -167,8 +184,7 @@ async def test_client_moves_its_head_back_only_for_set_head_or_another_branch(st
     engine = EngineClient(stack.client("a/client", "engine"))
     target = envelope_from_block(await read_block(stack, number - 1))
     await engine.set_head(forkchoice(target.payload.block_hash))
-    payload_id = await engine.start_build(forkchoice(target.payload.parent_hash), sibling_attributes(target))
-    sibling = await engine.get_payload(payload_id)
+    sibling = await build(stack, target.payload.parent_hash, sibling_attributes(target))
     assert await client_head(stack) == number
     await engine.new_payload(sibling)
     await engine.set_head(forkchoice(sibling.payload.block_hash))

@@ -1,13 +1,12 @@
 """Longer runs that need the real programs, with op-batcher and deposits."""
 
-import asyncio
 import statistics
 
 import pytest
 
 from flashblocks.conductor.reorgs import ORPHANED_ORIGIN_REASON
 from flashblocks.wire.hexadecimal import to_int
-from tests.upstream.operations import bootstrap_op_conductor, kill_leaders, stop_the_chain, wait_for_blocks
+from tests.upstream.operations import bootstrap_op_conductor, kill_leaders, lose_power, stop_the_chain, wait_for_blocks
 from tests.upstream.runner import REAL, on_stacks
 from tests.upstream.stack import VERIFIER
 
@@ -83,14 +82,7 @@ async def test_restart_in_which_every_client_loses_its_newest_blocks_loses_nothi
     leader = await stack.start_conductors()
     await wait_for_blocks(stack, 4)
     number = await stack.wait_for_open_block(leader)
-    components = ("client", "builder", "rollup-boost", "op-node", "conductor")
-    await asyncio.gather(*(stack.kill(f"{group}/{each}") for group in stack.groups for each in components))
-    for component in components:
-        await asyncio.gather(*(stack.start(f"{group}/{component}") for group in stack.groups))
-        if component == "client":
-            heads = [to_int((await stack.block(group, "latest"))["number"]) for group in stack.groups]
-            print(f"block {number} was open, and the clients restarted at {heads}")
-            assert max(heads) < number - 1
+    assert max(await lose_power(stack)) < number - 1
     await stack.wait_until_steady()
     await assert_chain_is_whole(stack)
     assert not stack.rewinds

@@ -7,10 +7,10 @@ import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.replicated_state import state_machine
-from flashblocks.wire.hexadecimal import quantity
-from tests.upstream.operations import wait_for_blocks
-from tests.upstream.runner import DOUBLES, on_stacks
-from tests.upstream.stack import VERIFIER
+from flashblocks.wire.hexadecimal import quantity, to_int
+from tests.upstream.operations import lose_power, wait_for_blocks
+from tests.upstream.runner import DOUBLES, REAL, on_stacks
+from tests.upstream.stack import BLOCK_TIME_S, SPARE_ACCOUNT, VERIFIER, transfer
 
 pytestmark = pytest.mark.extended
 
@@ -39,13 +39,27 @@ async def lose_power_beyond_the_common_blocks(stack, monkeypatch):
     monkeypatch.setattr(state_machine, "RECENT_BLOCKS", 2)
     monkeypatch.setattr(state_machine, "OLDER_BYTES_MAX", 0)
     await stack.wait_for_head(await stack.start_conductors(), 5)
-    group = [f"a/{each}" for each in ("client", "builder", "rollup-boost", "op-node", "conductor")]
-    await restart(stack, f"{VERIFIER}/client", f"{VERIFIER}/op-node", *group)
+    await lose_power(stack)
 
 
 @on_stacks(DOUBLES, client="op-reth", groups="a")
 async def test_blocks_that_every_client_lost_are_recovered(stack, monkeypatch):
     await lose_power_beyond_the_common_blocks(stack, monkeypatch)
+    await assert_recovers(stack)
+    assert not stack.rewinds
+
+
+@on_stacks(REAL, client="op-reth", groups="ab", blocks_in_memory=48)
+async def test_large_blocks_that_every_client_lost_at_a_persistence_threshold_of_50_are_recovered(stack):
+    await stack.start_conductors()
+    for nonce in range(40):
+        for group in stack.groups:
+            await stack.call(f"{group}/builder", "eth_sendRawTransaction", transfer(SPARE_ACCOUNT, nonce, 66_000))
+        await asyncio.sleep(BLOCK_TIME_S)
+    number = await stack.wait_for_open_block(await stack.leader())
+    blocks = [await stack.block("a", each) for each in range(number - 40, number - 1)]
+    assert sum(to_int(each["size"]) for each in blocks) > state_machine.OLDER_BYTES_MAX
+    assert max(await lose_power(stack)) < number - 40
     await assert_recovers(stack)
     assert not stack.rewinds
 
@@ -59,7 +73,7 @@ async def test_blocks_that_exist_nowhere_can_be_discarded(stack, monkeypatch):
     await assert_recovers(stack)
 
 
-@on_stacks(DOUBLES, client="op-reth", groups="ab", follows_source=True)
+@on_stacks(client="op-reth", groups="ab", follows_source=True)
 async def test_op_node_that_ignores_the_reset_of_a_rewind_is_named_until_it_restarts(stack):
     leader = await stack.start_conductors()
     await stack.wait_for_head(leader, 3)
@@ -69,11 +83,12 @@ async def test_op_node_that_ignores_the_reset_of_a_rewind_is_named_until_it_rest
     for _ in range(20):  # the conductor repeats the reset meanwhile
         await asyncio.sleep(1)
         await wait_for_problem(stack, leader, "restart op-node", 0.01)
-    await restart(stack, f"{VERIFIER}/client", *(f"{each}/op-node" for each in (*stack.groups, VERIFIER)))
+    # An op-node does not start until its source responds.
+    await restart(stack, f"{VERIFIER}/client", *(f"{each}/op-node" for each in (VERIFIER, *stack.groups)))
     await assert_recovers(stack)
 
 
-@on_stacks(DOUBLES, client="op-reth", groups="ab", follows_source=True)
+@on_stacks(client="op-reth", groups="ab", follows_source=True, blocks_in_memory=4)
 async def test_follower_that_ignores_the_reset_after_its_client_lost_blocks_is_named(stack):
     (follower,) = set(stack.groups) - {await stack.start_conductors()}
     await restart(stack, f"{follower}/client")
@@ -82,7 +97,7 @@ async def test_follower_that_ignores_the_reset_after_its_client_lost_blocks_is_n
     await assert_recovers(stack)
 
 
-@on_stacks(DOUBLES, client="op-reth", groups="ab", follows_source=True)
+@on_stacks(client="op-reth", groups="ab", follows_source=True)
 async def test_follower_that_ignores_the_reset_after_an_l1_reorg_is_named(stack):
     (follower,) = set(stack.groups) - {await stack.start_conductors()}
     await wait_for_blocks(stack, 9)
@@ -93,7 +108,7 @@ async def test_follower_that_ignores_the_reset_after_an_l1_reorg_is_named(stack)
 
 
 @pytest.mark.parametrize("is_overridden", [False, True])
-@on_stacks(DOUBLES, client="op-reth", groups="ab")
+@on_stacks(client="op-reth", groups="ab")
 async def test_force_active_sequencer_works_when_it_is_repeated(stack, is_overridden):
     """op-conductor-ops stops the sequencer, waits a second, and starts one on the hash that the stop returned."""
     target = leader = await stack.start_conductors()

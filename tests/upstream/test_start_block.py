@@ -28,7 +28,7 @@ def later_genesis(monkeypatch):
     monkeypatch.setattr("tests.upstream.stack.default_genesis", lambda **options: default_genesis(**options) | header)
 
 
-@on_stacks(DOUBLES, client="op-reth", groups="a")
+@on_stacks(client="op-reth", groups="a")
 async def test_chain_begins_at_the_number_in_rollup_json(stack):
     await stack.start_conductors()
     status = await stack.status("a")
