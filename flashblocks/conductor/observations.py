@@ -99,13 +99,20 @@ class Observations:
         return is_in_sync(self.committed_heads.lag_s(now, number))
 
     @property
+    def op_node_silent_since(self) -> float:
+        """The time from which the op-node's silence counts."""
+        return max(self.op_node_responded_at, self.polls_resume_at)
+
+    @property
+    def rollup_boost_silent_since(self) -> float:
+        """The time from which rollup-boost's silence counts."""
+        return max(self.rollup_boost_responded_at, self.polls_resume_at)
+
+    @property
     def deadlines(self) -> tuple[float, float]:
         """The times after which the op-node and rollup-boost count as unresponsive."""
         silence_s_max = self.limits.silence_s_max
-        return (
-            max(self.op_node_responded_at, self.polls_resume_at) + silence_s_max,
-            max(self.rollup_boost_responded_at, self.polls_resume_at) + silence_s_max,
-        )
+        return self.op_node_silent_since + silence_s_max, self.rollup_boost_silent_since + silence_s_max
 
 
 def find_faults(
@@ -153,7 +160,7 @@ def _op_node_faults(
     limits = observed.limits
     if not observed.op_node_up:
         yield Fault.OP_NODE_DOWN
-    elif now - max(observed.op_node_responded_at, observed.polls_resume_at) > limits.silence_s_max:
+    elif now - observed.op_node_silent_since > limits.silence_s_max:
         yield Fault.OP_NODE_SILENT
     if context.peers.majority_disagrees_with(status.fork_schedule):
         yield Fault.OTHER_FORKS
@@ -175,7 +182,7 @@ def _engine_faults(now: float, observed: Observations) -> Iterator[Fault]:
     if status is None:
         yield Fault.STARTING if observed.rollup_boost_responded_at == -math.inf else Fault.ROLLUP_BOOST_DOWN
         return
-    if now - max(observed.rollup_boost_responded_at, observed.polls_resume_at) > observed.limits.silence_s_max:
+    if now - observed.rollup_boost_silent_since > observed.limits.silence_s_max:
         yield Fault.ROLLUP_BOOST_SILENT
     if status == ROLLUP_BOOST_PARTIAL and 0 < observed.partial_count <= observed.limits.partial_tolerance_limit:
         yield Fault.BUILDER_TOLERATED
