@@ -1,7 +1,12 @@
-"""The check that precedes every rewind, whether an operator, a development chain or an L1 reorg asks for it.
+"""The check that precedes a rewind for an operator, a development chain, or a block that was derived from L1.
 
 A committed rewind that the execution clients cannot follow would end the chain. The leader therefore first asks every
 voter for the oldest block whose state its execution client can produce, and needs a quorum at or below the target.
+
+An upstream client is taken to reach the target if it serves the state there.
+
+The rewinds for an orphaned L1 origin, an invalid open block and the end of an override are not checked, because a
+refusal would leave the chain stalled.
 """
 
 from __future__ import annotations
