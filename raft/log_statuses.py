@@ -1,6 +1,13 @@
 """What a rejoining member may conclude from its peers' reports. This module does no I/O.
 
 `tests/raft/rejoin.pml` models these rules. Change and check the model first.
+
+A peer is intact unless it is rejoining too.
+
+- A member that lost its vote follows a leader once a majority of the voters are intact and have reported their terms.
+  If all members have reported, half suffice, or none if the member knows where its own log ended.
+- Among at most four voters, it votes once half of them are intact, and the candidate's log reaches all of theirs. All
+  members must have reported, unless the member has stored the same membership.
 """
 
 from __future__ import annotations

@@ -16,6 +16,9 @@ told apart, so both are treated as data loss. The member queries its peers (`log
   vote, where they survive a quarantine.
 
 Raft's proof does not cover these rules, so `tests/raft/rejoin.pml` models them.
+
+One gap remains. A founder with an empty disk, whose configured peers name only itself, cannot know that the cluster has
+grown. It starts a second cluster unless another member dials it within 0.4 s.
 """
 
 from __future__ import annotations

@@ -2,6 +2,31 @@
 
 On a real machine, silence may just mean that the machine is slow. Virtual time advances only when the system waits, so
 silence while a majority of groups is healthy is the system's fault.
+
+The simulator's rules make these allowances:
+
+- "stalled" allows silence without a majority of Raft members, a proxy or any group free of faults, and while an
+  overridden group has a fault. No group is then sure to be able to publish. On a development chain its timer restarts
+  at a rewind, because the chain pauses for the snapshot and again after the revert.
+- "stalled" and "not served" allow one reset of upstream's op-node if one took place in that silence, and another for a
+  rewind during it. "no recovery" allows the resets of the slowest op-node, at most two. Such an op-node builds nothing
+  until the next L1 block, and for up to 7 s after it.
+- All three allow one more reset, once, if after an earlier one a sequencer was started on an orphaned L1 origin. A
+  conductor has no L1 client, and learns of the reorg only from that reset.
+- "nonce reused" does not apply if no copy of the transaction can be reached: no reachable pool has it, and the ingress
+  is down, or has restarted together with a builder.
+- "dropped transaction mined" exempts a transaction that waited at the snapshot, or until a rewind at most 0.5 s
+  earlier, if no rewind followed that revert: a revert queues it again. It also exempts one whose send got no response,
+  which may arrive after the rewind.
+- "vanished transaction" exempts a development chain's transaction from before the last rewind, or whose nonce another
+  took. A revert drops it without a notice.
+- "unfit voter" allows a member on a discarded branch within 0.5 s of the rewind. Its last report is that old, and it
+  catches up.
+- "crash" allows an execution client to exit after a deep rewind, because it repairs its store at the restart.
+- "stale pending" allows `pending` to regress after a rewind of its block was announced, or after the rpc-node
+  restarted. The node no longer has that block.
+- "gap" allows an announced gap, and one over blocks that a rewind replaced, which no node has for a comparison.
+- "stale epoch" allows a flashblock that was committed before a claim to arrive after it, by a different path.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Decide when to announce an unfinished flashblock, which the fallback EL then executes while the builder goes on."""
+"""Decide when to announce an unfinished flashblock, which the fallback EL then executes while the builder goes on.
+
+If the published flashblock begins with the announced transactions, the fallback EL continues from there. Otherwise it
+starts again. Announcements end for a flashblock when a higher fee reorders it, and 200 ms blocks have none.
+"""
 
 from flashblocks.builder.flashblock_builder import FlashblockBuilder
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN

@@ -11,6 +11,9 @@ The execution time per flashblock is bounded, because the validator must re-exec
 sealed block lacks published flashblocks (validation or Raft did not keep up), the bound is halved; with every complete
 block it grows again. The last flashblock has far less time to be committed than the others, so if only that one is
 missing, only its own bound is halved.
+
+A block's last flashblock has a budget of 40 ms, unless the builder has a core to itself and still announces its
+transactions. That budget also applies to a 200 ms block, and to a block that starts after its timestamp.
 """
 
 import math

@@ -1,4 +1,19 @@
-"""What tells one chain from another, on every link between our components and in their data directories."""
+"""What tells one chain from another, on every link between our components and in their data directories.
+
+A component knows its chain id, genesis hash and run id from `--genesis-path`, or else from the `chain.json` two levels
+above its data directory. The run id tells apart chains from one genesis, including a restored chain and its original.
+Two identities conflict if a field that both know differs, so earlier releases and upstream's programs are accepted.
+
+- JSON-RPC, transaction forwarding: the request has the header `Flashblocks-Chain: ID/HASH/RUN`; a server of another
+  chain responds with HTTP 421.
+- Frames: the handshake's response has that header; the client drops a server of another chain.
+- Raft: the handshake names the chain and the block on which the log begins.
+- A component's directory, and `raft/`: the file `chain-identity`, written at the first start; with another chain's, the
+  component does not start.
+
+A proxy that knows no genesis follows the chain that most of its upstreams name. Once a majority has named one, it
+follows a new genesis, but never another chain id.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Payload ids as computed by op-geth and op-reth, so that all clients use the same id for a build."""
+"""Payload ids as computed by op-geth and op-reth, so that all clients use the same id for a build.
+
+The era is passed in the non-standard attribute `era`. On a development chain, it is also in the forkchoice state that
+rewinds the clients, which then empty their pools.
+"""
 
 from __future__ import annotations
 

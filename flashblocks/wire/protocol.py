@@ -2,6 +2,10 @@
 
 A release that changes either raises `PROTOCOL.highest` and keeps speaking the previous version, so that adjacent
 releases can run in one cluster. It may use what is new only where the negotiated version allows it.
+
+From version 2 on, receivers ignore fields that a later release appends to a flashblock's body. rollup-boost removes
+such fields while any Raft member speaks version 1, and every server removes them for a subscriber of version 1. Before
+a rollback to version 1, `rollout` stops their use (`flashblocks_limitProtocol`) and waits for 16 blocks without them.
 """
 
 from __future__ import annotations

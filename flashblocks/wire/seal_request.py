@@ -1,4 +1,13 @@
-"""The parameter of `flashblocks_requestSeal`, with which an rpc-node asks for a development chain's blocks."""
+"""The parameter of `flashblocks_requestSeal`, with which an rpc-node asks for a development chain's blocks.
+
+Blocks on demand also extend the Engine API. Upstream's binaries support none of this.
+
+- With the attribute `requiredTx`, the builder waits for that transaction. If it does not arrive within 200 ms, an
+  ordinary block opens instead.
+- The attribute `dueMs` says when the block is due in real time, once the chain's clock has been shifted. The schedule
+  and the simulated L1 follow it, and health checks count from a head's arrival instead of its timestamp.
+- `sealed: true` in the response to `engine_getPayload` means that committing the flashblock has sealed the block.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Spin checks every state of `rejoin.pml` within these bounds, whose names the model explains."""
+"""Spin checks every state of `rejoin.pml` within these bounds, whose names the model explains.
+
+The model does not check progress; the simulator does.
+"""
 
 import shutil
 import subprocess

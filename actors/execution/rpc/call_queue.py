@@ -4,6 +4,9 @@ This is controlled delay (CoDel) as RPC servers use it, with a queue per client 
 interval, so a burst is absorbed. A backlog that has stood for an interval is overload once it makes a call fail. For
 some seconds, the calls of that address wait only briefly, so their retries cannot rebuild the backlog. Few of them
 run at once, because calls that share the CPU can all miss their timeouts together.
+
+If more addresses have calls than can run at once, all of them become overloaded together. A WebSocket message waits
+from its arrival, and waits for a fork's endpoint do not count. An execution client lets a running log query finish.
 """
 
 from __future__ import annotations
