@@ -32,6 +32,9 @@ from flashblocks.wire.jwt import BEARER_PREFIX, REVOKED_MESSAGE, Authorization, 
 QUEUE_MESSAGES_DEFAULT = 256
 SEND_TIMEOUT_S_DEFAULT = 5.0
 WRITE_BATCH_MESSAGES = 16  # queued messages written before yielding to the event loop
+BUILD_BATCH_S = 0.002
+BUILD_PAUSE_RATIO = 3
+"""Once a batch of a paced backlog took that much CPU time to build, its subscriber waits this many times as long."""
 HANDSHAKES_MAX = 256
 """Limit on connections with an unfinished handshake; one more evicts the oldest."""
 FRAGMENTS_MAX = 4096
@@ -437,6 +440,7 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         self._queued: deque[Message] = deque()
         self._writing = False
         self._backlog_queued = 0
+        self._is_paced = False
         self._paused_since: float | None = None
         self._serving = False
         self._authorization: Authorization | None = None
@@ -528,13 +532,14 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         self._queued.append(message)
         return True
 
-    def send_backlog(self, messages: Sequence[Message]) -> None:
+    def send_backlog(self, messages: Sequence[Message], *, is_paced: bool = False) -> None:
         """Send a new subscriber the backlog it requested, which does not count against its queue limit.
 
         A backlog can have thousands of messages, so each is built only when it can be written, and the event loop runs
-        between batches.
+        between batches. If `is_paced`, costly messages take about a quarter of the time, which leaves room for others.
         """
         self.mark_busy()
+        self._is_paced = is_paced
         self._queued.extend(messages)
         self._backlog_queued += len(messages)
         self._write_queued()
@@ -577,16 +582,26 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
     def _write_queued(self) -> None:
         if self._writing:
             return
-        if self.protocol.state is not State.OPEN or self.transport.is_closing():
-            self._queued.clear()
+        built_s = 0.0
         for _ in range(WRITE_BATCH_MESSAGES):
+            if self.protocol.state is not State.OPEN or self.transport.is_closing():
+                self._queued.clear()
             if not self._queued or self._paused_since is not None:
                 return
             self._backlog_queued = max(0, self._backlog_queued - 1)
             queued = self._queued.popleft()
-            message = queued if isinstance(queued, bytes) else queued()
+            if isinstance(queued, bytes):
+                self.transport.write(queued)
+                continue
+            started_s = time.thread_time()
+            message = queued()
+            built_s += time.thread_time() - started_s
             if message is not None:
                 self.transport.write(message)
+            if self._is_paced and built_s > BUILD_BATCH_S:
+                self._writing = True
+                self.loop.call_later(BUILD_PAUSE_RATIO * built_s, self._write_next_batch)
+                return
         self._writing = True
         self.loop.call_soon(self._write_next_batch)
 

@@ -291,7 +291,8 @@ class FrameServer:
         self.counters.connects += 1
         messages = [self._messages(frame) for frame in backlog]
         connection.send_backlog(
-            [partial(each.binary, peer.protocol) if peer.frames else each.text for each in messages]
+            [partial(each.binary, peer.protocol) if peer.frames else each.text for each in messages],
+            is_paced=not peer.frames,  # converting to JSON is costly, and no component of ours waits for it
         )
         self._peers[peer] = connection
         if peer.is_internal and connection.request is not None:

@@ -4,6 +4,7 @@ import secrets
 import time
 import urllib.error
 import urllib.request
+from itertools import pairwise
 
 import msgspec
 import orjson
@@ -12,7 +13,7 @@ from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.frames import CloseCode
 
-from flashblocks.actors.links.websocket import connections
+from flashblocks.actors.links.websocket import connections, frame_server
 from flashblocks.actors.links.websocket.connections import ACCEPT, FRAGMENTS_MAX, LinkClientConnection, json_reply
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS, FrameServer
@@ -155,6 +156,42 @@ async def test_large_backlog_does_not_starve_the_event_loop():
         served.cancel()
     assert turns >= len(old) // connections.WRITE_BATCH_MESSAGES
     await server.close()
+
+
+async def test_costly_backlog_gets_a_small_share_of_the_cpu_time(monkeypatch):
+    cost_s = 0.003
+    encoded_at = []
+
+    def encode_slowly(*arguments):
+        encoded_at.append(time.monotonic())
+        until_s = time.thread_time() + cost_s
+        while time.thread_time() < until_s:
+            pass
+        return encode_json(*arguments)
+
+    monkeypatch.setattr(frame_server, "encode_json", encode_slowly)
+    server = FrameServer("127.0.0.1", 0, greet=lambda query: [flashblock_frame(index=index) for index in range(5)])
+    async with connect(await start_server(server)) as listener:
+        assert [orjson.loads(await listener.recv())["index"] for _ in range(5)] == list(range(5))
+    await server.close()
+    assert min(later - earlier for earlier, later in pairwise(encoded_at)) > 3 * cost_s
+
+
+async def test_backlog_ends_when_its_connection_breaks(monkeypatch):
+    encoded = []
+
+    def encode_and_break(*arguments):
+        encoded.append(arguments)
+        for connection in server._server._tracker._connections:
+            connection.transport.abort()
+        return encode_json(*arguments)
+
+    monkeypatch.setattr(frame_server, "encode_json", encode_and_break)
+    server = FrameServer("127.0.0.1", 0, greet=lambda query: [flashblock_frame(index=index) for index in range(5)])
+    async with connect(await start_server(server)) as listener:
+        await listener.wait_closed()
+    await server.close()
+    assert len(encoded) == 1
 
 
 async def test_slow_subscriber_is_closed_with_1013_without_delaying_others():
