@@ -2,11 +2,13 @@
 
 import sys
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from flashblocks.chaos.checking.evaluation import evaluate
 from flashblocks.chaos.checking.failover_causes import expected_causes
+from flashblocks.chaos.drills import commands
 from flashblocks.chaos.drills.catalogue import DRILLS
 from flashblocks.chaos.drills.commands import OperationFault
 from flashblocks.chaos.expectation import StreamExpectation
@@ -70,3 +72,21 @@ async def test_operation_records_whether_it_transferred_leadership(line, is_skip
     await fault.inject()
     await fault.lift()
     assert fault.skipped_transfer == is_skipped
+
+
+@pytest.mark.parametrize("statuses", [[(1, None), (1, None)], [(1, None), (3, None), (3, 2), (3, 3)]])
+async def test_operation_kills_no_leader_that_is_still_taking_over(statuses, monkeypatch):
+    leaders = [
+        (f"answer {number}", SimpleNamespace(epoch=epoch, last_failover=traced and SimpleNamespace(epoch=traced)))
+        for number, (epoch, traced) in enumerate(statuses)
+    ]
+    killed = []
+    monkeypatch.setattr(commands, "select_victims", lambda groups, actors: killed.extend(groups))
+    monkeypatch.setattr(commands, "SignalFault", lambda *arguments: AsyncMock())
+    target = SimpleNamespace(
+        endpoints=lambda: SimpleNamespace(name="a"), wait_for_leader=AsyncMock(side_effect=leaders)
+    )
+    fault = OperationFault(target, ["backup"], "copying", program=("sh", "-c", "echo copying >&2"))
+    await fault.inject()
+    await fault.lift()
+    assert killed == [leaders[-1][0]]
