@@ -24,8 +24,6 @@ EXCHANGE_INTERVAL_S: Final = 0.5
 STARVED_EXCHANGE_INTERVAL_S: Final = 1.0
 ROUND_TRIP_S_MAX: Final = 1.0
 """Slower responses are ignored, because a reading is only exact to half of its round trip."""
-READING_AGE_S_MAX: Final = EXCHANGE_INTERVAL_S + ROUND_TRIP_S_MAX
-"""A member whose last reading is older counts as lost, even if its link is open."""
 
 
 class ClockTimes(NamedTuple):
@@ -57,6 +55,7 @@ class PeerClocks:
         self._monotonic = monotonic
         self._readings: dict[str, ClockTimes] = {}  # by member, each less this member's monotonic time
         self._read_at: dict[str, float] = {}
+        self._interval_s = EXCHANGE_INTERVAL_S
         self._requested_at = float("-inf")
         self._own_wall_s = 0.0  # at that time, and less the monotonic time
 
@@ -68,8 +67,8 @@ class PeerClocks:
         """Return whether to ask all peers now: periodically, and after a jump that all clocks may have made."""
         now = self._monotonic()
         own_wall_s = self._read_clocks().wall - now
-        interval_s = STARVED_EXCHANGE_INTERVAL_S if is_starved else EXCHANGE_INTERVAL_S
-        if now - self._requested_at < interval_s and abs(own_wall_s - self._own_wall_s) <= OFFSET_S_MAX:
+        self._interval_s = STARVED_EXCHANGE_INTERVAL_S if is_starved else EXCHANGE_INTERVAL_S
+        if now - self._requested_at < self._interval_s and abs(own_wall_s - self._own_wall_s) <= OFFSET_S_MAX:
             return False
         self._requested_at = now
         self._own_wall_s = own_wall_s
@@ -88,8 +87,11 @@ class PeerClocks:
             self._read_at[member] = read_at
 
     def drop_wrong_readings(self, own_name: str, voters: Collection[str], connected: Collection[str]) -> None:
-        """Drop the readings of lost members, except those that agree with the quorum's time."""
-        oldest = self._monotonic() - READING_AGE_S_MAX
+        """Drop the readings of lost members, except those that agree with the quorum's time.
+
+        A member whose next reading is overdue counts as lost, even if its link is open.
+        """
+        oldest = self._monotonic() - (self._interval_s + ROUND_TRIP_S_MAX)
         if lost := [name for name in self._readings if name not in connected or self._read_at[name] < oldest]:
             bounds = self._majority_bounds(own_name, self._own_reading(), voters)
             for name in lost:

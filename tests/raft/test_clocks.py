@@ -87,6 +87,16 @@ def test_lost_members_wrong_clock_does_not_side_with_a_later_error(connected, si
     assert members.offset_s("a") == 300
 
 
+def test_starved_member_keeps_a_reading_until_its_next_exchange_is_overdue():
+    members = Members(0, 300, 0)
+    clocks = members.clocks["a"]
+    clocks.start_round_if_due(is_starved=True)
+    members.exchange("a", "bc")
+    members.now += 1.7
+    clocks.drop_wrong_readings("a", "abc", "bc")
+    assert round(clocks.spread_s("abc")) == 300
+
+
 def test_lost_members_clock_counts_only_until_the_others_have_left_it():
     members = Members(300, 300, 300)
     members.exchange("a", "b")
