@@ -1,4 +1,4 @@
-"""Soak test with random faults on a real cluster. It takes 20 minutes; FLASHBLOCKS_SOAK_FAULTS sets the count."""
+"""Soak test with random faults on a real cluster. It takes ten minutes; FLASHBLOCKS_SOAK_FAULTS sets the count."""
 
 import os
 from pathlib import Path
@@ -8,18 +8,38 @@ import pytest
 from flashblocks.chaos.drill_cluster import drill_cluster
 from flashblocks.chaos.runner import DrillOptions
 from flashblocks.chaos.soak import COUNT_DEFAULT, format_soak_result, soak
+from flashblocks.chaos.soak_resources import ResourceGrowth
 
 FAULTS = int(os.environ.get("FLASHBLOCKS_SOAK_FAULTS", COUNT_DEFAULT))
 SEED = int(os.environ.get("FLASHBLOCKS_SOAK_SEED", "1"))
 FAULT_S_MAX = 60
 START_S = 300
-GROWTH_MIB_PER_HOUR_MAX = 400.0
-GROWTH_WATCHED_S_MIN = 300.0
-DESCRIPTORS_GROWN_MAX = 100
+# The most that a process grew in a run of 100 faults was 29 MiB with an EVM, 11 as a conductor, and otherwise 6.
+WARMUP_MIB_MAX = {"rpc": 40, "builder": 40, "fallback-el": 40, "conductor": 20}
+OTHER_WARMUP_MIB_MAX = 10
+GROWTH_MIB_PER_HOUR_MAX = 10  # see "Long runs" in docs/benchmarks.md
+DESCRIPTORS_GROWN_MAX = 25  # a group that begins to lead opens up to 11
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(START_S + FAULTS * FAULT_S_MAX)]
+
+def is_leaking(process):
+    warmup_mib = next((mib for role, mib in WARMUP_MIB_MAX.items() if role in process.name), OTHER_WARMUP_MIB_MAX)
+    allowed_mib = warmup_mib + GROWTH_MIB_PER_HOUR_MAX * process.lived_s / 3600
+    return (
+        process.resident_mib_last - process.resident_mib_warm > allowed_mib
+        or process.descriptors_last - process.descriptors_warm > DESCRIPTORS_GROWN_MAX
+    )
 
 
+@pytest.mark.parametrize(
+    ("name", "mib", "descriptors", "expected"),
+    [("rpc-0", 29, 11, False), ("rpc-0", 45, 0, True), ("proxy-0", 12, 0, True), ("proxy-0", 0, 26, True)],
+)
+def test_growth_beyond_the_allowance_is_a_leak(name, mib, descriptors, expected):
+    assert is_leaking(ResourceGrowth(name, 1, 500, 0, mib, mib, 0, descriptors, descriptors)) == expected
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(START_S + FAULTS * FAULT_S_MAX)
 def test_random_faults_violate_no_guarantee_and_leak_no_resources(monkeypatch):
     root = Path(f"/tmp/fb-soak-{os.getpid()}")  # a short path, because Ray's socket paths are limited to 107 bytes
     monkeypatch.setenv("FLASHBLOCKS_RUN_ROOT", str(root))
@@ -29,8 +49,4 @@ def test_random_faults_violate_no_guarantee_and_leak_no_resources(monkeypatch):
     print(format_soak_result(soak_result))
     assert soak_result.result.violations == []
     assert soak_result.result.kills == FAULTS
-    watched = [one for one in soak_result.growth if one.lived_s >= GROWTH_WATCHED_S_MIN]
-    assert not [one for one in watched if one.mib_per_hour > GROWTH_MIB_PER_HOUR_MAX]
-    assert not [
-        one for one in soak_result.growth if one.descriptors_last - one.descriptors_warm > DESCRIPTORS_GROWN_MAX
-    ]
+    assert list(filter(is_leaking, soak_result.growth)) == []
