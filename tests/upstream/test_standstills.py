@@ -10,7 +10,7 @@ from flashblocks.replicated_state import state_machine
 from flashblocks.wire.hexadecimal import quantity, to_int
 from tests.upstream.operations import lose_power, wait_for_blocks
 from tests.upstream.runner import DOUBLES, REAL, on_stacks
-from tests.upstream.stack import BLOCK_TIME_S, SPARE_ACCOUNT, VERIFIER, transfer
+from tests.upstream.stack import SPARE_ACCOUNT, VERIFIER, transfer
 
 pytestmark = pytest.mark.extended
 
@@ -51,11 +51,11 @@ async def test_blocks_that_every_client_lost_are_recovered(stack, monkeypatch):
 
 @on_stacks(REAL, client="op-reth", groups="ab", blocks_in_memory=48)
 async def test_large_blocks_that_every_client_lost_at_a_persistence_threshold_of_50_are_recovered(stack):
-    await stack.start_conductors()
+    first = (await stack.head(await stack.start_conductors()))["number"] + 1
     for nonce in range(40):
         for group in stack.groups:
             await stack.call(f"{group}/builder", "eth_sendRawTransaction", transfer(SPARE_ACCOUNT, nonce, 66_000))
-        await asyncio.sleep(BLOCK_TIME_S)
+        await stack.wait_for_head("a", first + nonce)
     number = await stack.wait_for_open_block(await stack.leader())
     blocks = [await stack.block("a", each) for each in range(number - 40, number - 1)]
     assert sum(to_int(each["size"]) for each in blocks) > state_machine.OLDER_BYTES_MAX
