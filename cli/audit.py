@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from flashblocks.actors.component.urls import url_argument
 from flashblocks.cli.audit_stop import StopRequests
 from flashblocks.cli.output import CommandError, is_output_lost, print_json, print_line, print_notice
 from flashblocks.cli.remote_load import CANNOT_RUN_STATUS, add_key_options, check_urls, exit_status
@@ -28,11 +29,16 @@ REPORT_INTERVAL_S = 30.0
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks audit`` to *parser*."""
     parser.add_argument(
-        "--stream", required=True, metavar="WSS", help="WebSocket URL of the Flashblocks or Subblocks stream"
+        "--stream",
+        required=True,
+        type=url_argument,
+        metavar="WSS",
+        help="WebSocket URL of the Flashblocks or Subblocks stream",
     )
     parser.add_argument(
         "--rpc",
         required=True,
+        type=url_argument,
         metavar="HTTPS",
         help="JSON-RPC URL of a node of the same network, used to fetch sealed blocks",
     )

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 from flashblocks.actors.cluster.endpoints import Endpoints, decode_endpoints, read_endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts.ray_watchdog import stopped_addresses, watched_addresses
 from flashblocks.actors.hosts.start import CONTROLLER_S_MAX, find_clusters
 from flashblocks.cli.output import CommandError, print_notice
@@ -48,7 +49,7 @@ def add_conductor_option(parser: argparse.ArgumentParser, what: str) -> None:
 
 def _parse_conductor_urls(text: str) -> tuple[str, ...]:
     """Accept the value of `--peer-urls` too, whose entries are NAME=URL."""
-    urls = tuple(dict.fromkeys(re.sub(r"^[^=:/]*=", "", each.strip()) for each in text.split(",")))
+    urls = tuple(dict.fromkeys(url_argument(re.sub(r"^[^=:/]*=", "", each)) for each in text.split(",")))
     if not all(is_url(url, ("http", "https")) for url in urls):
         raise argparse.ArgumentTypeError(f"expected URLs such as http://127.0.0.1:8547, got {text!r}")
     return urls

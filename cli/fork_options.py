@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
+from flashblocks.actors.component.urls import url_argument
 from flashblocks.cli.output import CommandError, print_notice
 from flashblocks.execution.accounts import FundedAccount
 from flashblocks.wire.forwarded_for import is_loopback
@@ -182,7 +183,7 @@ def _parse_url(text: str) -> str:
 
     Error messages do not echo the URL, because it may contain an API key.
     """
-    text = text.strip().strip("\"'").strip()
+    text = url_argument(text.strip().strip("\"'"))
     if not text:
         raise argparse.ArgumentTypeError("the URL is empty; is the variable set that should contain it?")
     scheme, host = _scheme_and_host(text if "://" in text else f"//{text}")

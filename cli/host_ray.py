@@ -21,6 +21,7 @@ import msgspec
 from flashblocks.actors.cluster.placement import EDGE, EDGE_HOSTS
 from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, missing_dashboard_extra, server_environment
 from flashblocks.actors.component.command_line import ArgumentParser
+from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts import ray_options, ray_watchdog
 from flashblocks.actors.hosts.start import find_clusters
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
@@ -100,6 +101,7 @@ def _add_start_options(start: argparse.ArgumentParser) -> None:
     )
     start.add_argument(
         "--gcs-storage",
+        type=lambda text: text if text.startswith("rocksdb:") else url_argument(text),  # a path may have spaces
         default="",
         metavar="URL",
         help="where the head persists its state: rocksdb:/PATH, or redis://HOST:PORT with the password in "

@@ -7,6 +7,7 @@ import asyncio
 import time
 from typing import Any
 
+from flashblocks.actors.component.urls import url_argument
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.cli.remote_load import CANNOT_RUN_STATUS, add_key_options, check_urls, confirm_load, exit_status
@@ -31,8 +32,12 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         help="comma-separated transaction kinds to send in rotation: transfer, erc20, swap (default: transfer)",
     )
     remote = parser.add_argument_group("any other node", "Load a node that `flashblocks up` did not start.")
-    remote.add_argument("--rpc", metavar="URL", help="JSON-RPC URL of the node (default: the cluster's rpc-node)")
-    remote.add_argument("--stream", metavar="URL", help="WebSocket URL of its flashblock stream (default: none)")
+    remote.add_argument(
+        "--rpc", type=url_argument, metavar="URL", help="JSON-RPC URL of the node (default: the cluster's rpc-node)"
+    )
+    remote.add_argument(
+        "--stream", type=url_argument, metavar="URL", help="WebSocket URL of its flashblock stream (default: none)"
+    )
     add_key_options(remote)
     parser.add_argument("--json", action="store_true", help="print only the load report, as JSON")
 

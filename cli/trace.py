@@ -19,6 +19,7 @@ from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.jaeger import STANDARD_JAEGER
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.aliases import parse_duration_s
+from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts.start import find_clusters
 from flashblocks.cli.discovery import add_name_option, find_cluster
 from flashblocks.cli.last_failover import wait_for_last_failover
@@ -78,6 +79,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         "--jaeger",
         nargs="?",
         const="",
+        type=url_argument,
         metavar="URL",
         help=f"query Jaeger at this URL; without one, the cluster's own Jaeger or else {STANDARD_JAEGER} "
         "(default: read the trace files)",

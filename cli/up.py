@@ -31,6 +31,7 @@ from flashblocks.actors.component.chain_files import CHAIN_FILE, parse_chain_id,
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.component.log_levels import LOG_LEVELS, parse_log_level
 from flashblocks.actors.component.startup_progress import ProgressReporter
+from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts import start as multi_host
 from flashblocks.actors.hosts.start import MissingRayToken, MultiHostClusterHandle
 from flashblocks.actors.local.start import LocalClusterHandle, start
@@ -237,7 +238,11 @@ def _add_external_options(group: argparse._ArgumentGroup) -> None:
         default = "no batcher" if component == "batcher" else "built-in"
         group.add_argument(f"--{component}", metavar="PROGRAM", action="append", help=f"{text} (default: {default})")
     group.add_argument(
-        "--l1", metavar="URL", default="", help="L1 RPC URL for external op-nodes (default: a simulated L1)"
+        "--l1",
+        type=url_argument,
+        metavar="URL",
+        default="",
+        help="L1 RPC URL for external op-nodes (default: a simulated L1)",
     )
 
 

@@ -12,6 +12,7 @@ import msgspec
 from websockets.exceptions import InvalidStatus, InvalidURI
 from websockets.uri import parse_uri
 
+from flashblocks.actors.component.urls import url_argument
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.cli.stream import SeenEvent, SeenFlashblock, SeenGap, SeenRewind, follow_stream
@@ -25,6 +26,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     add_name_option(parser)
     parser.add_argument(
         "--url",
+        type=url_argument,
         action="append",
         help="WebSocket URL of a stream to watch; repeat to add fallbacks (default: the running cluster's proxies)",
     )

@@ -151,8 +151,8 @@ def import_exporter() -> None:
 def read_endpoints(variables: Mapping[str, str]) -> tuple[str, str]:
     """Return the URL for traces and the base URL, of which the first has precedence. Either may be empty."""
     return (
-        variables.get("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", ""),
-        variables.get("OTEL_EXPORTER_OTLP_ENDPOINT", ""),
+        variables.get("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "").strip(),
+        variables.get("OTEL_EXPORTER_OTLP_ENDPOINT", "").strip(),
     )
 
 

@@ -17,11 +17,15 @@ import msgspec
 from flashblocks.actors.component.aliases import ENVIRONMENT_PREFIXES, Alias, flag_aliases, ignored_flags
 from flashblocks.actors.component.command_line import suggest
 from flashblocks.actors.component.log_levels import parse_log_level
+from flashblocks.actors.component.urls import strip_url
 
 T = TypeVar("T", bound=msgspec.Struct)
 
 ENVIRONMENT_PREFIX = "FLASHBLOCKS_"
 _SECRET = re.compile("key|secret|password|token")
+_URL_SUFFIXES = ("_url", "_urls", "upstream_ws")
+_NEVER_EMPTY = ("execution_mode", "l2_url", "engine_url", "op_node_url", "upstream_ws", "target_urls")
+"""The settings whose type allows an empty value, with which the component cannot work."""
 _TYPE_NAMES = {"int": "a whole number", "float": "a number", "bool": "true or false", "str": "text"}
 
 
@@ -41,11 +45,6 @@ def load(settings_type: type[T], values: Mapping[str, Any]) -> T:
         if key not in known:
             raise SettingsError(_unknown_setting_message(key, known))
         converted[key] = parse_text(key, value, known[key]) if isinstance(value, str) else value
-    if isinstance(level := converted.get("log_level"), str):
-        try:
-            converted["log_level"] = parse_log_level(level)
-        except ValueError as error:
-            raise SettingsError(f"--log-level: {error}") from None
     missing = [field.name for field in msgspec.structs.fields(settings_type) if field.required]
     missing = [name for name in missing if name not in converted]
     if missing:
@@ -72,7 +71,7 @@ def parse_text(key: str, text: str, wanted: Any) -> Any:
     """Convert `text` to the type `wanted`. Lists are comma-separated; dictionaries are ``key=value`` pairs."""
     kinds = get_args(wanted) if get_origin(wanted) in (Union, UnionType) else (wanted,)
     if str in kinds:
-        return text
+        return _normalize(key, text)
     origins = {get_origin(kind) or kind for kind in kinds}
     if dict in origins:
         pairs = [pair.partition("=") for pair in _split(text)]
@@ -80,13 +79,23 @@ def parse_text(key: str, text: str, wanted: Any) -> Any:
             raise SettingsError(
                 f"{flag_name(key)}: expected key=value pairs separated by commas{_describe_value(key, text)}"
             )
-        return {name.strip(): value.strip() for name, _, value in pairs}
+        return {name.strip(): _normalize(key, value.strip()) for name, _, value in pairs}
     if origins & {list, tuple}:
-        return _split(text)
+        return [_normalize(key, part) for part in _split(text)]
     try:
         return msgspec.convert(text, wanted, strict=False)
     except msgspec.ValidationError as error:
         raise SettingsError(f"{flag_name(key)}: {_describe_invalid(error)}{_describe_value(key, text)}") from error
+
+
+def _normalize(key: str, text: str) -> str:
+    """Validate a log level or a URL, and return its canonical form. Return the text of other settings unchanged."""
+    try:
+        if key == "log_level":
+            return parse_log_level(text)
+        return strip_url(text) if key.endswith(_URL_SUFFIXES) else text
+    except ValueError as error:
+        raise SettingsError(f"{flag_name(key)}: {error}") from None
 
 
 def _describe_invalid(error: msgspec.ValidationError) -> str:
@@ -117,7 +126,8 @@ def from_environment(
     """Return the setting values for `component` that are defined in `environment`.
 
     Native variables are named ``FLASHBLOCKS_<COMPONENT>_<FIELD>``. The upstream component's variables are accepted if
-    an equivalent setting exists. Unknown variables with either prefix are reported through `warn`.
+    an equivalent setting exists. Unknown variables with either prefix are reported through `warn`. An empty variable
+    counts as unset, unless its setting can be empty.
     """
     known = field_types(settings_type)
     own_prefix = f"{ENVIRONMENT_PREFIX}{component.upper().replace('-', '_')}_"
@@ -132,6 +142,8 @@ def from_environment(
         text = _strip_quotes(raw)
         matched = by_name.get(name)
         if matched is not None:
+            if not text.strip() and not _can_be_empty(matched, known[matched.field]):
+                continue
             own = name.startswith(own_prefix)
             try:
                 given = matched.values(text)
@@ -145,6 +157,14 @@ def from_environment(
         elif name.startswith(own_prefix) or _has_upstream_prefix(component, name):
             warn(f"{name} is not a setting of {component}; it is ignored")
     return values
+
+
+def _can_be_empty(alias: Alias, wanted: Any) -> bool:
+    try:
+        parse_text(alias.field, alias.convert(""), wanted)
+    except ValueError:
+        return False
+    return alias.field not in _NEVER_EMPTY
 
 
 def _strip_quotes(text: str) -> str:

@@ -211,7 +211,7 @@ def _relayed_program(component: str, spec: str, values: Mapping[str, Any]) -> di
     except ValueError as error:
         raise ExternalBinaryError(f"--{component} {spec}: {error}") from None
     places = LISTEN_ADDRESS_SETTINGS.get(component, [])
-    if len(urls) != len(places) or not all(url.host for url in urls):
+    if len(urls) != len(places) or not all(url.host and " " not in url.host for url in urls):
         raise ExternalBinaryError(
             f"--{component} {spec}: to use a binary that you run yourself, pass --op-node http://HOST:PORT, or "
             "--fallback-el http://HOST:RPC-PORT,http://HOST:ENGINE-PORT"

@@ -55,6 +55,19 @@ def test_mistake_is_explained(command, message, capsys):
 
 
 @pytest.mark.parametrize(
+    "command",
+    [
+        *("up --fork", "up --l1", "status --conductor", "rewind --conductor", "watch --url", "trace --jaeger"),
+        *("load --rpc", "load --stream", "audit --rpc", "audit --stream", "ray start --gcs-storage"),
+    ],
+)
+def test_url_with_a_comment_is_rejected(command, capsys):
+    status, line = run([*command.split(), "http://127.0.0.1:1/path  # checked", "--help"], capsys)
+    assert status == 2
+    assert f"{command.split()[-1]}: a URL contains white space" in line
+
+
+@pytest.mark.parametrize(
     ("command", "status", "message"),
     [
         ("up --block-time nan", 2, "expected seconds"),

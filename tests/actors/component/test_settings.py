@@ -5,7 +5,7 @@ from typing import Any, Literal
 import msgspec
 import pytest
 
-from flashblocks.actors.component.settings import SettingsError, from_environment, load
+from flashblocks.actors.component.settings import SettingsError, flag_name, from_environment, load
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -18,6 +18,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     peers: dict[str, str] = {}
     api_keys: str | None = None
     mode: Literal["enabled", "dry-run"] = "enabled"
+    log_level: str = "info"
+    builder_url: str = "http://builder"
+    peer_urls: dict[str, str] = {}
 
 
 def test_text_becomes_the_type_of_the_field() -> None:
@@ -112,6 +115,45 @@ def test_values_of_an_env_file_may_be_quoted() -> None:
         "api_keys": "app:secret",
         "port": "39550",
     }
+
+
+@pytest.mark.parametrize("empty", ["", " \r", '""'])
+def test_empty_variable_counts_as_unset_unless_its_setting_can_be_empty(empty: str) -> None:
+    own = [f"FLASHBLOCKS_WEBSOCKET_PROXY_{each}" for each in ("MODE", "RATIO", "BUILDER_URL", "PEERS")]
+    names = [
+        "LOG_LEVEL",
+        "LISTEN_ADDR",
+        "ENABLE_COMPRESSION",
+        "PER_IP_CONNECTION_LIMIT",
+        "UPSTREAM_WS",
+        "API_KEYS",
+        *own,
+    ]
+    assert environment(dict.fromkeys(names, empty)) == ({"api_keys": "", "builder_url": "", "peers": ""}, [])
+
+
+@pytest.mark.parametrize(("key", "prefix"), [("upstream_ws", "ws://b,"), ("builder_url", ""), ("peer_urls", "a=")])
+@pytest.mark.parametrize(
+    "url",
+    [
+        "ws://a/hunter2  # checked",
+        "ws://a/hunter2\r/ws",
+        "ws://a/hunter2\N{NO-BREAK SPACE}ws",
+        "ws://a?key=hunter2 b",
+        "http://a?key=hunter2 # checked",
+        "http://a?key=hunter2 http://b",
+        "http://a http://user:hunter2@b",
+    ],
+)
+def test_white_space_in_a_url_is_rejected_without_echoing_it(key: str, prefix: str, url: str) -> None:
+    with pytest.raises(SettingsError, match=f"{flag_name(key)}: a URL contains white space") as rejected:
+        load(Settings, {"port": 1, "upstream_ws": "ws://a", key: prefix + url})
+    assert "hunter2" not in str(rejected.value)
+
+
+@pytest.mark.parametrize("url", ["", "http://a/b%20c", "ws://user:two words@a/ws", "https://a/?client=my app"])
+def test_usable_url_loses_only_the_white_space_around_it(url: str) -> None:
+    assert load(Settings, {"port": 1, "upstream_ws": "ws://a", "builder_url": f" {url}\r\n"}).builder_url == url
 
 
 def test_errors_do_not_echo_secrets() -> None:
