@@ -34,6 +34,7 @@ from flashblocks.wire.jsonrpc import (
 )
 
 PUBLIC_PATH: Final = "/public"
+BROWSER_USER_AGENT: Final = "Mozilla/"
 CLIENTS_MAX: Final = 256
 CLIENT_NAME_CHARACTERS_MAX: Final = 64
 CLIENT_IDLE_S_MAX: Final = 60.0
@@ -75,7 +76,9 @@ class PublicEndpoint:
                 raise _http_error(web.HTTPForbidden, NOT_AVAILABLE)
             key = caller.client_ip(self._trusted_proxies), request.query.get("client", ""), selection
             faults = self._faults_of(key) if request.method == "POST" else RpcFaults(selection)
-        CALLER.set(Caller(caller.address, caller.forwarded_for, caller.traceparent, is_public=True))
+        # Without a User-Agent, a receipt waits until ethers' cached nonce has expired. Any browser may run ethers.
+        agent = "" if caller.user_agent.startswith(BROWSER_USER_AGENT) else caller.user_agent
+        CALLER.set(Caller(caller.address, caller.forwarded_for, caller.traceparent, user_agent=agent, is_public=True))
         return PublicCalls(None if faults is None else partial(self._call_with_faults, faults))
 
     def _faults_of(self, key: tuple[str, str, Selection]) -> RpcFaults:

@@ -3,6 +3,7 @@
 import aiohttp
 import pytest
 
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.rpc_node.public import CLIENTS_MAX
 from flashblocks.network_faults.rpc import RPC_FAULTS
 from flashblocks.network_faults.selection import HEADER
@@ -55,6 +56,17 @@ async def test_latest_is_the_sealed_block_whatever_the_client_has_seen(session, 
         assert (await link.receive_json())["result"]["number"] == "0x0"
     at_root = await result(session, "/", "eth_getTransactionCount", ADDRESS, "latest")
     assert at_root == ("0x1" if receipt_path == "/" else "0x0")
+
+
+@pytest.mark.parametrize(("user_agent", "seen"), [("web3.py/8.0.0", "web3.py/8.0.0"), ("Mozilla/5.0", "")])
+async def test_only_a_client_that_may_be_ethers_loses_its_user_agent(session, node, user_agent, seen):
+    """Without one, its receipts take at least 250 ms."""
+
+    async def echo():
+        return CALLER.get().user_agent
+
+    node.server.methods["eth_echo"] = echo
+    assert (await post(session, "/public", request("eth_echo"), {"User-Agent": user_agent}))[2]["result"] == seen
 
 
 async def test_subscriptions_work(session, sequencer):
