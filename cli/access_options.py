@@ -73,13 +73,12 @@ def format_development_access(options: argparse.Namespace) -> list[str]:
     can_change_state = options.address is None and is_loopback(options.host) and not options.no_dev_methods
     if options.rpc_nodes == 0 or not (can_change_state or options.rewindable):
         return []
-    example = "anvil_setBalance" if can_change_state else "evm_revert"
-    switch = "without --dev, " if options.rewindable else ""
-    if options.trusted_proxy_addresses:
-        proxies = f"{', '.join(options.trusted_proxy_addresses)} needs a JWT"
+    if options.rewindable:
+        lines = ["local programs may call anvil's test methods, such as evm_revert"]
     else:
-        proxies = "that includes a reverse proxy's users, unless --trusted-proxy-addresses names it"
-    return [
-        f"development methods such as {example} are on ({switch}--no-dev-methods turns them off)",
-        f"programs on this machine may call them; {proxies}",
-    ]
+        lines = ["local programs may call anvil_setBalance; --dev adds snapshots, mining and time"]
+    if options.trusted_proxy_addresses:
+        lines.append(f"the reverse proxy at {', '.join(options.trusted_proxy_addresses)} needs a JWT for that")
+    elif options.data_dir or options.address:  # a chain that is kept is likely to be served to others
+        lines.append("so may a reverse proxy's users, unless --trusted-proxy-addresses names it")
+    return lines

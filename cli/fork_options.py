@@ -153,12 +153,14 @@ def format_fork_summary(endpoints: Endpoints) -> list[str]:
         return []
     lines = [
         "Fork",
-        f"  block      {forked.number} {forked.hash} of chain {forked.chain_id}",
+        f"  block      {forked.number} of chain {forked.chain_id}",
+        f"  hash       {forked.hash}",
         f"  cache      {forked.directory}",
-        "  get funds  cast rpc anvil_setBalance ADDRESS WEI, or anvil_impersonateAccount HOLDER",
+        "  get funds  cast rpc anvil_setBalance ADDRESS WEI, or anvil_impersonateAccount",
     ]
     if endpoints.chain_id == forked.chain_id:
-        lines.append("  warning    same id as the live chain: what you sign here is valid there too (see --chain-id)")
+        lines.append("  warning    same id as the live chain: what you sign here is valid there too")
+        lines.append("             (see --chain-id)")
     return lines
 
 

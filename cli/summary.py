@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flashblocks.actors.cluster.endpoints import Endpoints
-from flashblocks.actors.cluster.plan import ClusterOptions
+from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S, ClusterOptions
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 
 MNEMONIC = 11 * "test " + "junk"
@@ -11,14 +11,17 @@ WELL_KNOWN_ADDRESSES = frozenset("0x" + account.address.hex() for account in TES
 FAILOVER_GROUPS_MIN = 3
 
 
-def format_summary(endpoints: Endpoints) -> list[str]:
+def format_summary(endpoints: Endpoints, is_dev_chain: bool = False) -> list[str]:
     """Return the lines with the cluster's addresses, a funded account and the next command to try."""
     rpc = endpoints.rpc
     name = "" if endpoints.name == ClusterOptions().name else f" --name {endpoints.name}"
     dashboard = endpoints.ray and endpoints.ray.dashboard
     can_fail_over = len(endpoints.groups) >= FAILOVER_GROUPS_MIN
+    # These libraries read the latest block before each send, which waits for the seal of their last receipt's block.
+    sends_wait = rpc and not is_dev_chain and endpoints.block_time_s != SINGLE_FLASHBLOCK_BLOCK_TIME_S
     rows = {
         "RPC": f"{rpc.http}  {rpc.ws}" if rpc else "none (--rpc-nodes 0)",
+        "": sends_wait and f"web3.py and ethers wait {endpoints.block_time_s:g} s per send here: use /public or --dev",
         "public RPC": rpc and f"{rpc.http}/public  (like a real network's; ?faults=all)",
         "chain id": endpoints.chain_id,
         "stream": "  ".join(endpoints.stream[:2]),

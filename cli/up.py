@@ -549,13 +549,17 @@ async def _run_cluster(
         for node in endpoints.rpc_nodes:
             await wait_for_rpc_node(node.name, node.http, endpoints.log_dir)
     if first_at is not None:
-        show(f"first flashblock {first_at - command_at:.1f} s after the command")
+        ready_s = time.time() - command_at
+        show(f"{ready_s:6.1f} s  ready; first flashblock {first_at - command_at:.1f} s after the command")
     launched, _ = read_launched(cluster.directory)
     options.rewindable = launched.rewindable
     options.rpc_nodes = launched.rpc_nodes
     for line in access_options.format_development_access(options):
         show(line)
-    summary = [*format_summary(endpoints), *format_exposed_ports(options.host, endpoints, options.insecure_dev_access)]
+    summary = [
+        *format_summary(endpoints, launched.rewindable),
+        *format_exposed_ports(options.host, endpoints, options.insecure_dev_access),
+    ]
     if options.json:
         print_json(msgspec.to_builtins(endpoints))
     else:
@@ -642,7 +646,7 @@ def format_exposed_ports(host: str, endpoints: Endpoints, has_open_page: bool = 
     )
     return [
         f"ports open to anyone who can reach {host}: {', '.join(opened)}; all other components are on loopback",
-        "the keys of the funded accounts are publicly known; do not use them for anything of value",
+        "the funded accounts' keys are public; do not use them for anything of value",
     ]
 
 

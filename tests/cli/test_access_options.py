@@ -18,8 +18,8 @@ def notice(arguments: str) -> str:
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
-        ("", "--no-dev-methods"),
-        ("", "unless --trusted-proxy-addresses names it"),
+        ("", "--dev adds snapshots"),
+        ("--data-dir chain", "unless --trusted-proxy-addresses names it"),
         ("--trusted-proxy-addresses 127.0.0.1", "127.0.0.1 needs a JWT"),
         ("--host 0.0.0.0 --rewindable", "evm_revert"),
         ("--host 0.0.0.0 --insecure-dev-access", "WARNING: development methods are on for anyone"),
@@ -27,6 +27,13 @@ def notice(arguments: str) -> str:
 )
 def test_up_says_that_development_methods_are_on(arguments: str, expected: str) -> None:
     assert expected in notice(arguments)
+
+
+@pytest.mark.parametrize("arguments", ["", "--dev"])
+def test_first_start_gets_one_short_line(arguments: str) -> None:
+    (line,) = notice(arguments).splitlines()
+    assert len(line) <= 80
+    assert ("--dev" in line) == (arguments == "")
 
 
 @pytest.mark.parametrize("arguments", ["--no-dev-methods", "--host 0.0.0.0", "--address auto", "--rpc-nodes 0"])

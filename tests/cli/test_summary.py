@@ -13,7 +13,8 @@ from flashblocks.cli.summary import format_summary
 def summary(**fields):
     options = ClusterOptions(**fields)
     plan = build_plan(options, cluster_ports(**options.counts, offset=2000), Path("/d"))
-    return format_summary(describe_endpoints(options, plan, pids={}, restarts={}, data_dir=Path("/d"), chain={}))
+    endpoints = describe_endpoints(options, plan, pids={}, restarts={}, data_dir=Path("/d"), chain={})
+    return format_summary(endpoints, options.rewindable)
 
 
 @pytest.mark.parametrize("size", [{}, {"groups": 9, "proxies": 9, "rpc_nodes": 9}])
@@ -23,6 +24,7 @@ def test_summary_is_complete_and_short(size):
     assert max(map(len, lines)) <= 80
     for wanted in (
         "http://127.0.0.1:10545",
+        "web3.py and ethers wait 2 s per send here: use /public or --dev",
         "chain id   901",
         "ws://127.0.0.1:10550/ws",
         "http://127.0.0.1:10090",
@@ -31,6 +33,11 @@ def test_summary_is_complete_and_short(size):
         "flashblocks leader kill --name two",
     ):
         assert wanted in "\n".join(lines)
+
+
+@pytest.mark.parametrize("fields", [{"rewindable": True}, {"block_time_s": 0.2}, {"rpc_nodes": 0}])
+def test_summary_names_no_library_if_no_send_waits(fields):
+    assert "web3.py" not in "".join(summary(**fields))
 
 
 def test_summary_of_a_single_group_without_rpc_node():
