@@ -21,9 +21,9 @@ SUMMARY_ORDER = ("failed", "passed", "skipped", "xfailed", "error")
 LINE_WIDTH = 120
 NOT_IN_CI = re.compile(
     r"no (op-[a-z]+|rollup-boost|anvil|jaeger)\b.* on the PATH|ETHEREUM_TESTS|rust-toolchain\.toml|ray\[default\]"
-    r"|has no IPv6|gateway on the internet"
+    r"|has no IPv6|gateway on the internet|EELS pins a coincurve"
 )
-"""The reasons to skip a test that `--fail-on-skip` accepts: what it needs cannot be installed from Debian."""
+"""The reasons to skip a test that `--fail-on-skip` accepts: Debian or this Python lacks what it needs."""
 
 
 class Summary:

@@ -27,6 +27,11 @@ def test_longest_files_have_a_part_each():
     assert sorted(test for part in parts for test in part) == sorted(others + longest)
 
 
+def test_workflow_lists_every_part():
+    (workflow,) = (ROOT / ".github" / "workflows").iterdir()
+    assert f"part: {list(range(1, PARTS + 1))}" in workflow.read_text()
+
+
 def test_listed_files_exist():
     assert all((ROOT / path).exists() for path in (*SPLIT_FILES, *LONGEST_FILES))
 
