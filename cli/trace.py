@@ -88,7 +88,8 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         "--save",
         metavar="FILE",
         type=Path,
-        help="also write the trace to this file as OTLP JSON, which Jaeger's UI can open (default: do not save)",
+        help="also write the trace to this file as OTLP JSON, which Jaeger's UI can open; the extra key 'data' "
+        "is for Jaeger 1.x (default: do not save)",
     )
     parser.add_argument("--json", action="store_true", help="print the full trace or the summary as JSON")
 

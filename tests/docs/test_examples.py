@@ -69,6 +69,7 @@ UNTIL_INTERRUPTED = {
 EXIT_STATUSES = {"flashblocks drill simulate --seeds 5 --mutant no-fence": 1}
 
 EXPECTED_OUTPUT = {
+    'w3 = Web3(Web3.HTTPProvider("http://127.0.0.1:8545/public"))': "preconfirmed in block",
     'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))': "'result'",
     "flashblocks drill simulate --seeds 5 --mutant no-fence": "stale epoch",
     "ray list actors": "sequencer-0/conductor",
