@@ -9,6 +9,7 @@ import sys
 from contextlib import AbstractContextManager
 
 from flashblocks.actors.cluster.client import ClusterError
+from flashblocks.actors.component.terminal import print_wrapped
 from flashblocks.chaos.chain import Account, ActiveFault, Chain, Group
 from flashblocks.chaos.custom_drills import drill
 from flashblocks.chaos.drill_cluster import drill_cluster
@@ -25,4 +26,4 @@ def connect(name: str | None = None) -> AbstractContextManager[Chain]:
     Raises:
         ClusterError: If the named cluster is not running, or several are running and none is named.
     """
-    return drill_cluster(name, lambda text: print(text, file=sys.stderr, flush=True))
+    return drill_cluster(name, lambda text: print_wrapped(text, sys.stderr))

@@ -16,7 +16,7 @@ from contextlib import nullcontext
 
 from flashblocks.actors.component.command_line import ArgumentParser, HelpFormatter, suggest
 from flashblocks.cli.init_process import exit_on_sigterm
-from flashblocks.cli.output import INTERRUPTED_STATUS, CommandError, discard, tolerating_lost_output
+from flashblocks.cli.output import INTERRUPTED_STATUS, CommandError, discard, print_notice, tolerating_lost_output
 
 OPTION_FILE_DEPTH_MAX = 8
 LINUX_COMMANDS = ("up", "ray")
@@ -86,7 +86,7 @@ def _run_and_report_errors(command: str, rest: list[str]) -> int:
         exit_on_sigterm()
         return _run(command, _expand_option_files(rest))
     except CommandError as error:
-        print(f"flashblocks {command}: {error}", file=sys.stderr)
+        print_notice(f"flashblocks {command}: {error}")
         return error.status
     except ImportError:
         if sys.platform == "linux":

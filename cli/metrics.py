@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
-from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
+from flashblocks.cli.output import CommandError, print_json, print_notice
 
 SCRAPER_SILENT_S_MAX = 10.0
 SCRAPE_S_MAX = 2.0
@@ -45,7 +45,7 @@ def run(options: argparse.Namespace) -> int:
         print_json(discovery_targets(found))
     else:
         silent: list[str] = []
-        print_line(asyncio.run(collect(found, on_failure=silent.append)).rstrip())
+        print(asyncio.run(collect(found, on_failure=silent.append)).rstrip())
         if silent and len(silent) == len(found.components()):
             raise CommandError("no component responded; check: flashblocks status")
         if silent:

@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from typing import Any, TextIO
 
+from flashblocks.actors.component.terminal import print_wrapped
+
 INTERRUPTED_STATUS = 130
 
 
@@ -69,13 +71,13 @@ def discard(stream: TextIO) -> None:
 
 
 def print_line(text: str = "") -> None:
-    """Print a line to stdout and flush."""
-    print(text, flush=True)
+    """Print a line to stdout and flush. On a terminal, it is wrapped between words."""
+    print_wrapped(text)
 
 
 def print_notice(text: str) -> None:
     """Print a progress message or warning to stderr."""
-    print(text, file=sys.stderr, flush=True)
+    print_wrapped(text, sys.stderr)
 
 
 def print_json(value: Any, *, indented: bool = True) -> None:
@@ -83,4 +85,4 @@ def print_json(value: Any, *, indented: bool = True) -> None:
     import orjson
 
     option = orjson.OPT_NON_STR_KEYS | (orjson.OPT_INDENT_2 if indented else 0)
-    print_line(orjson.dumps(value, option=option).decode())
+    print(orjson.dumps(value, option=option).decode(), flush=True)

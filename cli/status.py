@@ -5,9 +5,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-import shutil
-import sys
-import textwrap
 import time
 from collections.abc import Callable
 from functools import partial
@@ -18,6 +15,7 @@ import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.component.host_health import with_host_problems
+from flashblocks.actors.component.terminal import wrap
 from flashblocks.cli.cluster_warnings import (
     describe_clock_warnings,
     describe_host_warnings,
@@ -122,13 +120,13 @@ def run(options: argparse.Namespace) -> int:
         ]
         print_line()
         for sentence in filter(None, sentences):
-            print_line(_wrap(sentence, console.width))
+            print_line(wrap(sentence, console.width))
         for line in (*describe_switches(snapshot), *describe_unfinished(unfinished)):
             print_line(line)
     for line in halt or describe_unused_builder(snapshot):
         print_notice(line)
     for line in warnings:
-        print_notice(_wrap(line, shutil.get_terminal_size().columns) if sys.stderr.isatty() else line)
+        print_notice(line)
     for host in endpoints.hosts:
         if not host.alive:
             print_notice(f"host {host.address} is not responding: {', '.join(host.instances) or 'nothing runs there'}")
@@ -137,10 +135,6 @@ def run(options: argparse.Namespace) -> int:
     if blocker is not None:
         print_notice(f"the chain does not advance, because of {with_data_dir(partial(describe_blocker, blocker))}")
     return 0 if advancing and not silent else UNHEALTHY_STATUS
-
-
-def _wrap(text: str, width: int) -> str:
-    return textwrap.fill(text, width, subsequent_indent="  ", break_on_hyphens=False, break_long_words=False)
 
 
 async def _inspect(

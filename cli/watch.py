@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import shutil
+import sys
 import time
 from contextlib import aclosing
 from http import HTTPStatus
@@ -19,6 +21,7 @@ from flashblocks.cli.stream import SeenEvent, SeenFlashblock, SeenGap, SeenRewin
 
 REASON_CHARACTERS_MAX = 300
 KINDS = {SeenFlashblock: "flashblock", SeenGap: "gap", SeenRewind: "rewind"}
+LINE_CELLS = 110
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
@@ -76,7 +79,8 @@ async def _watch(urls: list[str], count: int, as_json: bool) -> None:
                 kind = KINDS[type(event)]
                 print_json({"kind": kind, **_as_dict(event)}, indented=False)
             else:
-                print_line(format_event(event, last_at))
+                is_narrow = sys.stdout.isatty() and shutil.get_terminal_size().columns < LINE_CELLS
+                print_line(format_event(event, last_at, is_narrow=is_narrow))
             if isinstance(event, SeenFlashblock):
                 last_at = event.at
                 seen += 1
@@ -88,8 +92,11 @@ def _as_dict(event: SeenEvent) -> dict[str, object]:
     return dict(msgspec.structs.asdict(event))
 
 
-def format_event(event: SeenEvent, last_at: float | None) -> str:
-    """Format a stream event as one line. *last_at* is the arrival time of the previous flashblock."""
+def format_event(event: SeenEvent, last_at: float | None, *, is_narrow: bool = False) -> str:
+    """Format a stream event as one line. *last_at* is the arrival time of the previous flashblock.
+
+    A narrow line omits the size and the hash, and fits 80 columns.
+    """
     clock = time.strftime("%H:%M:%S", time.localtime(event.at)) + f".{int(event.at * 1000) % 1000:03d}"
     if isinstance(event, SeenGap):
         return f"{clock}  block {event.number:>7}  GAP: {event.index_from}…{event.index_to} cannot be provided"
@@ -97,8 +104,13 @@ def format_event(event: SeenEvent, last_at: float | None) -> str:
         return f"{clock}  block {event.number:>7}  REWIND: later blocks were discarded: {event.reason}"
     since = f"+{(event.at - last_at) * 1000:.0f} ms" if last_at is not None else ""
     place = "single  " if event.whole else f"index {event.index:>2}"
-    return (
+    text = (
         f"{clock}  block {event.number:>7}  {place}  epoch {event.epoch or '–':>3}  "
-        f"{event.transactions:>4} tx  {event.gas_used / 1e6:>7.2f} Mgas  {event.size_bytes / 1000:>7.1f} kB  "
+        f"{event.transactions:>4} tx  {event.gas_used / 1e6:>7.2f} Mgas"
+    )
+    if is_narrow:
+        return f"{text} {since:>8}"
+    return (
+        f"{text}  {event.size_bytes / 1000:>7.1f} kB  "
         f"{event.block_hash[:12] + '…' if event.block_hash else 'no hash':<13}  {since:>9}"
     )

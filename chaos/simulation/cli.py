@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from flashblocks.actors.component.terminal import print_wrapped
 from flashblocks.chaos.history import write
 from flashblocks.chaos.simulation.cluster import (
     CRASH,
@@ -146,7 +147,10 @@ def run(options: argparse.Namespace, _: object = None) -> int:
         return _replay_seed(options.seed, selection, options.history, as_json=options.json)
     first = options.seed or 0
     summary = run_seeds(range(first, first + (options.seeds or SEEDS_DEFAULT)), selection, options.jobs)
-    print(_format_json(summary) if options.json else format_summary(summary, selection))
+    if options.json:
+        print(_format_json(summary))
+    else:
+        print_wrapped(format_summary(summary, selection))
     return EXIT_FAILED if summary.failed else 0
 
 
@@ -270,7 +274,7 @@ def _replay_seed(seed: int, selection: Selection, history: Path | None, *, as_js
         _print_progress(format_run(run))
         print(_format_json(_summarize([_outcome_of(run)], selection, time.monotonic() - started_at)))
     else:
-        print(format_run(run))
+        print_wrapped(format_run(run))
     return 0 if run.passed else EXIT_FAILED
 
 
@@ -317,4 +321,4 @@ def format_summary(summary: Summary, selection: Selection) -> str:
 
 
 def _print_progress(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)
+    print_wrapped(text, sys.stderr)

@@ -73,6 +73,7 @@ async def test_reads_third_party_json_stream() -> None:
     assert isinstance(first, SeenFlashblock) and isinstance(second, SeenFlashblock)
     assert (first.number, first.epoch, first.transactions, first.gas_used, first.block_hash) == (9, 0, 2, 42_000, "")
     assert "no hash" in format_event(first, None)
+    assert len(format_event(first, first.at - 1.2, is_narrow=True)) <= 80
     assert isinstance(unreadable, SeenGap)
 
 
