@@ -29,12 +29,14 @@ class Cause(StrEnum):
     """The leader transferred leadership on request."""
 
 
-class LeaderLoss(msgspec.Struct, frozen=True):
+class LeaderLoss(msgspec.Struct, frozen=True, omit_defaults=True):
     """Why a leadership ends. `component` is the failed component of the leader's group, or empty if none failed."""
 
     cause: Cause
     component: str
     reason: str
+    cut_off_s: float = 0.0
+    """For how long the leader's flashblocks have reached no proxy."""
 
 
 CONNECTION_CLOSED: Final = LeaderLoss(Cause.LEADER_LOST, CONDUCTOR, "connection closed")

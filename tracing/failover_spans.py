@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import accumulate, pairwise
 from typing import Any
@@ -14,6 +15,9 @@ from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import StageRecorder
 
 TERMS_TRACKED_MAX = 16
+COMMITS_TRACKED_MAX = 64
+CUT_ERROR_S_MAX = 0.3
+"""A leader knows only between which two probes the proxies lost it. A fault this near to its estimate is the cut."""
 LABEL_CHARACTERS_MAX = 80
 FAULT_LEAD_S_MAX = 1.0
 """How long a fault may precede the last commit: an entry may be under way, and a builder outlives a hung op-node."""
@@ -29,6 +33,8 @@ class Detection(msgspec.Struct, frozen=True):
     component: str
     reason: str
     at: float
+    cut_off_s: float = 0.0
+    """For how long before `at` the leader's flashblocks had reached no proxy."""
 
 
 class Gap(msgspec.Struct, frozen=True):
@@ -58,10 +64,10 @@ class _Takeover(msgspec.Struct):
 class FailoverTrace:
     """Records each failover that ends with `node` as leader.
 
-    A failover lasts from the last commit of one leader to the first of the next. Leaders in between that commit nothing
-    belong to it, and its cause is what ended the first one. Times are monotonic seconds, so that a clock jump does not
-    distort the stages; `unix_offset` returns what to add for Unix time. `fault_times` returns when faults were injected
-    into a group; the time before the fault is then a stage of its own, instead of a part of the detection.
+    A failover lasts from the last commit of one leader that reached a proxy, to the first commit of the next. Leaders
+    in between that commit nothing belong to it, and its cause is what ended the first one. Times are monotonic seconds,
+    so that a clock jump does not distort the stages; `unix_offset` returns what to add for Unix time. `fault_times`
+    returns when faults were injected into a group; the time before the fault is then a stage of its own.
     `on_finished` is called with `last_summary` after each failover.
     """
 
@@ -80,7 +86,8 @@ class FailoverTrace:
         self._unix_offset = unix_offset
         self._fault_times = fault_times
         self._on_finished = on_finished
-        self._last_commit: float | None = None
+        self._commits = deque[float](maxlen=COMMITS_TRACKED_MAX)  # of the last committer
+        self._first_commit = 0.0
         self._last_committer = ("", 0)  # node and epoch
         self._detections: dict[int, Detection | None] = {}  # by Raft term, from the last committer's on
         self._peer_gap: Gap | None = None
@@ -91,10 +98,19 @@ class FailoverTrace:
     @property
     def gap(self) -> Gap | None:
         """The failover in progress, or None if there is none or no earlier leader is known."""
-        if self._last_commit is None:
+        if not self._commits:
             return self._peer_gap
         detection = next(filter(None, self._detections.values()), None)
-        return None if detection is None else Gap(self._last_commit, self._last_committer[0], detection)
+        return None if detection is None else Gap(self._last_delivered(detection), self._last_committer[0], detection)
+
+    def _last_delivered(self, detection: Detection) -> float:
+        """Return the time of the last commit that subscribers saw. A leader that is cut off goes on committing."""
+        if not detection.cut_off_s:
+            return self._commits[-1]
+        estimate = detection.at - detection.cut_off_s
+        faults = self._fault_times(self._last_committer[0])
+        cut_at = min((at for at in faults if abs(at - estimate) <= CUT_ERROR_S_MAX), default=estimate)
+        return max((at for at in self._commits if at <= cut_at), default=max(cut_at, self._first_commit))
 
     def on_peer_gap(self, gap: Gap) -> None:
         """Record a peer's view of the failover in progress, which is used if this process started during it."""
@@ -117,7 +133,9 @@ class FailoverTrace:
         if (node, epoch) != self._last_committer:
             self._last_committer = (node, epoch)
             self._detections = dict(list(self._detections.items())[-1:])
-        self._last_commit = now
+            self._commits.clear()
+            self._first_commit = now
+        self._commits.append(now)
 
     def on_leadership_changed(self, leading: bool, now: float, *, overrides: bool = False) -> None:
         """Record that this node gained or lost leadership. `overrides` means that it leads without a quorum."""

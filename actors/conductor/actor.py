@@ -206,6 +206,7 @@ class Conductor:
             self.trace,
             self.metrics,
             log,
+            self.edge.stream_cut_off_s,
         )
 
     def _create_peer_links(self) -> None:

@@ -72,6 +72,7 @@ class ControlLoop:
         trace: ConductorTrace,
         metrics: ConductorMetrics,
         log: Logger,
+        stream_cut_off_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self.core = ConductorCore(
             settings.name,
@@ -97,6 +98,7 @@ class ControlLoop:
         self._engine_calls = engine_calls
         self._settings = settings
         self._stream = stream
+        self._stream_cut_off_s = stream_cut_off_s
         self._json_decoder = ExternalStreamDecoder()
         self._trace = trace
         self._metrics = metrics
@@ -353,7 +355,7 @@ class ControlLoop:
         return LeaderLoss(Cause.TRANSFER, "", self._transfers[token][0])
 
     async def _transfer_leadership(self, request: actions.TransferLeadershipAction, why: LeaderLoss) -> None:
-        self._raft.announce(why)
+        self._raft.announce(msgspec.structs.replace(why, cut_off_s=self._stream_cut_off_s()))
         outcome = await self._raft.transfer_leadership(request.target, request.timeout_s)
         ok = isinstance(outcome, LeadershipTransferred) or not self._raft.is_leader
         if not ok:

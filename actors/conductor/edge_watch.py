@@ -51,6 +51,10 @@ class EdgeWatch:
         """How many proxies and ingresses answered the last probes, as far as that is known."""
         return {kind: reach.probe.count for kind, reach in self._reach.items() if reach.probe is not None}
 
+    def stream_cut_off_s(self) -> float:
+        """Estimate for how long this conductor's flashblocks have reached no proxy."""
+        return self._reach[PROXIES].cut_off_s(_now())
+
     def on_elected(self) -> None:
         """Probe at once, because a follower's last probes may be seconds old."""
         for elected in self._elected.values():

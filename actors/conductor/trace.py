@@ -111,7 +111,9 @@ class ConductorTrace:
 
     def on_leader_loss(self, term: int, loss: LeaderLoss | None) -> None:
         """Record why the leader of `term` ended or, with None, that it leads."""
-        detection = None if loss is None else Detection(loss.cause.value, loss.component, loss.reason, self.monotonic())
+        detection = None
+        if loss is not None:
+            detection = Detection(loss.cause.value, loss.component, loss.reason, self.monotonic(), loss.cut_off_s)
         self.failover.on_leader_status(term, detection)
 
     def encode_gap(self) -> Any:

@@ -65,6 +65,7 @@ class EdgeReach:
         """This group's last probe; None if it had no result."""
         self._count = 0  # of the last probe that had a result
         self._changed_at = float("-inf")
+        self._lost_at = 0.0  # when the count fell to 0; until it has, the edge has never reached this group
         self._comparisons: dict[str, _Comparison] = {}
         self._peers: tuple[str, ...] = ()
 
@@ -91,6 +92,10 @@ class EdgeReach:
             return None
         return EdgeCut(self.probe.port, self.probe.count == 0, tuple(sorted(proven)))
 
+    def cut_off_s(self, now: float) -> float:
+        """Estimate for how long none of the edge has reached this group. It is 0 if none reaches the peers either."""
+        return now - self._lost_at if self.peers_to_probe and not self._count else 0.0
+
     def on_probe(self, now: float, probe: Probe | None, took_s: float, stall_s: float) -> None:
         """Record a probe of this group. If its count has fallen, every peer may count more."""
         self.probe = probe
@@ -103,6 +108,8 @@ class EdgeReach:
             due_at = now - min(took_s, PROBE_S) + 1.5 * PROBE_S + stall_s
             self._comparisons = {node: _Comparison(due_at) for node in self._peers if probe.count < self._count}
             self._count = probe.count
+            if not probe.count:
+                self._lost_at = now - took_s - PROBE_S / 2  # between this probe's ping and the one before
             self._changed_at = now
 
     def on_peer_report(self, now: float, node: str, count: int) -> None:

@@ -168,3 +168,22 @@ def test_leadership_lost_before_the_first_flashblock_is_no_failover(harness, fai
     failover.on_leadership_changed(False, 10.4)
     failover.on_committed("sequencer-2", 5, 7, 4, 10.5)
     assert harness.spans() == []
+
+
+@pytest.mark.parametrize(
+    ("cut_off_s", "faults", "pause_ms"),
+    [
+        (0.0, [9.1], 500.0),
+        (0.8, [], 1300.0),
+        (0.8, [2.0, 9.1], 1500.0),  # the fault's time is more exact than the leader's estimate
+        (20.0, [], 20_400.0),  # longer ago than the commits that are kept
+        (100.0, [], 30_500.0),  # the time before its first commit belongs to the previous failover
+    ],
+)
+def test_commits_that_reached_no_proxy_belong_to_the_pause(harness, cut_off_s, faults, pause_ms):
+    failover = FailoverTrace(harness.stages, 901, NODE, fault_times=lambda _: faults)
+    failover.on_committed("sequencer-2", 2, 1, 0, -95.0)
+    for slot in range(-100, 51):
+        failover.on_committed("sequencer-0", 3, 7, 3, slot / 5)
+    failover.on_leader_status(3, Detection("unhealthy", "conductor", "unreachable from the edge", 10.1, cut_off_s))
+    assert take_over(failover) == ("unhealthy", "sequencer-0", pause_ms)

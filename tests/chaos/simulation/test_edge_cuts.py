@@ -12,6 +12,7 @@ from tests.chaos.simulation.scenario import Scenario, require
 pytestmark = pytest.mark.extended
 
 OUTAGE_S_MAX = 2.0
+PAUSE_ERROR_S_MAX = 0.35  # a cut is noticed between two probes, so its start may be off by one flashblock
 STREAM = f"/conductor:{STREAM_PORT}"
 BUILDER = f"/builder:{ETH_RPC_PORT}"
 FALLBACK_EL = f"/fallback-el:{ETH_RPC_PORT}"
@@ -58,10 +59,13 @@ def assert_undisturbed(s, seconds):
 def test_leader_gives_way(port, seed, how):
     with Scenario(seed=seed) as s:
         s.wait(seed / 10)
+        since = s.clock.now - 0.25
         cut(s, s.leader + port, how=how)
         assert_one_transfer_serves_users(s)
         failover = status(s, s.leader)["last_failover"]
         assert {port[1:].partition(":")[0], "unreachable from the edge"} <= set(map(str, failover.values()))
+        if (port, how) != (STREAM, "inbound"):  # unlike TCP, a simulated link delivers without acknowledgements
+            assert failover["took_ms"] / 1000 == pytest.approx(s.longest_silence(since), abs=PAUSE_ERROR_S_MAX)
 
 
 @pytest.mark.parametrize("spared", [0, 1])
