@@ -19,6 +19,7 @@ from flashblocks.actors.cluster.ports import NoFreePorts
 from flashblocks.actors.cluster.run_directory import AlreadyRunning, running_clusters
 from flashblocks.actors.component.command_line import ArgumentParser, HelpFormatter
 from flashblocks.actors.component.host_health import with_host_problems
+from flashblocks.actors.component.terminal import print_wrapped
 from flashblocks.chaos import history as histories
 from flashblocks.chaos import soak
 from flashblocks.chaos.chain import Chain
@@ -34,7 +35,13 @@ from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.operations.drill import OPERATIONS_DRILL, STEPS_DEFAULT, format_operations_result, run_operations
 from flashblocks.chaos.reports.html_report import render_report
 from flashblocks.chaos.reports.result_store import REPORT_FILE, SUMMARY_FILE, ResultStore, load_results, pretty_json
-from flashblocks.chaos.reports.summary import catalogue_json, catalogue_table, format_result, results_table
+from flashblocks.chaos.reports.summary import (
+    catalogue_json,
+    catalogue_table,
+    format_result,
+    print_result,
+    results_table,
+)
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.simulation import cli as simulation
 from flashblocks.chaos.target import DrillError
@@ -55,7 +62,7 @@ def app(arguments: Sequence[str]) -> int:
     options = parser().parse_args(list(arguments))
 
     def print_progress(text: str) -> None:
-        print(text, file=sys.stderr if options.json else sys.stdout, flush=True)
+        print_wrapped(text, sys.stderr if options.json else sys.stdout)
 
     try:
         if "tps" in options:
@@ -64,7 +71,7 @@ def app(arguments: Sequence[str]) -> int:
         sys.stdout.flush()
         return status
     except (DrillError, OptionsError, AlreadyRunning, NoFreePorts) as error:
-        print(f"flashblocks drill: {error}", file=sys.stderr)
+        print_wrapped(f"flashblocks drill: {error}", sys.stderr)
         return EXIT_CANNOT_RUN
     except BrokenPipeError:
         if options.word == "list":
@@ -75,7 +82,7 @@ def app(arguments: Sequence[str]) -> int:
     except OSError as error:
         if error.filename is None:
             raise
-        print(f"flashblocks drill: {error.filename}: {error.strerror}", file=sys.stderr)
+        print_wrapped(f"flashblocks drill: {error.filename}: {error.strerror}", sys.stderr)
         return EXIT_CANNOT_RUN
     except KeyboardInterrupt:
         print("flashblocks drill: interrupted; injected faults were undone", file=sys.stderr)
@@ -195,7 +202,7 @@ def _parse_block_times(text: str) -> tuple[int | float, ...]:
 
 def _list_command(options: argparse.Namespace, print_progress: ProgressPrinter) -> int:
     drills = (*DRILLS, OPERATIONS_DRILL)
-    print(pretty_json(catalogue_json(drills)).decode() if options.json else catalogue_table(drills))
+    print_result(catalogue_json(drills), catalogue_table(drills), as_json=options.json)
     return 0
 
 
@@ -205,7 +212,7 @@ def _report_command(options: argparse.Namespace, print_progress: ProgressPrinter
     output = options.output or directory / REPORT_FILE
     output.write_text(render_report(found, CATALOGUE))
     results = [result for _, _, result in found]
-    print(pretty_json(results).decode() if options.json else results_table(results))
+    print_result(results, results_table(results), as_json=options.json)
     print_progress(f"report: {output}")
     return _exit_status(results)
 
@@ -237,7 +244,7 @@ def _run_command(options: argparse.Namespace, print_progress: ProgressPrinter) -
     names = [drill.name for drill in drills]
     # List each drill's block times together.
     results.sort(key=lambda result: names.index(result.drill.partition(",")[0]))
-    print(pretty_json(results).decode() if options.json else results_table(results))
+    print_result(results, results_table(results), as_json=options.json)
     return _exit_status(results)
 
 
@@ -257,7 +264,7 @@ def _operations_command(options: argparse.Namespace, print_progress: ProgressPri
     store = ResultStore(_report_directory(options))
     with sigterm_as_sigint():
         result = asyncio.run(run_operations(drill_options, store, print_progress, always_save=bool(options.report)))
-    print(pretty_json([result]).decode() if options.json else format_operations_result(result))
+    print_result([result], format_operations_result(result), as_json=options.json)
     return EXIT_STATUSES[result.verdict]
 
 
@@ -275,7 +282,7 @@ def _report_directory(options: argparse.Namespace) -> Path:
 def _leader_drill_command(options: argparse.Namespace, print_progress: ProgressPrinter) -> int:
     name = TRANSFER if options.kind == TRANSFER else f"{options.kind}-{options.actor}"
     (result,) = _run_drills([CATALOGUE[name]], options, print_progress, options.history)
-    print(pretty_json(result).decode() if options.json else _format_with_bound(result))
+    print_result(result, _format_with_bound(result), as_json=options.json)
     return _exit_status([result])
 
 
@@ -313,7 +320,7 @@ def _run_drills(
                     continue
                 print_progress(f"{drill.name}: {drill.title}")
                 found.append(_run_and_evaluate(drill, options, chain, store, print_progress, history_path))
-                if len(drills) > 1:
+                if options.word == "run":  # its table has only the main figures
                     print_progress(_format_with_bound(found[-1][2]))
         finally:
             if store.directory.exists():

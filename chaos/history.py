@@ -203,7 +203,10 @@ class LeaderObserved(msgspec.Struct, frozen=True, tag="leads"):
 
 
 class FailoverTraced(msgspec.Struct, frozen=True, tag="failover"):
-    """A new leader's trace of a failover during fault `run`. `cause` is empty if the leader changed without a trace."""
+    """A new leader's trace of a failover during fault `run`. `cause` is empty if the leader changed without a trace.
+
+    `run` is 0 during a user's code, whose faults may overlap or be unknown.
+    """
 
     at: float
     run: int
@@ -214,6 +217,8 @@ class FailoverTraced(msgspec.Struct, frozen=True, tag="failover"):
     covered_ms: float
     skipped_transfer: bool = False
     """Whether the fault was an operation that did not have to transfer leadership."""
+    epoch: int = 0
+    """The new leader's epoch, or 0 in the history of an earlier release."""
 
 
 class FaultInjected(msgspec.Struct, frozen=True, tag="fault"):

@@ -12,8 +12,9 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.endpoints import AccountEntry
+from flashblocks.actors.cluster.endpoints import AccountEntry, Group
 from flashblocks.chaos.checking.evaluation import INCLUSION_DEADLINE_S, check_load_observed
+from flashblocks.chaos.checking.failover_causes import TRACE_S_MAX, to_traced_event
 from flashblocks.chaos.clients.load import LoadError, drill_load
 from flashblocks.chaos.clients.rpc_observer import RpcObserver
 from flashblocks.chaos.clients.subscribers import Subscriber
@@ -113,6 +114,7 @@ class Recorder:
         self._background.append(asyncio.create_task(drill_load(endpoints, self.header.tps, self.history.append)))
         if not self.header.count:
             self._background.append(asyncio.create_task(self._record_replaced_processes()))
+            self._background.append(asyncio.create_task(self._record_failovers()))
 
     async def stop(self) -> None:
         """Stop the load and the observers."""
@@ -159,6 +161,29 @@ class Recorder:
                     self.history.append(ProcessReplaced(time.time(), name, known[name]))
                 known[name] = pid
             await asyncio.sleep(5 * POLL_S)
+
+    async def _record_failovers(self) -> None:
+        """Record the failover before each new epoch of the stream, at once, because its leader may be killed next."""
+        epoch = 0
+        async with asyncio.TaskGroup() as queries:  # a hung conductor does not delay the others
+            while True:
+                previous = epoch
+                epoch = self.epoch()
+                if 0 < previous < epoch:
+                    for group in self._target.groups():
+                        queries.create_task(self._record_failover(group, range(previous + 1, epoch + 1)))
+                await asyncio.sleep(5 * POLL_S)
+
+    async def _record_failover(self, group: Group, epochs: range) -> None:
+        """Record the failover with which `group` took over in one of `epochs`, if there is one."""
+        deadline = time.monotonic() + TRACE_S_MAX
+        while time.monotonic() < deadline and (status := await self._target.conductor_status(group)) is not None:
+            if status.last_failover is not None and status.last_failover.epoch in epochs:
+                self.history.append(to_traced_event(0, status.last_failover))
+                return
+            if status.owner != group.name:  # a leader republishes in its epoch before its own first flashblock
+                return
+            await asyncio.sleep(10 * POLL_S)
 
     async def wait_for_next_flashblock(self, since: float, epoch_before: int) -> None:
         """Wait until the stream resumes after `since`, either in a new epoch or lastingly in the old one."""

@@ -9,12 +9,12 @@ from collections.abc import Callable
 import msgspec
 
 from flashblocks.chaos.chain import Chain, DrillDescription
-from flashblocks.chaos.checking.evaluation import FaultRun, fault_runs
-from flashblocks.chaos.checking.failover_causes import describe_failover, read_failovers
+from flashblocks.chaos.checking.evaluation import fault_runs
+from flashblocks.chaos.checking.failover_causes import read_failovers
 from flashblocks.chaos.drills.definition import Drill, FaultContext, Scenario
 from flashblocks.chaos.faults.process import Fault
-from flashblocks.chaos.history import FailoverTraced
 from flashblocks.chaos.recorder import STEADY_S_MAX
+from flashblocks.chaos.reports.summary import format_run
 
 PAUSE_S_MIN = 0.5
 PAUSE_S_MAX = 2.5
@@ -74,7 +74,7 @@ class DrillRunner:
                         read_failovers(self._chain.target, events, run.run, skipped_transfer=created.skipped_transfer)
                     )
                     report.history.extend(failovers)
-                    self._print_run(run, failovers)
+                    self._print_progress(format_run(run, self._options.count, failovers))
 
     def _run_scenario(self, scenario: Scenario, number: int) -> None:
         before = self._chain.leader()
@@ -87,11 +87,3 @@ class DrillRunner:
         leader, _ = await target.wait_for_leader(STEADY_S_MAX)
         followers = [one for one in target.groups() if one.name != leader.name]
         return create(FaultContext(target, leader, followers, self._random))
-
-    def _print_run(self, run: FaultRun, failovers: list[FailoverTraced]) -> None:
-        self._print_progress(
-            f"{run.run:3}/{self._options.count}  {run.fault} {'/'.join(filter(None, (run.group, run.actor)))}  "
-            f"leader {run.leader} → {run.new_leader} (epoch {run.epoch})  "
-            f"next flashblock {run.gap_ms:.0f} ms  longest gap {run.silence_ms:.0f} ms  "
-            f"back in sync {run.restored_ms:.0f} ms" + "".join(f"  [{describe_failover(each)}]" for each in failovers)
-        )

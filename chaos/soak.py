@@ -33,8 +33,8 @@ from flashblocks.chaos.faults.process import (
     select_victims,
 )
 from flashblocks.chaos.reports.report import Report
-from flashblocks.chaos.reports.result_store import ResultStore, pretty_json
-from flashblocks.chaos.reports.summary import format_preconfirmations
+from flashblocks.chaos.reports.result_store import ResultStore
+from flashblocks.chaos.reports.summary import format_pauses, format_preconfirmations, print_result
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.soak_resources import ResourceGrowth, ResourceMonitor, growth_table
 
@@ -102,7 +102,8 @@ def format_soak_result(soak_result: SoakResult) -> str:
     result = soak_result.result
     lines = [
         f"{result.verdict.upper()}: {result.kills} faults in {soak_result.minutes} minutes (seed {result.seed}): "
-        f"{result.flashblocks} flashblocks, {result.blocks} blocks, {result.transactions} transactions seen",
+        f"{result.flashblocks} flashblocks, {result.blocks} blocks",
+        *format_pauses(result),
         f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}",
         format_preconfirmations(result),
         "faults: " + ", ".join(f"{name} {count}" for name, count in soak_result.faults.items()),
@@ -142,5 +143,5 @@ def run(options: argparse.Namespace, print_progress: Callable[[str], None]) -> i
     if soak_result.result.verdict != "pass":
         store = ResultStore(Path(f"soak-{os.getpid()}").absolute())
         print_progress(f"history: {store.save(SOAK.name, report.history, soak_result.result)}")
-    print(pretty_json(soak_result).decode() if options.json else format_soak_result(soak_result))
+    print_result(soak_result, format_soak_result(soak_result), as_json=options.json)
     return EXIT_STATUSES[soak_result.result.verdict]

@@ -12,7 +12,10 @@ from typing import TYPE_CHECKING, Any
 
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
+from flashblocks.cli.last_failover import wait_for_last_failover
 from flashblocks.cli.output import CommandError, print_json, print_line
+from flashblocks.tracing.names import CAUSE_START
+from flashblocks.tracing.pause import PAUSE_MEANING, format_pause
 
 if TYPE_CHECKING:
     from flashblocks.actors.cluster.client import ClusterClient
@@ -55,22 +58,36 @@ def run(options: argparse.Namespace) -> int:
         if options.verb == "show":
             return _print_leader(_run_on(directory, _show), options.json, "leads")
         if options.verb == "transfer":
-            return _print_leader(_run_on(directory, partial(transfer, wanted=options.to)), options.json, "leads now")
-        from flashblocks.actors.hosts.signalling import connect_to_hosts
+            leader = _run_on(directory, partial(transfer, wanted=options.to))
+        else:
+            from flashblocks.actors.hosts.signalling import connect_to_hosts
 
-        with connect_to_hosts(directory) as reached:
-            return _print_leader(_run_on(reached, _kill), options.json, "leads now")
+            with connect_to_hosts(directory) as reached:
+                leader = _run_on(reached, _kill)
     except ClusterError as error:
         raise CommandError(str(error)) from None
+    has_changed = leader["took_ms"] > 0
+    leader["failover_pause_ms"] = _read_pause_ms(directory, leader["epoch"]) if has_changed else None
+    return _print_leader(leader, options.json, "leads now")
+
+
+def _read_pause_ms(directory: RunDirectory, epoch: int) -> float | None:
+    """Return the pause that the leader of *epoch* measured. op-conductor and a restarted single group measure none."""
+    failover = asyncio.run(wait_for_last_failover(directory))
+    if failover is None or failover.epoch != epoch or failover.cause == CAUSE_START:
+        return None
+    return failover.took_ms
 
 
 def _print_leader(leader: Mapping[str, Any], as_json: bool, verb: str) -> int:
+    active = "" if leader["active"] else " (its op-node is not sequencing yet)"
+    text = f"{leader['group']} {verb}, epoch {leader['epoch']}{active}"
     if as_json:
         print_json(leader)
+    elif (pause_ms := leader.get("failover_pause_ms")) is not None:
+        print_line(f"{text}\n{format_pause(pause_ms)}, {PAUSE_MEANING}")
     else:
-        took = f", {leader['took_ms']:.0f} ms after the request" if "took_ms" in leader else ""
-        active = "" if leader["active"] else " (its op-node is not sequencing yet)"
-        print_line(f"{leader['group']} {verb}, epoch {leader['epoch']}{active}{took}")
+        print_line(text + (f", {leader['took_ms']:.0f} ms after the request" if "took_ms" in leader else ""))
     return 0
 
 

@@ -117,7 +117,7 @@ def _rate_and_duration(options: argparse.Namespace) -> tuple[float, float]:
 def _print_report(report: dict[str, Any], *, has_stream: bool) -> None:
     preconfirmed = f"preconfirmed {report['preconfirmed']}, " if has_stream else ""
     print_line(
-        f"sent {report['sent']} of {report['due']} scheduled (target {report['tps_wanted']:g}/s), "
+        f"sent {report['sent']} of {report['due']} scheduled (target {report['tps_wanted']:g}/s)\n"
         f"{preconfirmed}sealed {report['sealed']} ({report['tps_sealed']:g}/s), {report['mgas_per_s_sealed']:g} Mgas/s"
     )
     for key, label in (
@@ -127,7 +127,7 @@ def _print_report(report: dict[str, Any], *, has_stream: bool) -> None:
     ):
         values = report[key]
         if values:
-            print_line(f"  {label:<26}" + "  ".join(f"{name} {value:8.1f} ms" for name, value in values.items()))
+            print_line(f"  {label:<26}" + "  ".join(f"{name} {value:6.0f}" for name, value in values.items()) + " ms")
     for key, label in (
         ("refused", "rejected"),
         ("unknown", "outcome unknown"),

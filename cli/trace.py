@@ -25,6 +25,7 @@ from flashblocks.cli.discovery import add_name_option, find_cluster
 from flashblocks.cli.last_failover import wait_for_last_failover
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.tracing.cluster_variables import EXPORT_S
+from flashblocks.tracing.pause import PAUSE_MEANING, format_pause
 
 if TYPE_CHECKING:
     from flashblocks.cli.trace_source import Source
@@ -373,9 +374,10 @@ def _print_trace(spans: Sequence[Any], link: str | None, source_options: str) ->
 
     console = Console(highlight=False)
     for each in render_trace(spans, link, console.width, source_options):
-        console.print(
-            each, soft_wrap=isinstance(each, str) and each.startswith((LINK_LABEL, WAIT_LABEL))
-        )  # a link or a command stays whole
+        if isinstance(each, str) and each.startswith((LINK_LABEL, WAIT_LABEL)):
+            print_line(each)  # a link or a command stays whole
+        else:
+            console.print(each)
 
 
 def render_trace(spans: Sequence[Any], link: str | None, width: int, source_options: str = "") -> list[Any]:
@@ -399,13 +401,10 @@ def render_trace(spans: Sequence[Any], link: str | None, width: int, source_opti
         took = f"{wait.seconds:.0f} s" if wait.seconds >= 10 else f"{wait.seconds:.2g} s"
         command = f"flashblocks trace {wait.links[0][0].zfill(32)}{source_options}"
         parts.append(f"{WAIT_LABEL}{took} for the failover to epoch {wait.attributes[names.FAILOVER_EPOCH]}: {command}")
-    stages = {span.stage: span for span in spans}
+    stages = {span.stage for span in spans}
     if names.STILL_LEADING in stages:
-        takeover_ms = _ms(spans[0].end - stages[names.STILL_LEADING].end)
-        parts.append(f"[bold]takeover: {takeover_ms:.1f} ms[/] from the fault to the new leader's first flashblock")
-    if names.DETECT in stages and names.STILL_LEADING not in stages:
-        takeover_ms = _ms(spans[0].end - stages[names.DETECT].end)
-        parts.append(f"[bold]takeover: {takeover_ms:.1f} ms[/] from the detection to the new leader's first flashblock")
+        parts.append('"still leading" is the time before the fault, when the old leader still worked')
+    elif names.DETECT in stages:
         parts.append("no time of a fault is known, so detect may include the old leader's normal work")
     lost = reader.orphan_spans(spans)
     if reader.root_span(spans) is None:
@@ -428,7 +427,10 @@ def _title(spans: Sequence[Any]) -> str:
     def describe(*keys: str) -> str:
         return "  ".join(f"{key} {root.attributes[key]}" for key in keys if key in root.attributes)
 
-    lines = [f"[bold]{root.name}[/]  {_ms(root.seconds):.1f} ms  {describe(*about, names.OUTCOME)}"]
+    if root.name == names.FAILOVER and root.attributes.get(names.CAUSE) != names.CAUSE_START:
+        lines = [f"[bold]{format_pause(1000 * root.seconds)}[/], {PAUSE_MEANING}", describe(*about, names.OUTCOME)]
+    else:
+        lines = [f"[bold]{root.name}[/]  {_ms(root.seconds):.1f} ms  {describe(*about, names.OUTCOME)}"]
     if names.CAUSE in root.attributes:
         lines.append(describe(names.CAUSE, names.PREVIOUS_LEADER, names.NEW_LEADER))
     reason = escape(root.attributes.get(names.REASON, ""))

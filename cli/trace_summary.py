@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import shlex
-import textwrap
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 import msgspec
 
+from flashblocks.actors.component.terminal import wrap
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.trace_source import Source, TraceFiles
 from flashblocks.tracing.cluster_variables import EXPORT_S
 from flashblocks.tracing.hops import STAGES
+from flashblocks.tracing.pause import PAUSE, format_pause
 from flashblocks.tracing.summary import Row, Section, Summary, summarize
 from flashblocks.tracing.window import last_span_time
 
 WIDTH = 80
 HOP_CELLS = 22
 BAR_CELLS = 26
+FAILOVERS_SHOWN_MAX = 5
 EMPTY_HINT = "Try a longer --last, or check that tracing is on."
 
 
@@ -69,8 +71,7 @@ def format_options(**options: object) -> str:
 
 
 def _format_notes(summary: Summary) -> list[str]:
-    wrapper = textwrap.TextWrapper(WIDTH, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
-    return [line for note in summary.notes for line in wrapper.wrap(note)]
+    return [line for note in summary.notes for line in wrap(note, WIDTH).splitlines()]
 
 
 def _format_section(kind: str, section: Section, trace_options: str) -> list[str]:
@@ -79,8 +80,11 @@ def _format_section(kind: str, section: Section, trace_options: str) -> list[str
     if section.total is None:
         return [f"{kind}: none {'ended' if waiting else 'traced'}", *waiting]
     lines = [f"{kind:<{HOP_CELLS}}{'count':>8}{'p50 ms':>10}{'p99 ms':>10}"]
-    lines += [_format_row(row, row.p50_ms / (section.total.p50_ms or 1)) for row in section.hops]
-    lines += [_format_row(section.total, 0), *waiting]
+    hops = [_format_row(row, row.p50_ms / (section.total.p50_ms or 1)) for row in section.hops]
+    if kind == "failovers":
+        lines += [_format_row(msgspec.structs.replace(section.total, hop=PAUSE), 0), *hops]
+    else:
+        lines += [*hops, _format_row(section.total, 0), *waiting, *_format_waits(section)]
     if (slowest := section.slowest) is not None:
         who = "slowest one spends" if slowest.count == 1 else f"slowest 1 % ({slowest.count:,}) spend"
         lines += [
@@ -88,6 +92,15 @@ def _format_section(kind: str, section: Section, trace_options: str) -> list[str
             f"  Example ({slowest.trace_ms:.0f} ms): flashblocks trace {slowest.trace_id}{trace_options}",
         ]
     return lines
+
+
+def _format_waits(section: Section) -> Iterator[str]:
+    about = "About " if section.estimated_count > section.count else ""
+    if earlier := section.failover_waits[:-FAILOVERS_SHOWN_MAX]:
+        yield f"  {about}{sum(wait.count for wait in earlier):,} waited for failovers up to epoch {earlier[-1].epoch}."
+    for wait in section.failover_waits[-FAILOVERS_SHOWN_MAX:]:
+        pause = "" if wait.failover_pause_ms is None else f" ({format_pause(wait.failover_pause_ms)})"
+        yield f"  {about}{wait.count:,} waited for the failover to epoch {wait.epoch}{pause}."
 
 
 def _format_row(row: Row, share: float) -> str:

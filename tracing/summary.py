@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from statistics import fmean
 from typing import NamedTuple
@@ -26,6 +26,14 @@ REQUIRED_STAGES = {
     names.BLOCK: frozenset((names.BUILD, names.COMMIT, names.SEAL)),
     names.FAILOVER: frozenset((names.DETECT, names.FIRST_FLASHBLOCK)),
 }
+RECORDED_STAGES = {
+    "builder": {names.POOL, names.INCLUDE, names.BUILD},
+    "rollup-boost": {names.VALIDATE},
+    "conductor": {names.COMMIT, names.SEAL},
+}
+"""The required stages that each component of the leader records."""
+UNEXPORTED_S_MAX = 2 * EXPORT_S
+"""How old the spans may be that a failed process loses. A busy one exports late."""
 
 
 class Row(msgspec.Struct, frozen=True):
@@ -48,6 +56,15 @@ class Slowest(msgspec.Struct, frozen=True, kw_only=True):
     trace_ms: float
 
 
+class FailoverWait(msgspec.Struct, frozen=True):
+    """How many transactions waited for the failover to `epoch`. One that waited for several counts for the last."""
+
+    epoch: int
+    count: int
+    failover_pause_ms: float | None
+    """None if the failover's own trace was not read."""
+
+
 class Section(msgspec.Struct, frozen=True, kw_only=True):
     """The summary of one kind of trace. `count` traces stand for about `estimated_count` events."""
 
@@ -61,6 +78,7 @@ class Section(msgspec.Struct, frozen=True, kw_only=True):
     waiting: int = 0
     """How many transactions had waited for more than a second at the end, and are therefore not counted above."""
     longest_wait_ms: float = 0.0
+    failover_waits: list[FailoverWait] = []
 
 
 class Summary(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,7 +96,7 @@ class _Trace(NamedTuple):
     root: Span
     hops: dict[str, float]
     weight: float
-    is_complete: bool
+    missing_stages: frozenset[str]
     aligned: Aligned
 
 
@@ -98,16 +116,18 @@ def summarize(window: Window, kinds: Collection[str] = tuple(STAGES)) -> Summary
             if root.error is not None:
                 failed += 1
             elif root.attributes.get(names.CAUSE) != names.CAUSE_START:
-                is_complete = REQUIRED_STAGES[root.name] <= {span.stage for span in spans}
+                missing = REQUIRED_STAGES[root.name] - {span.stage for span in spans}
                 weight = float(root.attributes.get(names.SAMPLE_WEIGHT, 1))
                 aligned = align(root, spans)
-                traces[root.name].append(_Trace(root, hop_durations(root, aligned.spans), weight, is_complete, aligned))
+                traces[root.name].append(_Trace(root, hop_durations(root, aligned.spans), weight, missing, aligned))
     transactions = _section(traces[names.SEND], round(sum(trace.weight for trace in traces[names.SEND])))
     transactions = _with_waiting(transactions, window)
+    transactions = msgspec.structs.replace(transactions, failover_waits=_count_waits(traces[names.SEND], window))
     blocks = _section(traces[names.BLOCK], _count_blocks(traces[names.BLOCK]))
     failovers = _section(traces[names.FAILOVER], len(traces[names.FAILOVER]))
 
     notes = [*window.notes, *_describe_gaps("transactions", transactions), *_describe_gaps("blocks", blocks)]
+    notes += _describe_lost_spans([*traces[names.SEND], *traces[names.BLOCK]], window)
     clock_notes = describe_offsets([trace.aligned for trace in traces[names.SEND]])
     spread_ms = max((span.attributes.get(names.CLOCK_SPREAD_MS, 0) for span in window.spans), default=0)
     notes += clock_notes
@@ -158,6 +178,48 @@ def _with_waiting(section: Section, window: Window) -> Section:
     return msgspec.structs.replace(section, waiting=round(count), longest_wait_ms=_ms(longest_s))
 
 
+def _failover_roots(window: Window) -> dict[int, Span]:
+    """Return the failovers that were read, by epoch. One just outside the window can affect the traces in it."""
+    roots = (span for span in window.spans if span.name == names.FAILOVER and names.PREVIOUS_LEADER in span.attributes)
+    return {int(root.attributes[names.EPOCH]): root for root in sorted(roots, key=_end)}
+
+
+def _count_waits(transactions: Sequence[_Trace], window: Window) -> list[FailoverWait]:
+    failovers = _failover_roots(window)
+    counts = defaultdict(float, {epoch: 0.0 for epoch, root in failovers.items() if _is_in(window, root)})
+    for trace in transactions:
+        if names.FAILOVER_EPOCH in trace.root.attributes:
+            counts[int(trace.root.attributes[names.FAILOVER_EPOCH])] += trace.weight
+    return [
+        FailoverWait(epoch, round(count), round(1000 * failovers[epoch].seconds, 1) if epoch in failovers else None)
+        for epoch, count in sorted(counts.items())
+    ]
+
+
+def _describe_lost_spans(traces: Sequence[_Trace], window: Window) -> Iterable[str]:
+    """Name the failed components that explain missing spans."""
+    failovers = _failover_roots(window).values()
+    losses = Counter[str]()
+    for trace in (trace for trace in traces if trace.missing_stages):
+        if found := next((each.attributes for each in failovers if _has_lost_spans_in(each, trace)), None):
+            failed = f"{found[names.PREVIOUS_LEADER]}/{found[names.FAILED_COMPONENT]}"
+            losses[f"{failed} failed ({found.get(names.REASON)})"] += 1
+    for failure, count in losses.items():
+        yield f"{failure} before it exported its spans of {count:,} of these traces."
+
+
+def _has_lost_spans_in(failover: Span, trace: _Trace) -> bool:
+    """Return whether a trace lacks a stage of the component that failed, and passed its group shortly before that."""
+    stages = RECORDED_STAGES.get(failover.attributes.get(names.FAILED_COMPONENT, ""), ())
+    leaders = {span.instance for span in trace.aligned.spans if span.stage in (names.VALIDATE, names.COMMIT)}
+    return (
+        not trace.missing_stages.isdisjoint(stages)
+        and (not leaders or failover.attributes[names.PREVIOUS_LEADER] in leaders)
+        and trace.root.start <= failover.end
+        and trace.root.end >= failover.start - UNEXPORTED_S_MAX
+    )
+
+
 def _end(span: Span) -> float:
     return span.end
 
@@ -195,7 +257,7 @@ def _section(traces: Sequence[_Trace], estimated_count: int) -> Section:
     return Section(
         count=len(traces),
         estimated_count=estimated_count,
-        incomplete=sum(not trace.is_complete for trace in traces),
+        incomplete=sum(bool(trace.missing_stages) for trace in traces),
         hops=rows,
         total=_row("total", [(trace.root.seconds, trace.weight) for trace in traces]),
         slowest=_find_slowest(traces, rows) if len(traces) > 1 else None,
@@ -204,7 +266,7 @@ def _section(traces: Sequence[_Trace], estimated_count: int) -> Section:
 
 def _prefer_complete(traces: Sequence[_Trace]) -> Sequence[_Trace]:
     """Return the complete traces if there are any. In the others, the rest includes the missing hops."""
-    return [trace for trace in traces if trace.is_complete] or traces
+    return [trace for trace in traces if not trace.missing_stages] or traces
 
 
 def _row(hop: str, values: list[tuple[float, float]]) -> Row:

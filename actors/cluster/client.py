@@ -137,7 +137,9 @@ class ClusterClient:
             if (found := await self.active_leader()) is not None:
                 name = found[0].name
                 epoch = found[1].epoch
-                if (name, epoch) != (old.name, old_status.epoch):
+                # A sequencer can start before its claim is committed. Until then, the epoch is its predecessor's.
+                is_claiming = found[1].role == "leader" and found[1].owner not in ("", name)
+                if (name, epoch) != (old.name, old_status.epoch) and not is_claiming:
                     return {"group": name, "epoch": epoch, "active": True, "took_ms": (time.monotonic() - since) * 1000}
             await asyncio.sleep(POLL_S)
         raise ClusterError(f"no new active leader within {timeout_s:.0f} s; check: flashblocks status")

@@ -20,7 +20,7 @@ from flashblocks.chaos.checking.checker import (
     check,
 )
 from flashblocks.chaos.checking.evidence import Verdict, verdict_of
-from flashblocks.chaos.checking.failover_causes import check_failovers, other_failovers
+from flashblocks.chaos.checking.failover_causes import check_failovers, measured_failovers, other_failovers
 from flashblocks.chaos.expectation import MAY_PAUSE, RecoveryBound, StreamExpectation
 from flashblocks.chaos.history import (
     ActorRestored,
@@ -77,6 +77,7 @@ class FaultRun(msgspec.Struct, frozen=True, kw_only=True):
     gap_ms: float
     silence_ms: float
     restored_ms: float
+    failover_pauses_ms: list[float] = []
 
 
 class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -113,6 +114,8 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     unchecked: int = 0
     doubts: list[str] = []
     """The reasons for which the drill cannot pass, even without violations."""
+    failover_pauses_ms: list[float] = []
+    """The pause of each failover, in order, as its new leader measured it."""
 
 
 class FirstSighting(msgspec.Struct, frozen=True):
@@ -171,6 +174,7 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         other_restarts=restarts,
         other_failovers=[] if started is None else other_failovers(history, started),
         doubts=doubts,
+        failover_pauses_ms=[each.took_ms for each in measured_failovers(history)],
         **_counts(history, report),
     )
 
@@ -188,6 +192,7 @@ def fault_runs(
 ) -> Iterator[FaultRun]:
     """Yield the measurements of each fault whose observation completed, in order."""
     sightings = first_sightings(history)
+    failovers = measured_failovers(history)
     numbers = sorted({event.run for event in history if isinstance(event, FaultInjected)})
     for number in numbers:
         faults = [event for event in history if isinstance(event, FaultInjected) and event.run == number]
@@ -215,6 +220,7 @@ def fault_runs(
             gap_ms=_resume_ms(sightings, since, ends[0], expect),
             silence_ms=longest_silence_ms(sightings, injected_at, max([ends[0], *restored])),
             restored_ms=round((max([ends[0], *restored]) - injected_at) * 1000, 1),
+            failover_pauses_ms=[each.took_ms for each in failovers if each.run == number],
         )
 
 

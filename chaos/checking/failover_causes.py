@@ -87,11 +87,13 @@ async def read_failovers(
         statuses = [each for each in await asyncio.gather(*map(target.conductor_status, target.groups())) if each]
         summaries = [status.last_failover for status in statuses if not status.is_external]
         found = [
-            _to_event(run, each, skipped_transfer) for each in summaries if each is not None and _is_after(each, before)
+            to_traced_event(run, each, skipped_transfer)
+            for each in summaries
+            if each is not None and _is_after(each, before)
         ]
         is_external = bool(statuses) and not summaries  # op-conductor records no traces
         if found or is_external or leaders[True].group == before.group:
-            return found
+            return sorted(found, key=lambda each: each.epoch)
         if time.monotonic() > deadline:
             return [FailoverTraced(time.time(), run, "", "", "", 0.0, 0.0)]
         await asyncio.sleep(POLL_S)
@@ -102,10 +104,16 @@ def _is_after(summary: Failover, leader: LeaderObserved) -> bool:
     return summary.epoch > leader.epoch or (summary.epoch == leader.epoch and summary.to != leader.group)
 
 
-def _to_event(run: int, summary: Failover, skipped_transfer: bool) -> FailoverTraced:
+def to_traced_event(run: int, summary: Failover, skipped_transfer: bool = False) -> FailoverTraced:
+    """Convert a conductor's summary of a failover to an event of the history."""
     cause = (summary.cause, summary.failed_component, summary.reason)
     covered_ms = round(sum(summary.steps_ms.values()), 1)
-    return FailoverTraced(time.time(), run, *cause, summary.took_ms, covered_ms, skipped_transfer)
+    return FailoverTraced(time.time(), run, *cause, summary.took_ms, covered_ms, skipped_transfer, summary.epoch)
+
+
+def measured_failovers(history: Sequence[HistoryEvent]) -> list[FailoverTraced]:
+    """Return the failovers whose `took_ms` is a failover pause: those with a trace and a known earlier leader."""
+    return [event for event in history if isinstance(event, FailoverTraced) and event.cause not in ("", Cause.START)]
 
 
 def describe_failover(traced: FailoverTraced) -> str:
@@ -116,7 +124,7 @@ def describe_failover(traced: FailoverTraced) -> str:
 def other_failovers(history: Sequence[HistoryEvent], started: DrillStarted) -> list[str]:
     """Describe each traced failover whose cause the drill does not expect."""
     expected = expected_causes(started.drill)
-    traced = [event for event in history if isinstance(event, FailoverTraced) and event.cause]
+    traced = [event for event in history if isinstance(event, FailoverTraced) and event.cause and event.run]
     others = [each for each in traced if expected is not None and (each.cause, each.component) not in expected]
     return [f"fault {each.run}: {describe_failover(each)}" for each in others]
 
@@ -128,7 +136,7 @@ def check_failovers(history: Sequence[HistoryEvent], started: DrillStarted) -> l
     spare an operation its transfer.
     """
     expected = expected_causes(started.drill)
-    failovers = [event for event in history if isinstance(event, FailoverTraced)]
+    failovers = [event for event in history if isinstance(event, FailoverTraced) and event.run]
     texts = [
         f"wrong trace: fault {each.run}: the stages cover {each.covered_ms:.0f} of {each.took_ms:.0f} ms"
         for each in failovers

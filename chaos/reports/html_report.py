@@ -11,8 +11,9 @@ from flashblocks.chaos.checking.checker import check
 from flashblocks.chaos.checking.evaluation import DrillResult, FaultRun, guarantees_held
 from flashblocks.chaos.drills.definition import DrillEntry
 from flashblocks.chaos.history import DrillStarted, FlashblockSeen, HistoryEvent, PendingRead
-from flashblocks.chaos.reports.summary import format_bound
+from flashblocks.chaos.reports.summary import format_bound, format_pause_figures
 from flashblocks.chaos.reports.timeline_svg import TimelineChart, gap_bars, stats_row
+from flashblocks.tracing.pause import PAUSE, format_pause
 
 CLOSE_UPS_MAX = 12
 VIOLATIONS_MAX = 50
@@ -73,14 +74,15 @@ def _overview_table(outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, Dr
         drill = catalogue.get(result.drill)
         rows.append(
             f'<tr><td><a href="#{escape(name)}">{escape(name)}</a></td><td>{_badge(result.verdict)}</td>'
-            f'<td class="number">{result.kills}</td><td class="number">{result.gap_ms_p50:.0f}</td>'
+            f'<td class="number">{result.kills}</td><td class="number">{format_pause_figures(result)[0]}</td>'
+            f'<td class="number">{result.gap_ms_p50:.0f}</td>'
             f'<td class="number">{result.gap_ms_p99:.0f}</td><td class="number">{result.gap_ms_max:.0f}</td>'
             f"<td>{escape(format_bound(drill.bound if drill else None))}{_bound_mark(result.within_bound)}</td>"
             f'<td class="number">{result.lost}</td><td class="number">{result.duplicates}</td>'
             f'<td class="number">{result.gaps}</td><td class="number">{result.flashblocks}</td>'
             f'<td class="number">{result.acknowledged}</td><td class="number">{result.included}</td></tr>'
         )
-    heads = ("faults", "p50 ms", "p99 ms", "worst ms")
+    heads = ("faults", f"{PAUSE}, p50 ms", "next flashblock, p50 ms", "p99 ms", "worst ms")
     more = ("lost", "duplicates", "gaps", "flashblocks", "tx accepted", "tx sealed")
     header = "".join(f'<th class="number">{head}</th>' for head in heads) + "<th>bound p50 / p99</th>"
     header += "".join(f'<th class="number">{head}</th>' for head in more)
@@ -113,6 +115,7 @@ def _drill_section(name: str, history: Sequence[HistoryEvent], result: DrillResu
 def _stats_row(result: DrillResult) -> str:
     entries = (
         (f"{result.kills}", "faults"),
+        *([(f"{format_pause_figures(result)[0]} ms", f"{PAUSE}, p50")] if result.failover_pauses_ms else []),
         (f"{result.gap_ms_p50:.0f} ms", "next flashblock, p50"),
         (f"{result.gap_ms_max:.0f} ms", "worst"),
         (f"{result.flashblocks}", "flashblocks"),
@@ -167,7 +170,8 @@ def _close_ups(chart: TimelineChart, runs: Sequence[FaultRun]) -> str:
     parts = []
     for position, run in enumerate(runs):
         target = "/".join(filter(None, (run.group, run.actor)))
-        title = f"fault {run.run}: {run.fault} {target}, next flashblock after {run.gap_ms:.0f} ms"
+        pauses = "".join(f"{format_pause(each)}, " for each in run.failover_pauses_ms)
+        title = f"fault {run.run}: {run.fault} {target}, {pauses}next flashblock after {run.gap_ms:.0f} ms"
         opened = " open" if position == 0 else ""
         drawn = chart.close_up(run)
         parts.append(f'<details{opened}><summary>{escape(title)}</summary><div class="picture">{drawn}</div></details>')
@@ -178,13 +182,14 @@ def _runs_table(runs: Sequence[FaultRun]) -> str:
     rows = "".join(
         f'<tr><td class="number">{run.run}</td><td>{escape(run.fault)}</td><td>{escape(run.group)}</td>'
         f"<td>{escape(run.actor)}</td><td>{escape(run.leader)} → {escape(run.new_leader)}</td>"
-        f'<td class="number">{run.epoch}</td><td class="number">{run.gap_ms:.0f}</td>'
+        f'<td class="number">{run.epoch}</td><td class="number">{", ".join(map(str, run.failover_pauses_ms))}</td>'
+        f'<td class="number">{run.gap_ms:.0f}</td>'
         f'<td class="number">{run.silence_ms:.0f}</td><td class="number">{run.restored_ms / 1000:.1f}</td></tr>'
         for run in runs
     )
     header = (
         '<tr><th class="number">fault</th><th>kind</th><th>group</th><th>actor</th><th>leader</th>'
-        '<th class="number">epoch</th><th class="number">next flashblock, ms</th>'
+        f'<th class="number">epoch</th><th class="number">{PAUSE}, ms</th><th class="number">next flashblock, ms</th>'
         '<th class="number">longest silence, ms</th><th class="number">back in sync, s</th></tr>'
     )
     return f"<details><summary>All faults</summary><table>{header}{rows}</table></details>"

@@ -5,12 +5,27 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from flashblocks.chaos.checking.evaluation import DrillResult
+from flashblocks.actors.component.terminal import print_wrapped, wrap
+from flashblocks.chaos.checking.evaluation import DrillResult, FaultRun, percentile
+from flashblocks.chaos.checking.failover_causes import describe_failover, measured_failovers
 from flashblocks.chaos.checking.preconfirmations import format_outcomes
 from flashblocks.chaos.drills.definition import DrillEntry
 from flashblocks.chaos.expectation import RecoveryBound
+from flashblocks.chaos.faults.process import ACTORS
+from flashblocks.chaos.history import FailoverTraced
+from flashblocks.chaos.reports.result_store import pretty_json
+from flashblocks.tracing.pause import PAUSE, format_pause
 
 VIOLATIONS_SHOWN = 20
+WIDTH = 80
+
+
+def print_result(result: object, text: str, *, as_json: bool) -> None:
+    """Print a command's result as JSON, or else its text."""
+    if as_json:
+        print(pretty_json(result).decode())
+    else:
+        print_wrapped(text)
 
 
 def catalogue_json(drills: Sequence[DrillEntry]) -> list[dict[str, Any]]:
@@ -31,12 +46,13 @@ def catalogue_json(drills: Sequence[DrillEntry]) -> list[dict[str, Any]]:
 
 
 def catalogue_table(drills: Sequence[DrillEntry]) -> str:
-    """Format the catalogue as a table of each drill's name, expected stream behaviour, bound and fault."""
+    """Format the catalogue as a table of each drill's name, expected stream behaviour and bound, above its fault."""
     width = max(len(drill.name) for drill in drills)
-    lines = [f"{'drill':<{width}}  {'stream':<10}  {'bound p50/p99':<15}  fault"]
+    lines = [f"{'drill':<{width}}  {'stream':<10}  bound p50/p99"]
     for drill in drills:
         slow = " (slow)" if drill.slow else ""
-        lines.append(f"{drill.name:<{width}}  {drill.expect:<10}  {format_bound(drill.bound):<15}  {drill.title}{slow}")
+        lines.append(f"{drill.name:<{width}}  {drill.expect:<10}  {format_bound(drill.bound)}")
+        lines.append(wrap(f"    {drill.title}{slow}", WIDTH))
     return "\n".join(lines)
 
 
@@ -49,16 +65,16 @@ def results_table(results: Sequence[DrillResult]) -> str:
     """Format results as a table with one row per drill, followed by the violations."""
     width = max([5, *(len(result.drill) for result in results)])
     verdict_width = max([7, *(len(result.verdict) for result in results)])
-    header = "faults  p50 ms  p99 ms  worst ms  in bound  lost  dup  gaps  flashblocks  sealed tx"
-    lines = [f"{'drill':<{width}}  {'verdict':<{verdict_width}}  {header}"]
+    header = f"{'drill':<{width}}  {'verdict':<{verdict_width}} faults  p50 ms  max ms"
+    lines = [PAUSE.rjust(len(header)), f"{header} lost dup gaps"]
     for result in results:
-        in_bound = {None: "–", True: "yes", False: "no"}[result.within_bound]
+        p50, longest = format_pause_figures(result)
         lines.append(
-            f"{result.drill:<{width}}  {result.verdict:<{verdict_width}}  {result.kills:>6}  "
-            f"{result.gap_ms_p50:>6.0f}  {result.gap_ms_p99:>6.0f}  {result.gap_ms_max:>8.0f}  {in_bound:>8}  "
-            f"{result.lost:>4}  {result.duplicates:>3}  {result.gaps:>4}  "
-            f"{result.flashblocks:>11}  {result.included:>9}"
+            f"{result.drill:<{width}}  {result.verdict:<{verdict_width}} {result.kills:>6} {p50:>7} {longest:>7} "
+            f"{result.lost:>4} {result.duplicates:>3} {result.gaps:>4}"
         )
+    if slow := [result.drill for result in results if result.within_bound is False]:
+        lines.append(f"above the bound for an idle machine (not part of the verdict): {', '.join(slow)}")
     for result in results:
         lines += [f"{result.drill} violation: {text}" for text in result.violations[:VIOLATIONS_SHOWN]]
         lines += [f"{result.drill} not checked: {text}" for text in result.doubts]
@@ -67,24 +83,54 @@ def results_table(results: Sequence[DrillResult]) -> str:
     return "\n".join(lines)
 
 
+def format_pause_figures(result: DrillResult) -> tuple[str, str]:
+    """Format the p50 and the maximum of a drill's failover pauses, in milliseconds, for a table."""
+    pauses = sorted(result.failover_pauses_ms)
+    return (f"{percentile(pauses, 50):.1f}", f"{pauses[-1]:.1f}") if pauses else ("–", "–")
+
+
+def format_pauses(result: DrillResult) -> list[str]:
+    """Return the line on a drill's failover pauses, or no line if it measured none."""
+    if len(result.failover_pauses_ms) < 2:
+        return [format_pause(each) for each in result.failover_pauses_ms]
+    p50, longest = format_pause_figures(result)
+    return [f"{PAUSE}: p50 {p50} ms, max {longest} ms, in {len(result.failover_pauses_ms)} failovers"]
+
+
+def format_run(run: FaultRun, count: int, failovers: Sequence[FailoverTraced]) -> str:
+    """Format one of a drill's `count` faults, and below it the new leader and the cause of each failover."""
+    place = f"{run.run:3}/{count}  "
+    actor = "" if set(run.actor.split("+")) == set(ACTORS) else run.actor
+    fault = f"{run.fault} {'/'.join(filter(None, (run.group, actor)))}".rstrip()
+    pauses = ", ".join(format_pause(each.took_ms) for each in measured_failovers(failovers))
+    cost = pauses or f"longest silence {run.silence_ms:.0f} ms"
+    causes = "".join(f"; {describe_failover(each)}" for each in failovers)
+    return (
+        f"{place}{fault}: {cost}, in sync {run.restored_ms / 1000:.1f} s\n"
+        f"{' ' * len(place)}→ {run.new_leader}, epoch {run.epoch}{causes}"
+    )
+
+
 def format_result(result: DrillResult, bound: RecoveryBound | None = None) -> str:
     """Format one drill's result as text."""
     faults = "1 fault" if result.kills == 1 else f"{result.kills} faults"
     lines = [
-        f"{result.verdict.upper()}: {faults}, {result.flashblocks} flashblocks and "
-        f"{result.transactions} transactions seen (seed {result.seed})",
+        f"{result.verdict.upper()}: {faults}, {result.flashblocks} flashblocks (seed {result.seed})",
+        *format_pauses(result),
         f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}",
         format_preconfirmations(result),
     ]
+    if (others := result.transactions - result.preconfirmations) > 0:
+        lines.append(f"{others} more transactions were deposits, or were streamed after the run")
     if result.other_failovers:
         lines.append(f"failovers with another cause: {'; '.join(result.other_failovers)}")
     if result.other_restarts:
         lines.append(f"restarted by other means, such as ray.kill or a crash: {', '.join(result.other_restarts)}")
     if result.runs:
-        lines.append(
-            f"next flashblock after the fault: p50 {result.gap_ms_p50:.0f} ms, p99 {result.gap_ms_p99:.0f} ms"
-            + _bound_suffix(result, bound)
-        )
+        lines.append(f"next flashblock after the fault: p50 {result.gap_ms_p50:.0f} ms, p99 {result.gap_ms_p99:.0f} ms")
+    if bound is not None and result.within_bound is not None:
+        side = "within" if result.within_bound else "above"
+        lines.append(f"  {side} an idle machine's bound of {format_bound(bound)} (not part of the verdict)")
     if result.gap_ms_max > max((run.gap_ms for run in result.runs), default=0.0):
         lines.append(f"longest time without a flashblock: {result.gap_ms_max:.0f} ms")
     lines += [f"  violation: {text}" for text in result.violations[:VIOLATIONS_SHOWN]]
@@ -96,9 +142,3 @@ def format_result(result: DrillResult, bound: RecoveryBound | None = None) -> st
 def format_preconfirmations(result: DrillResult) -> str:
     """Format the three outcomes of a drill's preconfirmations."""
     return format_outcomes(result.preconfirmations, result.honoured, result.broken, result.unchecked)
-
-
-def _bound_suffix(result: DrillResult, bound: RecoveryBound | None) -> str:
-    if bound is None or result.within_bound is None:
-        return ""
-    return f" (bound {format_bound(bound)}: {'met' if result.within_bound else 'missed'})"

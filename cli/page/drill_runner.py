@@ -20,6 +20,7 @@ from flashblocks.chaos.reports.result_store import HISTORY_SUFFIX
 from flashblocks.chaos.reports.summary import catalogue_json
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.page.events import DrillEvent
+from flashblocks.tracing.pause import format_pause
 
 SAVED_HISTORIES_MAX = 20
 LOAD_ARGUMENTS = ("--tps", "10", "--duration", "30", "--mix", "transfer,erc20", "--json")
@@ -138,6 +139,8 @@ def _final_event(at: float, name: str, stdout: bytes, last_line: str, kept: str)
         (result,) = orjson.loads(stdout)
     except ValueError:
         return DrillEvent(at, name, ABORTED, last_line, kept)
-    text = f"next flashblock after {result['gap_ms_max']:.0f} ms, lost {result['lost']}, gaps {result['gaps']}"
+    pauses = ", ".join(map(format_pause, result.get("failover_pauses_ms", ())))
+    cost = pauses or f"next flashblock after {result['gap_ms_max']:.0f} ms"
+    text = f"{cost}, lost {result['lost']}, gaps {result['gaps']}"
     broken = "; ".join((result["violations"] or result["doubts"])[:3])
     return DrillEvent(at, name, result["verdict"], broken or text, kept)

@@ -31,7 +31,7 @@ class GuaranteeTracker:
     def __init__(self) -> None:
         self._reported: dict[int, tuple[bool, str]] = {}
         self._observed_at: dict[type, float] = {}
-        self._last_at = 0.0
+        self._first_at = self._last_at = 0.0
         self.reset()
 
     def reset(self) -> None:
@@ -48,6 +48,7 @@ class GuaranteeTracker:
         if isinstance(event, FlashblockSeen):
             self.first = self.first or event.number
             self.newest = max(self.newest, event.number)
+            self._first_at = self._first_at or event.at
             self._last_at = event.at
         self._observed_at[type(event)] = getattr(event, "at", self._last_at)
 
@@ -77,4 +78,4 @@ class GuaranteeTracker:
             before = self._reported.get(number)
             if before is None or (before[0] and before != state):
                 self._reported[number] = state
-                yield GuaranteeEvent(at, number, kept, text)
+                yield GuaranteeEvent(at, number, kept, text, self._first_at)

@@ -8,6 +8,7 @@ from typing import Any
 
 from flashblocks.chaos import history as histories
 from flashblocks.chaos.checking.evaluation import DrillResult, evaluate, first_sightings, guarantees_held
+from flashblocks.chaos.checking.failover_causes import measured_failovers
 from flashblocks.chaos.drills.catalogue import CATALOGUE
 from flashblocks.chaos.faults.process import ACTORS, HANG, KILL
 from flashblocks.chaos.history import (
@@ -25,6 +26,7 @@ from flashblocks.chaos.reports.timeline_svg import TimelineChart
 from flashblocks.page.events import (
     ComponentStateEvent,
     Event,
+    FailoverCauseEvent,
     FaultEvent,
     FlashblockEvent,
     GapEvent,
@@ -63,8 +65,10 @@ def _events(
     }
     epochs = {epoch: group for group, epoch, _, _ in picture.leader_spans}
     newest = 0
+    first_seen: dict[int, float] = {}  # by epoch
     for fresh in first_sightings(history):
         newest = fresh.epoch or newest
+        first_seen.setdefault(newest, fresh.at)
         users = counts[fresh.number, fresh.index] if fresh.index else 0
         yield FlashblockEvent(fresh.at, newest, fresh.number, fresh.index, users, 0)
     begin = picture.full_window.begin
@@ -72,6 +76,11 @@ def _events(
     yield from (LeaderEvent(begin, group, epoch) for epoch, group in epochs.items())
     yield from (ComponentStateEvent(begin, f"{group}/{actor}", "well", "") for group in groups for actor in ACTORS)
     yield from _fault_events(history)
+    yield from (
+        FailoverCauseEvent(first_seen[each.epoch], each.epoch, each.component, each.reason, "", each.took_ms)
+        for each in measured_failovers(history)
+        if each.epoch and each.epoch in first_seen
+    )
     yield from (
         GapEvent(event.at, event.number, event.index_from, event.index_to)
         for event in history

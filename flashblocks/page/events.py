@@ -50,7 +50,7 @@ class LeaderEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="leads"):
 class FailoverCauseEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="cause"):
     """The leader of `epoch` reported why it took over. `component` is the one that failed, or empty.
 
-    `took_ms` is the pause in the stream, or None if there was no earlier leader.
+    `took_ms` is the failover pause, or None if there was no earlier leader.
     """
 
     at: float
@@ -104,13 +104,15 @@ class LatencyEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="latency")
 class GuaranteeEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="promise"):
     """Guarantee `number` holds (`kept`), or was violated as described in `text`.
 
-    If it is `kept` and has a `text`, it cannot be checked for that reason.
+    If it is `kept` and has a `text`, it cannot be checked for that reason. The observations began at `since`, if that
+    was before `at`.
     """
 
     at: float
     number: int
     kept: bool
     text: str
+    since: float | None = None
 
 
 class MonitoringEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="watching"):

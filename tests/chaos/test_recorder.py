@@ -1,14 +1,18 @@
 """Tests that the recording tracks a growing history."""
 
 import asyncio
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
 
+from flashblocks.actors.cluster.status import Failover
+from flashblocks.chaos.checking.failover_causes import measured_failovers
 from flashblocks.chaos.history import TransactionAcknowledged
 from flashblocks.chaos.recorder import LEADER_RETAINED_S, Recorder, StreamProgress, wait_for_backlog
 from tests.chaos.histories import seen
+from tests.waiting import until
 
 
 def test_stream_progress_tracks_newest_flashblock_and_epoch():
@@ -45,3 +49,25 @@ async def test_recording_waits_for_a_backlog_until_it_is_streamed_or_stalls():
     assert not waiting.done()
     history.append(msgspec.structs.replace(seen(2.0, 1, 0, "text", 0), transactions=("0x01",)))
     await waiting
+
+
+async def test_failover_during_a_users_code_is_recorded_beside_a_hung_conductor():
+    def status(epoch):
+        cause = {"cause": "leader lost", "failed_component": "conductor", "reason": "no heartbeat"}
+        failover = Failover(epoch=epoch, to="new", took_ms=100.0 * epoch, steps_ms={}, trace_id="", **cause)
+        return SimpleNamespace(owner="new", last_failover=failover)
+
+    answers = {"follower": [status(2)], "new": [status(1), status(4)]}
+
+    async def conductor_status(group):
+        return await asyncio.Future() if group.name == "hung" else answers[group.name].pop(0)
+
+    groups = [SimpleNamespace(name=name) for name in ("hung", *answers)]
+    recorder = Recorder(SimpleNamespace(groups=lambda: groups, conductor_status=conductor_status), header=None)
+    recorder.history.append(seen(1.0, 1, 0, "frames", 3))
+    recorder._background.append(asyncio.create_task(recorder._record_failovers()))
+    await asyncio.sleep(0)
+    recorder.history.append(seen(1.4, 1, 1, "frames", 4))
+    await until(lambda: not any(answers.values()), "the conductors were asked")
+    await recorder.stop()
+    assert [each.took_ms for each in measured_failovers(recorder.history)] == [400.0]

@@ -112,7 +112,7 @@ def test_waterfall_shows_stages_in_order(data_dir, capsys):
     places = [shown.index(f"{step} ") for step in steps]
     assert places == sorted(places)
     assert "leader lost" in shown
-    assert "takeover: 300.0 ms from the detection" in shown
+    assert shown.startswith("failover pause 500.0 ms, ")
 
 
 def test_stage_totals_are_shown_only_if_stages_repeat(data_dir):

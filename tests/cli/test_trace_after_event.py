@@ -5,6 +5,7 @@ import json
 import tempfile
 import time
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import pytest_asyncio
@@ -196,3 +197,24 @@ async def test_incident_waits_for_a_failover_in_progress(conductor):
     conductor.fields["role"] = "leader"
     await command
     assert conductor.polls_before_story == conductor.polls
+
+
+@pytest.mark.parametrize(("took_ms", "pause_ms"), [(145.0, 500.0), (0.0, None)], ids=["moved", "already led"])
+async def test_transfer_reports_the_pause_of_its_own_failover(conductor, capsys, monkeypatch, took_ms, pause_ms):
+    leader = {"group": GROUP, "epoch": 4, "active": True, "took_ms": took_ms}
+    monkeypatch.setattr("flashblocks.actors.operations.transfer.transfer", AsyncMock(return_value=dict(leader)))
+    record_failover(conductor.failover, 4, 10.0)
+    assert await start("leader", "transfer", "--json") == 0
+    assert json.loads(capsys.readouterr().out) == leader | {"failover_pause_ms": pause_ms}
+
+
+async def test_kill_waits_for_the_successors_claim_and_first_flashblock(conductor, capsys, monkeypatch):
+    monkeypatch.setattr("flashblocks.actors.hosts.signalling.send_signal", lambda *_: None)
+    conductor.fields |= {"active": True, "owner": GROUP, "epoch": 2}
+    command = start("leader", "kill")
+    await conductor.report()
+    await conductor.report(epoch=3, owner="sequencer-0")
+    await conductor.report(epoch=4, owner=GROUP)
+    record_failover(conductor.failover, 4, 10.0)
+    assert await command == 0
+    assert capsys.readouterr().out.startswith(f"{GROUP} leads now, epoch 4\nfailover pause 500.0 ms, ")

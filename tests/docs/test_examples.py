@@ -136,6 +136,11 @@ def test_readme_runs_and_traces_the_failover_that_it_caused(tmp_path: Path) -> N
     outputs = run_page(README, tmp_path)
     (epoch,) = re.findall(r"epoch (\d+)", outputs["flashblocks leader kill"])
     assert re.findall(r"epoch\s+(\d+)", outputs["flashblocks trace last-failover"]) == [epoch]
+    killed, traced = (
+        float(re.findall(r"failover pause (\S+) ms", outputs[f"flashblocks {command}"])[0])
+        for command in ("leader kill", "trace last-failover")
+    )
+    assert killed == pytest.approx(traced, abs=0.11)  # a span's Unix times are rounded
 
 
 @pytest.mark.long

@@ -2,6 +2,7 @@
 
 import pytest
 
+from flashblocks.cli.trace_summary import format_transactions
 from flashblocks.tracing import names
 from flashblocks.tracing.context import FrameContext, block_root, transaction_root
 from flashblocks.tracing.failover_spans import FailoverTrace
@@ -33,7 +34,7 @@ def span(name, start, end, trace_id="t", *, is_root=False, attributes=None, erro
         parent_id="" if is_root else "root",
         name=name,
         service="",
-        instance="",
+        instance="sequencer-0",
         start=start,
         end=end,
         attributes=attributes or {},
@@ -142,6 +143,45 @@ def test_what_the_figures_leave_out_is_stated():
         "Rejected or dropped transactions are left out: 1 are traced.",
         "Transactions whose root span is missing are left out: 1.",
     ]
+
+
+def killed_leader(at, epoch=3, group="sequencer-0"):
+    attributes = {
+        names.EPOCH: epoch,
+        names.PREVIOUS_LEADER: group,
+        names.FAILED_COMPONENT: "conductor",
+        names.REASON: "connection closed",
+    }
+    return [span(names.FAILOVER, at, at + 0.25, f"failover {epoch}", is_root=True, attributes=attributes)]
+
+
+def test_transactions_that_waited_are_counted_for_each_failover():
+    summary = summary_of(
+        transaction("undisturbed"),
+        transaction("a", attributes={names.FAILOVER_EPOCH: 2}),
+        transaction("b", attributes={names.FAILOVER_EPOCH: 3, names.SAMPLE_WEIGHT: 68.0}),
+        transaction("c", attributes={names.FAILOVER_EPOCH: 3}),
+        killed_leader(9.8),
+        killed_leader(30.0, epoch=4),
+        killed_leader(70.0, epoch=5),
+    )
+    assert [line for line in format_transactions(summary) if "waited" in line] == [
+        "  About 1 waited for the failover to epoch 2.",
+        "  About 69 waited for the failover to epoch 3 (failover pause 250.0 ms).",
+        "  About 0 waited for the failover to epoch 4 (failover pause 250.0 ms).",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("missing", "killed_at", "is_named"),
+    [(names.COMMIT, 10.5, True), (names.FAN_OUT, 10.5, False), (names.COMMIT, 5.0, False), (names.COMMIT, 20.0, False)],
+)
+def test_a_killed_conductor_is_named_only_for_its_own_last_spans(missing, killed_at, is_named):
+    spans = [each for each in transaction("partial") if each.name != missing] + killed_leader(killed_at)
+    spans += killed_leader(9.9, epoch=2, group="sequencer-4")
+    notes = summarize(Window(0.0, 60.0, spans), kinds=(names.SEND,)).notes
+    named = "sequencer-0/conductor failed (connection closed) before it exported its spans of 1 of these traces."
+    assert notes[1:] == [named] * is_named
 
 
 def write_transactions(tracer, times):

@@ -2,6 +2,11 @@
 
 export const count = (value) => value.toLocaleString('en');
 export const ms = (seconds) => (seconds >= 10 ? `${seconds.toFixed(0)} s` : seconds >= 1 ? `${seconds.toFixed(1)} s` : `${Math.round(seconds * 1000)} ms`);
+/** Format the pause that a failover's leader measured, as the commands do. Without that, format the one seen here. */
+export const pause = (model, { epoch, idleS }) => {
+  const measured = model.causeOf.get(epoch)?.took_ms;
+  return measured ? `${measured.toFixed(1)} ms` : `about ${ms(idleS)}`;
+};
 export const clock = (at) => new Date(at * 1000).toLocaleTimeString('en-GB');
 export const gas = (value) => (value >= 1e6 ? `${(value / 1e6).toFixed(1)}\u00a0M` : value >= 1e3 ? `${(value / 1e3).toFixed(0)}\u00a0k` : `${value}`);
 const UNITS = [[86400, 'd'], [3600, 'h'], [60, 'min'], [0, 's']];

@@ -18,7 +18,7 @@ export function Guarantees({ model }) {
   const reported = [...model.guarantees.values()];
   const violated = reported.filter((each) => !each.kept);
   const unchecked = reported.filter((each) => each.kept && each.text);
-  const since = Math.max(0, ...reported.map((each) => each.at));
+  const since = Math.max(0, ...reported.map((each) => each.since ?? each.at));
   return html`<section aria-label="Guarantees" class="guarantees">
     <p class="soft small">${!reported.length ? 'Guarantees: not checked yet' : violated.length ? html`<strong class="bad">${violated.length} of ${reported.length} guarantees violated</strong>` : unchecked.length ? `No guarantee is violated, but ${unchecked.length} of ${reported.length} cannot be checked` : `All guarantees have held since ${clock(since)}`}</p>
     ${Object.entries(GUARANTEES).map(([number, [name, text]]) => {

@@ -9,12 +9,14 @@ const TRACES_MIN = 5; // the p50 of fewer says little
 // Stronger than the groups' colours, so that the two are not confused (Okabe and Ito's palette).
 const COLOURS = { receive: 'var(--text)', admit: '#cc79a7', pool: '#0072b2', include: '#e69f00', judge: '#009e73', commit: '#d55e00', 'fan-out': '#f0e442', preconfirm: '#56b4e9', rest: 'var(--soft)' };
 
-export function Hops({ connection, now }) {
+export function Hops({ connection, now, hasLoad }) {
   const [section] = usePromise(() => connection.call('page_hops'), [Math.floor(now / REFRESH_S)]);
-  if (!section) return null;
+  const waiting = section?.waiting > 0 && `Still waiting: ${plural(section.waiting, 'transaction')}, the oldest for ${ms(section.longest_wait_ms / 1000)}. `;
+  if (!section || section.count < TRACES_MIN) {
+    const text = waiting || (hasLoad && `Waiting for the traces of ${TRACES_MIN} transactions within 10 s …`);
+    return text && html`<section class="card hops"><h2>Where a transaction's time goes</h2><p class="soft small">${text}</p></section>`;
+  }
   const { hops, total, slowest, incomplete } = section;
-  const waiting = section.waiting > 0 && `Still waiting: ${plural(section.waiting, 'transaction')}, the oldest for ${ms(section.longest_wait_ms / 1000)}. `;
-  if (section.count < TRACES_MIN) return waiting && html`<section class="card hops"><h2>Where a transaction's time goes</h2><p class="soft small">${waiting}</p></section>`;
   const colour = (row) => `background:${COLOURS[row.hop]}`;
   const figures = (row) => `p50 ${row.p50_ms.toFixed(1)} ms, p99 ${row.p99_ms.toFixed(1)} ms`;
   return html`<section class="card hops"><div class="row"><h2>Where a transaction's time goes</h2>

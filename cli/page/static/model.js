@@ -38,11 +38,11 @@ export class ClusterModel {
     return this.last && this.groupOf.get(this.last.epoch);
   }
 
-  /** Return the last failover as { epoch, idleS }: as seen in the stream, or else as its leader reported it. */
+  /** Return the last failover as { epoch, idleS }. `idleS` is missing if it was not seen in the stream. */
   lastFailover() {
     const seen = this.feed.findLast((entry) => entry.kind === 'failover');
     const reported = [...this.causeOf.values()].sort((one, other) => one.epoch - other.epoch).findLast((cause) => cause.took_ms !== null);
-    return reported && reported.epoch > (seen?.epoch ?? 0) ? { epoch: reported.epoch, idleS: reported.took_ms / 1000 } : seen;
+    return reported && reported.epoch > (seen?.epoch ?? 0) ? reported : seen;
   }
 
   on_flashblock(event) {

@@ -67,3 +67,13 @@ def test_stalled_chain_is_a_violation_only_with_a_quorum() -> None:
     late = 106.0 + SILENCE_S_MAX + 1
     assert all(guarantee.kept for guarantee in evaluate(tracker, late, majority=False).values())
     assert [*evaluate(tracker, late)] == [7]
+
+
+def test_guarantee_that_becomes_checkable_has_held_since_the_first_flashblock() -> None:
+    tracker = tracker_with_blocks(range(1, 4))
+    first = evaluate(tracker, 106.0)[6]
+    tracker.record(PendingRead(109.0, "rpc-0", 3, 4, ()))
+    later = evaluate(tracker, 110.0)[6]
+    assert first.text and not later.text
+    assert later.since == first.since
+    assert later.since is not None and 100.0 <= later.since < 100.2

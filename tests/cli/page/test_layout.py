@@ -11,7 +11,13 @@ from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.chaos.drills.definition import Drill
 from flashblocks.chaos.faults.process import ACTORS
 from flashblocks.cli.page.actor import Page, Settings
-from flashblocks.page.events import ComponentStateEvent, FailoverCauseEvent, FlashblockEvent, LeaderEvent
+from flashblocks.page.events import (
+    ComponentStateEvent,
+    FailoverCauseEvent,
+    FlashblockEvent,
+    GuaranteeEvent,
+    LeaderEvent,
+)
 from tests.cli.page.test_actor import ENDPOINTS
 from tests.ports import CLOSED_ADDRESS
 from tests.system.browser import CHROMIUM, browser
@@ -27,6 +33,7 @@ PHONE = (360, 740)
 GROUPS = [f"sequencer-{number}" for number in range(5)]
 ACCOUNT = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
 OPEN_BLOCK = 127
+MONITORED_SINCE = 1_800_000_000
 BLOCK_WITH_TRANSFER = 125
 ROWS = "[...document.querySelectorAll('.past tbody tr')].map(e => [e.cells[0].textContent, e.cells[2].textContent])"
 
@@ -64,6 +71,7 @@ async def opened_page(tmp_path, viewport, single_flashblock_blocks=False):
         page._publish(FlashblockEvent(now, 7, OPEN_BLOCK, 0, 0, 50_000, 140_000_000, single_flashblock_blocks))
         page._publish(LeaderEvent(now, GROUPS[3], 7))
         page._publish(FailoverCauseEvent(now, 7, "conductor", "connection closed", "01", 83.0))
+        page._publish(GuaranteeEvent(now, 2, True, "", MONITORED_SINCE))
 
     page._monitor = publish_events
     await page.start()
@@ -92,12 +100,21 @@ async def test_first_screen_of_a_laptop(tmp_path):
         assert len(await tab.evaluate(texts(".feed, .cells", in_view))) == 2
 
         assert (await tab.evaluate(ROWS))[:2] == [["126", "0 tx"], ["125", "1 tx"]]
-        assert "83 mslast failover" in await tab.evaluate("document.querySelector('.stats').textContent")
+        assert "83.0 msfailover pause" in await tab.evaluate("document.querySelector('.stats').textContent")
+        since = time.strftime("%H:%M:%S", time.localtime(MONITORED_SINCE))
+        assert await tab.evaluate(texts(".guarantees p")) == [f"All guarantees have held since {since}"]
         captions = await tab.evaluate(texts(".fault-button small"))
         assert len(set(captions)) == len(captions)
         topics = await tab.evaluate("[...document.querySelectorAll('.drills option')].map(e => e.parentNode.label)")
         assert all(topics)
         assert len(set(topics)) > 5
+
+        without_traces = """Promise.all(['hops', 'vendor/preact'].map(name => import(`/${name}.js`))).then(([h, p]) => {
+            const box = document.createElement('div');
+            p.render(p.html`<${h.Hops} connection=${{ call: async () => null }} now=${0} hasLoad />`, box);
+            return box.textContent;
+        })"""
+        assert "Waiting for the traces" in await tab.evaluate(without_traces)
 
 
 async def test_200_ms_blocks_start_with_recent_rows(tmp_path):

@@ -1,7 +1,15 @@
 """Conversion of a saved drill history to live page events."""
 
+from flashblocks.chaos.history import FailoverTraced
 from flashblocks.cli.page.replay import replay
-from flashblocks.page.events import ComponentStateEvent, FaultEvent, FlashblockEvent, GuaranteeEvent, LeaderEvent
+from flashblocks.page.events import (
+    ComponentStateEvent,
+    FailoverCauseEvent,
+    FaultEvent,
+    FlashblockEvent,
+    GuaranteeEvent,
+    LeaderEvent,
+)
 from tests.chaos.histories import failover
 
 
@@ -30,3 +38,11 @@ def test_violated_guarantee_is_reported_at_the_end() -> None:
     (broken,) = (event for event in events if isinstance(event, GuaranteeEvent) and not event.kept)
     assert broken.number == 5
     assert "twice" in broken.text
+
+
+def test_replay_has_the_pause_that_the_leader_measured() -> None:
+    history = failover()
+    epoch = max(getattr(event, "epoch", 0) for event in history)
+    history.append(FailoverTraced(0.0, 1, "leader lost", "conductor", "connection closed", 192.8, 192.8, epoch=epoch))
+    (cause,) = (event for event in replay(history)["events"] if isinstance(event, FailoverCauseEvent))
+    assert (cause.epoch, cause.took_ms) == (epoch, 192.8)
