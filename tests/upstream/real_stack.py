@@ -227,8 +227,9 @@ class RealStack(Stack):
                 return [self._ours(component, self.rpc_node_settings(name))]
             case "client" if self.options.client == "op-reth":
                 _, *arguments = self._reth_command("fallback-el", "reth", name)
-                arguments.remove("--port=0")
-                arguments += self._reth_peer_flags(name)
+                if self.options.has_reth_peers:
+                    arguments.remove("--port=0")
+                    arguments += self._reth_peer_flags(name)
                 return [["op-reth", *arguments, f"--http.api={','.join(self.options.client_apis)}"]]
             case "client":
                 return self._geth_commands(name)

@@ -63,6 +63,8 @@ class Options(UpstreamPrograms, frozen=True):
     has_state_roots: bool = True
     blocks_in_memory: int = 0
     """How many of its newest blocks op-reth always loses when it is killed. The doubles lose every block."""
+    has_reth_peers: bool = True
+    """Whether op-reth can download the blocks that it has lost. The doubles download only those that op-node missed."""
     has_batcher: bool = False
     """Whether op-batcher runs, L1 has deposits, and op-rbuilder adds a transaction of its own. Not for the doubles."""
 

@@ -88,7 +88,14 @@ async def test_op_node_that_ignores_the_reset_of_a_rewind_is_named_until_it_rest
     await assert_recovers(stack)
 
 
-@on_stacks(client="op-reth", groups="ab", follows_source=True, blocks_in_memory=4)
+@on_stacks(REAL, client="op-reth", groups="ab", follows_source=True, blocks_in_memory=4)
+async def test_follower_whose_client_downloads_its_lost_blocks_needs_no_reset(stack):
+    (follower,) = set(stack.groups) - {await stack.start_conductors()}
+    await restart(stack, f"{follower}/client")
+    await assert_recovers(stack)
+
+
+@on_stacks(client="op-reth", groups="ab", follows_source=True, blocks_in_memory=4, has_reth_peers=False)
 async def test_follower_that_ignores_the_reset_after_its_client_lost_blocks_is_named(stack):
     (follower,) = set(stack.groups) - {await stack.start_conductors()}
     await restart(stack, f"{follower}/client")
