@@ -24,6 +24,7 @@ from flashblocks.actors.component.command_line import ArgumentParser
 from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts import ray_options, ray_watchdog
 from flashblocks.actors.hosts.start import find_clusters
+from flashblocks.cli.libraries import check_libraries
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.tracing.cluster_variables import check_variables
 from flashblocks.wire.durable import make_directory, write_file
@@ -149,6 +150,7 @@ def _start(options: argparse.Namespace) -> int:
             print_line(f"{name}={shlex.quote(value)}")
         print_line(ray_options.redact_command(config.command))
         return 0
+    check_libraries()
     if wanted.dashboard and (remedy := missing_dashboard_extra()):
         raise CommandError(remedy)
     if not token_path().is_file():
@@ -335,6 +337,7 @@ def _stop(options: argparse.Namespace) -> int:
 
 
 def _restart(options: argparse.Namespace) -> int:
+    check_libraries()
     address = options.node_address or own_address()
     files = ray_watchdog.WatchdogFiles(address)
     config = files.read_config() if files.read_status() is not None else None

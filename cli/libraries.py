@@ -52,14 +52,24 @@ LIBRARIES = (
             "websockets/streams.py": "buffer",
         },
     ),
-    Library(  # actors/local/ray_cluster.py; without the names of the fast start, unmodified Ray is started instead
+    Library(  # without the names that actors/local/fast_start/ patches, Ray is only slower
         "ray",
         "2.57",
         "2.62",
         {
-            "ray/_private/ray_constants.py": "ENABLE_RAY_CLUSTER RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER",
+            # actors/local/ray_cluster.py
+            "ray/_private/ray_constants.py": "ENABLE_RAY_CLUSTER RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER env_bool "
+            "RAY_ENABLE_UV_RUN_RUNTIME_ENV",
             "ray/_private/worker.py": "_node_ip_address _temp_dir global_worker threads_stopped",
             "ray/job_config.py": "_client_job",
+            # actors/cluster/ray_site/sitecustomize.py, which recognizes three of these programs by their paths
+            "ray/autoscaler/_private/autoscaler.py": "StandardAutoscaler schedule_node_termination",
+            "ray/autoscaler/_private/monitor.py": "StandardAutoscaler",
+            "ray/autoscaler/v2/utils.py": "enable_autoscaler_v2",  # turns off the autoscaler that is not patched
+            "ray/dashboard/agent.py": "DASHBOARD_AGENT_LISTEN_PORT_NAME --listen-port --minimal --node-id "
+            "--session-dir",
+            "ray/dashboard/dashboard.py": "__main__",
+            "ray/_common/usage/usage_lib.py": "requests.get requests.request",
         },
     ),
     Library(  # raft/syncobj.py, which checks the attributes of its instance itself
@@ -92,13 +102,15 @@ def _find_problem(library: Library) -> str | None:
     is_tested = _numbers(library.lowest) <= _numbers(installed.version) < _numbers(library.below)
     if not library.private_names and not is_tested:
         return f"{library.name} {installed.version} is not supported"
+    paths = {file: Path(str(installed.locate_file(file))) for file in library.private_names}
+    if is_tested and not any(map(Path.exists, paths.values())):
+        return None  # an editable or bytecode-only installation has no source here
     missing = []
     for file, names in library.private_names.items():
         try:
-            source = Path(str(installed.locate_file(file))).read_text("utf-8")
+            source = paths[file].read_text("utf-8")
         except OSError:
-            if not is_tested:  # an editable or bytecode-only installation has no source here
-                missing.append(file)
+            missing.append(file)
             continue
         missing += [name for name in names.split() if not re.search(rf"{name}\b(?<!\w{name})", source)]
     return f"{library.name} {installed.version} lacks {', '.join(missing)}" if missing else None

@@ -10,8 +10,7 @@ A raylet aborts unless its dashboard agent reports a port within 15 s, even if t
 (ray-project/ray#65983). The agent reports it only after its imports, which can take longer on a busy host.
 
 Ray gives these processes no environment of their own. So this directory is on the ``PYTHONPATH`` of Ray's processes,
-and Python imports this module when it starts. Of Ray's private names, it uses only
-`StandardAutoscaler.schedule_node_termination` and the name of the agent's port file.
+and Python imports this module when it starts. `cli/libraries.py` checks the paths and private names that it uses.
 """
 
 import os
@@ -70,11 +69,28 @@ def run_hidden_module() -> None:
         spec.loader.exec_module(module_from_spec(spec))
 
 
+def is_running(program: str) -> bool:
+    """Return whether this process runs Ray's *program*."""
+    return any(word.endswith(program) for word in sys.orig_argv)
+
+
+def patch_or_exit(patch: Callable[[], None]) -> None:
+    """Apply a patch without which this process must not run. Python would only print the exception, and continue."""
+    try:
+        patch()
+    except Exception as error:
+        remedy = "Install the version of Ray in requirements.lock"
+        print(f"flashblocks cannot patch this process of Ray: {error!r}. {remedy}", file=sys.stderr, flush=True)
+        os._exit(1)
+
+
 if __name__ == "sitecustomize":
-    if any(word.endswith(AGENT_PROGRAM) for word in sys.orig_argv):
-        report_agent_port(sys.orig_argv)
-    run_hidden_module()
-    if any(word.endswith(DASHBOARD_PROGRAM) for word in sys.orig_argv):
-        restrict_dashboard()
-    if any(word.endswith(AUTOSCALER_PROGRAM) for word in sys.orig_argv):
-        keep_workers()
+    try:
+        if is_running(AGENT_PROGRAM):
+            report_agent_port(sys.orig_argv)
+        run_hidden_module()
+    finally:
+        if is_running(DASHBOARD_PROGRAM):
+            patch_or_exit(restrict_dashboard)
+        if is_running(AUTOSCALER_PROGRAM):
+            patch_or_exit(keep_workers)
