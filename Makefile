@@ -54,7 +54,7 @@ test-extended: tools  ## costly variants of those tests, and the tests that need
 	@$(SUMMARY) '$(PARALLEL) --files-with extended -m "$(EXTENDED) and not cluster"' '--files-with extended -m "$(EXTENDED) and cluster"'
 
 test-install: tools  ## install three emulated hosts with cluster.yaml, then update and reboot them (as root)
-	@$(SUMMARY) '$(ONE_BY_ONE) -m hosts $(INSTALL_TEST)'
+	@$(SUMMARY) '$(ONE_BY_ONE) -m "hosts and not soak" $(INSTALL_TEST)'
 
 test-part: tools  ## a tenth of the long tests, the drills and the tests of many hosts (as root); choose it with PART=1 to 10
 	@test -n "$(PART)" || { echo "choose a part from 1 to 10, as in: make test-part PART=1"; exit 2; }

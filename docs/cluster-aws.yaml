@@ -91,6 +91,7 @@ available_node_types:
 
 file_mounts:
   ~/.ray/auth_token: ~/.ray/auth_token
+  ~/flashblocks/.cluster-setup.sh: cluster-setup.sh
   ~/flashblocks/pyproject.toml: pyproject.toml
   ~/flashblocks/setup.py: setup.py
   ~/flashblocks/requirements.lock: requirements.lock
@@ -101,13 +102,8 @@ file_mounts:
   ~/flashblocks/actors: actors
   ~/flashblocks/chaos: chaos
   ~/flashblocks/cli: cli
-  # This file differs each time. Otherwise `ray up` would skip a tree that it has sent before, even if another machine has
-  # sent a different one since.
-  ~/.ray/last_up: /proc/sys/kernel/random/uuid
-cluster_synced_files: []
-file_mounts_sync_continuously: false
+  ~/.ray/last_up: /proc/sys/kernel/random/uuid  # differs each time, so that `ray up` never skips an update
 rsync_exclude: ["**/__pycache__"]
-rsync_filter: []
 
 # The head keeps the cluster's first token, also if `ray up` runs on a machine with another one.
 initialization_commands:
@@ -115,26 +111,7 @@ initialization_commands:
 setup_commands:
   - sudo apt-get update -q && sudo apt-get install -qy python3-venv rsync
   - sudo install -d -o "$(id -un)" -m 700 /var/lib/flashblocks
-  - python3 -c 'import sys; sys.exit(None if (3, 11) <= sys.version_info < (3, 15) else "Python 3.11 to 3.14 is needed")'
-  - install -d -m 700 ~/.flashblocks
-  - test -x ~/.flashblocks/venv/bin/python || python3 -m venv ~/.flashblocks/venv
-  # rsync deletes nothing, and skips a file of the same size and time. So every file gets a random time here. The next
-  # rsync then replaces all files of its tree, and those that still have that time are left over from this one.
-  - |
-    cd ~/flashblocks && rm -rf build *.egg-info || exit
-    stamp=$(stat -c %Y .stamp 2>/dev/null || echo -1)
-    test $(stat -c %Y pyproject.toml) = $stamp || find . ! -type d -newermt @$((stamp - 1)) ! -newermt @$stamp -delete
-    touch .stamp && find . -exec touch -h -d @$(shuf -i 400000000-900000000 -n 1) {} +
-  - ~/.flashblocks/venv/bin/pip install --quiet --disable-pip-version-check --require-hashes -r ~/flashblocks/requirements.lock
-  # Components may be running from this installation, so it is replaced only if the tree differs.
-  - |
-    cd ~/flashblocks && mkdir -p ~/.flashblocks/venv || exit
-    tree=$(find . -type f ! -name '.*' -print0 | LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum)
-    grep -qsxF "$tree" ~/.flashblocks/venv/tree && test ! ~/.flashblocks/venv/bin/flashblocks -nt ~/.flashblocks/venv/tree && exit
-    rm -f ~/.flashblocks/venv/tree  # so that an interrupted installation is repeated
-    ~/.flashblocks/venv/bin/pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation ~/flashblocks || exit
-    rm -rf build *.egg-info && echo "$tree" > ~/.flashblocks/venv/tree
-  - grep -qs flashblocks/venv ~/.bashrc || echo 'export PATH="$HOME/.flashblocks/venv/bin:$PATH"' >> ~/.bashrc
+  - bash ~/flashblocks/.cluster-setup.sh python3
 head_setup_commands:
   - ~/.flashblocks/venv/bin/pip install --quiet --disable-pip-version-check 'boto3>=1.26,<2'  # the head creates the workers
 worker_setup_commands: []

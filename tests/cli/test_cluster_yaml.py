@@ -56,12 +56,11 @@ def test_start_commands_parse(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_the_package_is_installed_from_the_lock_file(name: str) -> None:
+def test_the_setup_script_and_the_whole_package_are_mounted(name: str) -> None:
     config = load(name)
-    setup = "\n".join(config["setup_commands"])
-    assert "--require-hashes -r ~/flashblocks/requirements.lock" in setup
-    assert "--no-deps" in setup
     mounts = config["file_mounts"]
+    _, script, _ = config["setup_commands"][-1].split()
+    assert mounts.pop(script) == "cluster-setup.sh"
     assert mounts.pop("~/.ray/auth_token") == "~/.ray/auth_token"
     assert mounts.pop("~/.ray/last_up") == "/proc/sys/kernel/random/uuid"
     assert all(target == f"~/flashblocks/{source}" for target, source in mounts.items())

@@ -69,16 +69,12 @@ def test_setup_commands_install_package_and_are_idempotent(tmp_path: Path) -> No
             else:
                 shutil.copy(ROOT / source, place)
     (tmp_path / ".flashblocks").mkdir(mode=0o755)  # the mode that an earlier version used
-    commands = config["setup_commands"]
-    until_venv = next(place for place, command in enumerate(commands) if "-m venv" in command) + 1
-    for command in commands[:until_venv]:
-        run(tmp_path, command)
+    run(tmp_path, "python3 -m venv ~/.flashblocks/venv")
     (packages,) = (tmp_path / ".flashblocks/venv/lib").glob("python*/site-packages")
     run(tmp_path, "~/.flashblocks/venv/bin/pip uninstall --quiet --yes setuptools")  # older than the locked one
     # Reuse this environment's locked packages, so that nothing is downloaded.
     (packages / "locked.pth").write_text("\n".join(site.getsitepackages()))
-    again = [command for command in commands if "pip install" not in command]  # a rebooted head runs all commands again
-    for command in (*commands[until_venv:], *again):
+    for command in config["setup_commands"] * 2:  # a rebooted head runs them again
         run(tmp_path, command)
     assert stat.S_IMODE((tmp_path / ".flashblocks").stat().st_mode) == 0o700
     assert (tmp_path / ".bashrc").read_text().count("flashblocks/venv") == 1

@@ -45,6 +45,7 @@ SOURCE_PATHS = (
     "setup.py",
     "requirements.lock",
     "README.md",
+    "cluster-setup.sh",
 )
 NODES_S_MAX = 240.0
 RAY_S_MAX = 240.0
@@ -103,22 +104,22 @@ class Deployment:
         titles = "^ray::(OpNode|Conductor|RollupBoost|Builder|FallbackEl|WebsocketProxy|RpcNode|Ingress)"
         return {name: self.machines[name].run("pgrep", "-f", titles).stdout.split() for name in self.workers}
 
-    def copy_sources(self, name: str = OPERATOR) -> None:
-        """Give an operator's host the SSH key, the source tree and a cluster.yaml with these hosts."""
+    def copy_sources(self, name: str = OPERATOR, tree: Path = REPOSITORY, launcher: Path = CLUSTER_FILE) -> None:
+        """Give an operator's host the SSH key, the source *tree*, and *launcher* as a cluster.yaml with these hosts."""
         operator = self.machines[name]
         shutil.rmtree(operator.file(SOURCES), ignore_errors=True)
         key = operator.file(f"{HOME}/.ssh/id_ed25519")
         shutil.copy(self.machines.key, key)
         key.chmod(0o600)
         for path in SOURCE_PATHS:
-            source = REPOSITORY / path
+            source = tree / path
             target = operator.file(f"{SOURCES}/{path}")
             if source.is_dir():
                 shutil.copytree(source, target, symlinks=True, ignore=shutil.ignore_patterns("__pycache__"))
             else:
                 target.parent.mkdir(exist_ok=True)
                 shutil.copy(source, target)
-        operator.file(f"{SOURCES}/cluster.yaml").write_text(self._cluster_yaml())
+        operator.file(f"{SOURCES}/cluster.yaml").write_text(self._cluster_yaml(launcher))
 
     def ray_up(self) -> None:
         """Run `ray up` on the operator's host and wait until all hosts have joined Ray."""
@@ -209,11 +210,11 @@ class Deployment:
         """Run a command on an operator's host, in the source directory."""
         self.machines[operator].run("sh", "-c", f'cd {SOURCES} && exec "$@"', "sh", *words, timeout_s=INSTALL_S_MAX)
 
-    def _cluster_yaml(self) -> str:
+    def _cluster_yaml(self, launcher: Path = CLUSTER_FILE) -> str:
         """Return cluster.yaml with these hosts' addresses. A second edge host is given by its name."""
         address = self.machines.address
         edges = ",".join((address(self._edges[0]), *self._edges[1:]))
-        config = yaml.safe_load(CLUSTER_FILE.read_text().replace(f"--edge {EXAMPLE_EDGE_ADDRESS}", f"--edge {edges}"))
+        config = yaml.safe_load(launcher.read_text().replace(f"--edge {EXAMPLE_EDGE_ADDRESS}", f"--edge {edges}"))
         config["provider"] |= {"head_ip": address(HEAD), "worker_ips": [address(name) for name in self.workers]}
         if not self._installs:
             config["setup_commands"] = []
@@ -221,10 +222,10 @@ class Deployment:
 
 
 @cache
-def download_packages() -> Path:
+def download_packages(tree: Path = REPOSITORY) -> Path:
     """Download the packages of requirements.lock into a directory that the hosts see, and return it."""
     directory = Path(sys.prefix, "downloads")
-    for wanted in (("-r", REPOSITORY / "requirements.lock"), ("wheel",)):  # pip builds PySyncObj with the second
+    for wanted in (("-r", tree / "requirements.lock"), ("wheel",)):  # pip builds PySyncObj with the second
         subprocess.run([sys.executable, "-m", "pip", "download", "--quiet", *wanted, "-d", directory], check=True)
     return directory
 

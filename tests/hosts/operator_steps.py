@@ -82,14 +82,19 @@ def has_tree(machine: Machine, name: str) -> bool:
 
 
 def install_tree(deployment: Deployment, name: str, age_days: int, operator: str = OPERATOR) -> None:
+    """Update the hosts of a running chain, which must restart no component."""
+    with no_restarts(deployment):
+        update_hosts(deployment, name, age_days, operator)
+
+
+def update_hosts(deployment: Deployment, name: str, age_days: int, operator: str = OPERATOR) -> None:
     """Run `ray up` from another tree, and wait until every host has exactly that one."""
     hosts = [deployment.machines[each] for each in (HEAD, *deployment.workers)]
     token = hosts[0].file(TOKEN).read_bytes()
-    with no_restarts(deployment):
-        mark_tree(deployment.machines[operator], name, age_days)
-        deployment.run_as_operator("ray", "up", "-y", "cluster.yaml", operator=operator)
-        for host in hosts:
-            wait_until(partial(has_tree, host, name), f"{host.name} has the tree {name}", wait_s_max=INSTALL_S_MAX)
+    mark_tree(deployment.machines[operator], name, age_days)
+    deployment.run_as_operator("ray", "up", "-y", "cluster.yaml", operator=operator)
+    for host in hosts:
+        wait_until(partial(has_tree, host, name), f"{host.name} has the tree {name}", wait_s_max=INSTALL_S_MAX)
     assert {host.file(TOKEN).read_bytes() for host in hosts} == {token}
 
 

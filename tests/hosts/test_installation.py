@@ -1,12 +1,17 @@
 """The scenario of every CI run: cluster.yaml installs three hosts for real, and the chain survives their upkeep."""
 
 import http.server
+import shutil
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
+from web3 import HTTPProvider, Web3
 
+from flashblocks.actors.component.version import VERSION
 from tests.clients.first_transaction import first_transactions
+from tests.endpoints import make_snapshot
 from tests.hosts import operator_steps as steps
 from tests.hosts.deployment import (
     DATA_DIRECTORY,
@@ -20,8 +25,11 @@ from tests.hosts.deployment import (
     UP_S_MAX,
     Deployment,
     deployed,
+    download_packages,
 )
 from tests.hosts.machine import HOME, VENV
+from tests.hosts.network import REPOSITORY
+from tests.installations import check_out_release
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.timeout(1800)]
@@ -87,8 +95,12 @@ def test_refused_commands_change_nothing(site: Deployment) -> None:
             assert files() == before, words
 
 
-def test_hosts_get_exactly_an_older_tree(site: Deployment) -> None:
+def test_hosts_get_exactly_each_tree_with_the_released_file_and_then_with_ours(
+    site: Deployment, tmp_path: Path
+) -> None:
+    site.copy_sources(launcher=check_out_release("0.4.0", tmp_path, "cluster.yaml") / "cluster.yaml")
     steps.install_tree(site, "newer", 0)
+    site.copy_sources()
     steps.install_tree(site, "older", 30)
 
 
@@ -150,3 +162,28 @@ def test_next_start_has_the_stored_options_and_the_collectors_headers(site: Depl
     assert f"--set {SETTING} is applied" in said
     for name in site.workers:
         assert site.machines[name].run("grep", "-rl", API_KEY, "/tmp/ray", check=False).stdout == ""
+
+
+@pytest.mark.slow
+@pytest.mark.soak  # too long for every CI run
+def test_upgrade_with_a_stop_goes_back_to_a_release_and_forward_again(site: Deployment, tmp_path: Path) -> None:
+    released = check_out_release("0.4.0", tmp_path)
+    shutil.copy(REPOSITORY / "cluster-setup.sh", released)  # as the runbook says
+    download_packages(released)
+    url = site.endpoints["rpc"]["http"]
+    eth = Web3(HTTPProvider(url)).eth
+    for name, tree, release in (
+        ("back", released, "0.4.0"),
+        ("forward", REPOSITORY, VERSION.release.partition("+")[0]),
+    ):
+        sealed = eth.get_block("latest")
+        site.down()
+        site.copy_sources(tree=tree)
+        steps.update_hosts(site, name, 1)
+        for worker in site.workers:
+            site.machines[worker].run("flashblocks", "ray", "restart")
+        site.up("--wait", "300")
+        statuses = make_snapshot(steps.wait_until_whole(site)).statuses.values()
+        assert {each.version.release for each in statuses} == {release}
+        assert first_transactions(url, count=3)["transfers"] == 3
+        assert eth.get_block(sealed["number"])["hash"] == sealed["hash"]

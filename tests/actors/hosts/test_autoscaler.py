@@ -102,7 +102,7 @@ def lower_limit(site: Site) -> None:
 
 def fail_setup(site: Site) -> None:
     def run(command, **_):
-        if "pip install" in command:
+        if "cluster-setup.sh" in command:
             raise RuntimeError("the package index is down")
 
     site.ssh.run.side_effect = run

@@ -1,0 +1,82 @@
+#!/bin/bash
+# Installs the source tree that `ray up` has copied to a host. cluster.yaml and docs/cluster-aws.yaml run it at every
+# `ray up`, also while the chain runs. Its argument is the Python with which it creates the virtual environment.
+#
+# The launcher files of 0.4.0 contain the same steps, and an operator may alternate between those files and this script.
+# STAMP and INSTALLED_HASH must therefore keep their paths and their meaning.
+set -euo pipefail
+
+PYTHON=${1:-python3}
+TREE=~/flashblocks
+STAMP=$TREE/.stamp
+VENV=~/.flashblocks/venv
+INSTALLED_HASH=$VENV/tree
+STEPS=(check_python create_environment remove_stale_files install_dependencies install_package add_to_path)
+
+check_python() {
+    "$PYTHON" -c 'import sys; sys.exit(0 if (3, 11) <= sys.version_info < (3, 15) else "Python 3.11 to 3.14 is needed")'
+}
+
+create_environment() {
+    install -d -m 700 ~/.flashblocks
+    # Without Debian's python3-venv, a failed attempt leaves an environment that has no pip.
+    if [[ ! -x $VENV/bin/python || ! -x $VENV/bin/pip ]]; then
+        "$PYTHON" -m venv "$VENV"
+    fi
+}
+
+# Ray's rsync deletes nothing, and skips a file of the same size and time. So every file gets the same random time here.
+# The next rsync then replaces all files of its tree, and those that still have that time do not belong to it.
+remove_stale_files() {
+    local stamp
+    remove_build_files
+    if [[ -f $STAMP ]]; then
+        stamp=$(stat -c %Y "$STAMP")
+        if [[ $(stat -c %Y "$TREE/pyproject.toml") != "$stamp" ]]; then # otherwise rsync has not run since
+            find "$TREE/" ! -type d -newermt "@$((stamp - 1))" ! -newermt "@$stamp" -delete
+        fi
+    fi
+    touch "$STAMP"
+    find "$TREE/" -exec touch -h -d "@$(shuf -i 400000000-900000000 -n 1)" {} +
+}
+
+install_dependencies() {
+    pip_install --require-hashes -r "$TREE/requirements.lock"
+}
+
+# Components may be running from the installed package, so it is replaced only if the tree differs, or if another
+# version has been installed by hand since.
+install_package() {
+    local hash
+    hash=$(cd "$TREE" && find . -type f ! -name '.*' -print0 | LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum)
+    if grep -qsxF "$hash" "$INSTALLED_HASH" && [[ ! $VENV/bin/flashblocks -nt $INSTALLED_HASH ]]; then
+        return
+    fi
+    rm -f "$INSTALLED_HASH" # so that an interrupted installation is repeated
+    pip_install --no-deps --no-build-isolation "$TREE"
+    remove_build_files
+    echo "$hash" >"$INSTALLED_HASH"
+}
+
+add_to_path() {
+    # shellcheck disable=SC2016 # the shell that reads the line expands it
+    grep -qs flashblocks/venv ~/.bashrc || echo 'export PATH="$HOME/.flashblocks/venv/bin:$PATH"' >>~/.bashrc
+}
+
+pip_install() {
+    "$VENV/bin/pip" install --quiet --disable-pip-version-check "$@"
+}
+
+remove_build_files() {
+    rm -rf "$TREE/build" "$TREE"/*.egg-info
+}
+
+# On any other machine, TREE may be a checkout, whose files must not be deleted.
+if [[ ! $0 -ef $TREE/.cluster-setup.sh ]]; then
+    echo "Only 'ray up' runs this script, on a cluster's hosts. To install on this machine, run: make setup" >&2
+    exit 2
+fi
+for step in "${STEPS[@]}"; do
+    echo "flashblocks setup: $step"
+    "$step"
+done

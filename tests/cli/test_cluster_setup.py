@@ -1,0 +1,101 @@
+"""cluster-setup.sh, alone and in turn with the released launcher files, on a small tree and with a fake pip."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.installations import check_out_release
+
+pytestmark = [pytest.mark.extended, pytest.mark.skipif(shutil.which("rsync") is None, reason="needs rsync")]
+
+ROOT = Path(__file__).parents[2]
+SCRIPT = ROOT / "cluster-setup.sh"
+MODIFIED_AT = 1_700_000_000
+# Each program fails if its arguments contain $FAILING.
+PYTHON = """#!/bin/bash
+[[ $1 == -m ]] && install -D "$0" "$3/bin/python"
+[[ $* == *$FAILING* ]] && exit 1
+[[ $1 != -m ]] || cp "$(dirname "$0")/pip" "$3/bin"
+"""
+PIP = """#!/bin/bash
+[[ $* == *--no-deps* ]] && mkdir ~/flashblocks/build && rm -rf ~/installed
+[[ $* == *$FAILING* ]] && exit 1
+[[ $* == *"--require-hashes -r $HOME/flashblocks/requirements.lock" ]] && exit
+cp -r ~/flashblocks/raft ~/installed && echo "the package is installed"
+"""
+
+
+class Host:
+    """A home directory, which is updated as Ray's launcher would."""
+
+    def __init__(self, directory: Path) -> None:
+        self.home = directory / "home"
+        self._sources = directory / "sources"
+        for name in ("flashblocks", "bin"):
+            (self.home / name).mkdir(parents=True)
+        for name, text in (("python3", PYTHON), ("pip", PIP)):
+            (self.home / "bin" / name).write_text(text)
+            (self.home / "bin" / name).chmod(0o700)
+
+    def run(self, command: str, failing: str = "no argument") -> str:
+        variables = {"HOME": str(self.home), "PATH": f"{self.home}/bin:{os.defpath}", "FAILING": failing}
+        return subprocess.check_output(["bash", "-c", command], env=variables, cwd=self.home, text=True)
+
+    def update(self, tree: str, launcher: Path = ROOT, failing: str = "no argument") -> bool:
+        """Install *tree* with the cluster.yaml in the directory *launcher*. Return whether the package was replaced."""
+        modules = {f"only_in_{tree}.py": "", "shared.py": tree}
+        files = {"pyproject.toml": "", SCRIPT.name: SCRIPT.read_text()}
+        shutil.rmtree(self._sources, ignore_errors=True)
+        (self._sources / "raft").mkdir(parents=True)
+        for name, text in (files | {f"raft/{name}": text for name, text in modules.items()}).items():
+            (self._sources / name).write_text(text)
+            os.utime(self._sources / name, (MODIFIED_AT, MODIFIED_AT))
+        config = yaml.safe_load((launcher / "cluster.yaml").read_text())
+        for target, source in config["file_mounts"].items():
+            if source in (*files, "raft"):
+                self.run(f"rsync -a {self._sources / source}{'' if source in files else '/'} {target}")
+        output = "".join(self.run(command, failing) for command in config["setup_commands"])
+        assert {path.name: path.read_text() for path in (self.home / "installed").iterdir()} == modules
+        return "the package is installed" in output
+
+
+@pytest.mark.parametrize("release", ["0.4.0", "0.4.0+4249cf53"])
+def test_released_file_and_script_continue_each_others_installation(release: str, tmp_path: Path) -> None:
+    released = check_out_release(release, tmp_path / "release", "cluster.yaml")
+    host = Host(tmp_path)
+    assert host.update("a", released)
+    assert not host.update("a")
+    assert host.update("b", released)
+    assert host.update("c")
+    assert not host.update("c", released)
+    assert (host.home / ".bashrc").read_text().count("flashblocks/venv") == 1
+
+
+@pytest.mark.parametrize("failing", ["version_info", "-m venv", "--require-hashes", "--no-deps"])
+def test_failed_step_ends_the_setup_and_is_repeated(failing: str, tmp_path: Path) -> None:
+    host = Host(tmp_path)
+    with pytest.raises(subprocess.CalledProcessError):
+        host.update("a", failing=failing)
+    assert not (host.home / ".bashrc").exists()
+    assert host.update("a")
+
+
+def test_same_tree_is_installed_again_after_a_failed_update_or_an_installation_by_hand(tmp_path: Path) -> None:
+    host = Host(tmp_path)
+    host.update("a")
+    with pytest.raises(subprocess.CalledProcessError):
+        host.update("b", failing="--no-deps")
+    assert host.update("a")
+    host.run("touch -d tomorrow ~/.flashblocks/venv/bin/flashblocks")
+    assert host.update("a")
+
+
+def test_script_leaves_a_checkout_alone(tmp_path: Path) -> None:
+    host = Host(tmp_path)
+    shutil.copy(SCRIPT, host.home / "flashblocks")
+    assert "run: make setup" in host.run(f"! bash ~/flashblocks/{SCRIPT.name} 2>&1")
+    assert os.listdir(host.home / "flashblocks") == [SCRIPT.name]
