@@ -182,7 +182,7 @@ def test_upgrade_with_a_stop_goes_back_to_a_release_and_forward_again(site: Depl
         steps.update_hosts(site, name, 1)
         for worker in site.workers:
             site.machines[worker].run("flashblocks", "ray", "restart")
-        site.up("--wait", "300")
+        site.up("--wait", "300", "--groups", "1")
         statuses = make_snapshot(steps.wait_until_whole(site)).statuses.values()
         assert {each.version.release for each in statuses} == {release}
         assert first_transactions(url, count=3)["transfers"] == 3
