@@ -11,6 +11,7 @@ import os
 import re
 import shlex
 import sys
+import textwrap
 from collections.abc import Sequence
 from contextlib import nullcontext
 
@@ -28,6 +29,7 @@ OPTION_FILE_CHARACTERS_MAX = 100_000
 # Matches quoted or escaped text (group 1, which is kept) or a comment.
 _QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"(?:\\.|[^"\\])*"|\\.)|(?<!\S)#[^\n]*""", re.DOTALL)
 
+HELP_WIDTH = 80
 COMMANDS = {
     "up": ("flashblocks.cli.up", "start a cluster and show a live view of it"),
     "down": ("flashblocks.cli.down", "stop a cluster and remove its temporary files"),
@@ -103,16 +105,18 @@ def _run_and_report_errors(command: str, rest: list[str]) -> int:
 def overview() -> str:
     """Return the text of ``flashblocks --help``."""
     width = max(len(name) for name in COMMANDS)
-    lines = [f"  {name:<{width}}  {text}" for name, (_, text) in COMMANDS.items()]
+    wrapper = textwrap.TextWrapper(HELP_WIDTH, subsequent_indent=" " * (width + 4), break_on_hyphens=False)
+    lines = [wrapper.fill(f"  {name:<{width}}  {text}") for name, (_, text) in COMMANDS.items()]
     return "\n".join(
         [
             "usage: flashblocks COMMAND [options]",
             "",
-            "OP Stack Flashblocks with high availability: a flashblock every 200 ms, none lost when the leader fails.",
+            "OP Stack Flashblocks with high availability: a flashblock every 200 ms,",
+            "none lost when the leader fails.",
             "",
             *lines,
             "",
-            "Run flashblocks COMMAND --help for a command's options. Most commands accept --json.",
+            "Run flashblocks COMMAND --help for its options. Most commands accept --json.",
         ]
     )
 

@@ -31,6 +31,6 @@ def print_wrapped(text: str, file: TextIO | None = None) -> None:
     """Print and flush `text`, by default to stdout. It is wrapped only on a terminal, so that `grep` finds lines."""
     file = file or sys.stdout
     with suppress(OSError):
-        if file.isatty() and (width := os.get_terminal_size(file.fileno()).columns):
+        if file and file.isatty() and (width := os.get_terminal_size(file.fileno()).columns):
             text = wrap(text, width)
     print(text, file=file, flush=True)

@@ -133,3 +133,8 @@ def test_reports_unreadable_option_file(
         (tmp_path / "fleet").write_text(written)
     assert main(["up", f"@{tmp_path / 'fleet'}"]) == 2
     assert f"@{tmp_path / 'fleet'}: {text}" in capsys.readouterr().err
+
+
+def test_list_of_commands_fits_80_columns(capsys):
+    assert main(["--help"]) == 0
+    assert max(map(len, capsys.readouterr().out.splitlines())) <= 80
