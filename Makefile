@@ -38,7 +38,7 @@ CORE_TESTS := $(addprefix tests/,wire execution replicated_state conductor op_no
 # Tests of everything that uses the websockets library.
 WEBSOCKET_TESTS := $(addprefix tests/,actors/links actors/websocket_proxy actors/rollup_boost actors/builder/test_sockets.py cli/test_audit.py cli/test_stream.py cli/test_libraries.py fuzz)
 
-# The Rust crate from which engine.wasm.gz is built.
+# The Rust crates from which engine.wasm.gz and portable.wasm.gz are built.
 ENGINE := flashblocks/execution/evm/engine
 
 .PHONY: up test test-extended test-install test-part test-all stalls mutants pythons web3-7 setup tools check bench drill docs picture lock engine clean
@@ -141,6 +141,7 @@ engine:  ## rebuild the EVM engine from its crate; needs Rust with the target wa
 	cd $(ENGINE) && cargo build --release --locked --target-dir $(CURDIR)/build/engine \
 		--config "target.wasm32-unknown-unknown.rustflags=['--remap-path-prefix=$${CARGO_HOME:-$$HOME/.cargo}=cargo']"
 	gzip -9 -n -c build/engine/wasm32-unknown-unknown/release/engine.wasm > $(ENGINE).wasm.gz
+	gzip -9 -n -c build/engine/wasm32-unknown-unknown/release/portable.wasm > $(dir $(ENGINE))portable.wasm.gz
 
 clean:
 	rm -rf $(VENV) .venvs build *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache

@@ -13,7 +13,7 @@ from flashblocks.execution.block.fees import SEQUENCER_FEE_VAULT
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import BuiltBlock, OpenBlock
 from flashblocks.execution.chain_spec import ChainSpec
-from flashblocks.execution.evm import backend
+from flashblocks.execution.evm import backend, precompiles
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.keccak import hashed_address
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -135,3 +135,17 @@ def each_engine(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch)
     else:
         monkeypatch.setattr(backend, "_idle_instances", [])
         monkeypatch.setattr(backend, "_selected_module", [None])
+
+
+@pytest.fixture
+def without_x86_wheels(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Hide the native wheels that other processors lack."""
+    monkeypatch.setattr(precompiles, "bn254_library", lambda: None)
+    monkeypatch.setattr(precompiles, "has_blake2b_library", lambda: False)
+
+
+@pytest.fixture(params=["installed", pytest.param("portable", marks=pytest.mark.extended)])
+def each_platform(request: pytest.FixtureRequest) -> None:
+    """Run the test once with the installed wheels, and once with only those that every processor has."""
+    if request.param == "portable":
+        request.getfixturevalue("without_x86_wheels")

@@ -127,7 +127,7 @@ def test_cluster_runs_with_noexec_temporary_and_run_directories(monkeypatch):
             data = "0x" + "".join(f"{word:064x}" for word in (1, 2, 2))
             assert status_of(endpoints, send(endpoints, 0, EC_MUL, data)) == "0x1"
             assert restarts(directory / "data", "builder") == [0]
-            assert logged(endpoints, "native library unavailable") == []
+            assert logged(endpoints, "wasm EVM unavailable") == []
 
 
 @pytest.mark.extended

@@ -38,16 +38,16 @@ def load_engine(directory: Path | None = None) -> None:
         return
     if not backend.is_selected():
         try:
-            backend.select_module(_load_module(directory))
+            backend.select_module(load_module(backend.engine_code(), directory))
         except WasmtimeError as error:  # for example, the process may not make memory executable
             backend.select_interpreter(f"wasmtime cannot run: {' '.join(str(error).split())}")
     restore_trap_handlers()
 
 
-def _load_module(directory: Path | None) -> Module:
+def load_module(raw: bytes, directory: Path | None = None) -> Module:
+    """Return the compiled form of a WebAssembly binary, from the cache if possible. Raises WasmtimeError."""
     from flashblocks.execution.evm.wasm import VERSION, Module, WasmtimeError
 
-    raw = backend.engine_code()
     name = sha256(f"{VERSION} {platform.machine()} ".encode() + raw).hexdigest()[:16]
     try:
         path = (directory or cache_directory()) / f"engine-{name}.bin"

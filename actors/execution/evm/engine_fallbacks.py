@@ -1,19 +1,16 @@
-"""Report where slow Python code replaces the wasm EVM or the native library of a precompile."""
+"""Report where slow Python code replaces the wasm EVM or a wasm precompile."""
 
 from __future__ import annotations
 
 from prometheus_client import CollectorRegistry, Counter
 
-from flashblocks.actors.execution.evm.native_libraries import load_native_libraries
-from flashblocks.execution.evm import backend
+from flashblocks.execution.evm import backend, portable
 from flashblocks.execution.evm.backend import Fallback
 from flashblocks.tracing.logs import Logger
 
 
 def report_engine_fallbacks(registry: CollectorRegistry, log: Logger) -> None:
     """Count this process's fallbacks from now on. Log every fault, and the first fallback for each other reason."""
-    for library, error in load_native_libraries().items():
-        log.warning("native library unavailable; its precompiles are much slower", library=library, error=error)
     fallbacks = Counter(
         "execution_interpreter_fallbacks",
         "Times that Python code ran because the wasm EVM was unavailable or failed, by reason",
@@ -31,4 +28,8 @@ def report_engine_fallbacks(registry: CollectorRegistry, log: Logger) -> None:
             logged.add(reason)
             log.warning("wasm EVM unavailable; using the much slower interpreter", reason=reason.value, error=details)
 
+    def report_precompile(error: Exception) -> None:
+        report(Fallback.OUT_OF_MEMORY if isinstance(error, MemoryError) else Fallback.FAULT, f"precompile: {error}")
+
     backend.on_fallback = report
+    portable.on_failure = report_precompile

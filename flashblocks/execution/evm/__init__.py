@@ -4,7 +4,7 @@
 
 A call into revm is one message with the accounts that it is certain to read; other state is requested on demand.
 Hashes, copies, BLAKE2F and bn254 addition are in the module. The other precompiles are native wheels, which are loaded
-at startup, or else replaced by slow Python code with a warning.
+at startup. `portable` replaces those that exist only for x86_64, for both engines.
 
 Machine code is compiled once per CPU type, cached with a checksum in `~/.cache/flashblocks`, and shared between
 processes. A damaged file is rebuilt. Between calls, a process keeps at most 40 MiB of revm's memory.

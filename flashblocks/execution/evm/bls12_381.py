@@ -1,7 +1,6 @@
 """BLS12-381 operations for precompiles 0x0a (EIP-4844) and 0x0b to 0x11 (EIP-2537), using py-arkworks.
 
-Importing this module raises ImportError if the wheel is not installed. Points use the precompiles' padded big-endian
-encoding, and a non-canonical point raises ValueError.
+Points use the precompiles' padded big-endian encoding, and a non-canonical point raises ValueError.
 """
 
 from functools import cache

@@ -140,11 +140,11 @@ def multiply(data: bytes) -> bytes:
     return _encode_g1(point)
 
 
-def pairing_is_one(data: bytes) -> bool:
-    """Return whether the product of the pairings of all (G1, G2) pairs in `data` (192 bytes each) is one."""
+def pairing(data: bytes) -> bytes:
+    """Return a word that says whether the product of the pairings of all (G1, G2) pairs in `data` is one."""
     count = len(data) // PAIR_BYTES
     if count == 0:
-        return True
+        return _ONE
     left = (_G1 * count)()
     right = (_G2 * count)()
     for index in range(count):
@@ -155,4 +155,4 @@ def pairing_is_one(data: bytes) -> bool:
     pointer = _address(product)
     _mcl.mclBn_millerLoopVec(pointer, _address(left), _address(right), count)
     _mcl.mclBn_finalExp(pointer, pointer)
-    return bool(_mcl.mclBnGT_isOne(pointer))
+    return _ONE if _mcl.mclBnGT_isOne(pointer) else _ZERO

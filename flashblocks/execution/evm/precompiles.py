@@ -1,15 +1,17 @@
-"""The precompiles of each fork: native implementations, OP's additions and input limits, py-evm for the rest.
+"""The precompiles of each fork: their prices, OP's additions and input limits, and the compiled code that runs them.
 
-Importing py-evm takes a second, so it is imported only for the interpreter (`table`) or if a native wheel is missing.
+Importing py-evm takes a second, so it is imported only for the interpreter (`table`) or if WebAssembly cannot run.
 """
 
 import hashlib
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
+from types import SimpleNamespace
 from typing import Any
 
 from flashblocks.execution.chain_spec import Rules
 from flashblocks.execution.errors import InvalidTransaction, OutOfTime
+from flashblocks.execution.evm import portable
 from flashblocks.execution.evm.modexp import OSAKA_LENGTH_BYTES_MAX, modexp, modexp_gas, modexp_lengths
 from flashblocks.execution.evm.modular_power import load_libcrypto
 from flashblocks.execution.evm.p256 import p256_verify
@@ -50,6 +52,7 @@ P256_GAS = 3_450  # RIP-7212, Fjord
 P256_OSAKA_GAS = 6_900  # EIP-7951
 P256_BYTES = 160
 BLAKE2F_BYTES = 213
+BN254_PAIR_BYTES = 192
 
 # Input limits in bytes. A longer input fails and consumes all gas (specs: exec-engine.md of each fork).
 GRANITE_LIMITS_BYTES = {BN254_PAIRING: 112_687}
@@ -62,6 +65,7 @@ LAGOON_LIMITS_BYTES = {BLS_G1_MSM: 130_720, BLS_G2_MSM: 130_752, BLS_PAIRING: 13
 # the deadline. The assumed speeds are a third below those measured for the slowest known inputs.
 LONG_CALL_GAS = 200_000
 GAS_PER_S = {BLAKE2F: 50e6, BN254_PAIRING: 70e6, BLS_G1_MSM: 60e6, BLS_G2_MSM: 50e6, BLS_PAIRING: 50e6}
+PORTABLE_PAIRING_GAS_PER_S = 15e6
 GAS_PER_S_DEFAULT = 100e6  # hashes and copies, which memory size bounds
 # MODEXP speed, keyed by whether Osaka is active; Osaka charges more gas for the same work.
 MODEXP_GAS_PER_S = {False: 15e6, True: 130e6}
@@ -91,7 +95,7 @@ def table(rules: Rules, native: bool = True) -> dict[bytes, Precompile]:
 
     known = PRAGUE_PRECOMPILES if rules.isthmus else CANCUN_PRECOMPILES
     found = {int.from_bytes(where, "big"): run for where, run in known.items()}
-    found |= {BLAKE2F: run_blake2f, **_py_evm_replacements(rules), **(_native_precompiles(rules) if native else {})}
+    found |= _py_evm_replacements(rules) | (_native_precompiles(rules) if native else {})
     return {address(number): _adapt_to_py_evm(run) for number, run in _with_input_limits(found, rules).items()}
 
 
@@ -175,25 +179,7 @@ class PrecompileCall:
 @cache
 def _host_precompiles(rules: Rules) -> dict[int, Precompile]:
     """Return the precompiles that Python runs for revm, because the WebAssembly module does not contain them."""
-    slow = {number: _lazy_py_evm_precompile(number) for number in (BN254_MULTIPLY, BN254_PAIRING, POINT_EVALUATION)}
-    if rules.isthmus:
-        slow |= {number: _lazy_py_evm_precompile(number) for number in range(BLS_G1_ADD, BLS_MAP_G2 + 1)}
-    return _with_input_limits({**slow, **_py_evm_replacements(rules), **_native_precompiles(rules)}, rules)
-
-
-def _lazy_py_evm_precompile(number: int) -> Precompile:
-    """Return a wrapper for py-evm's precompile that imports py-evm on the first call."""
-
-    def precompile(computation: Any) -> None:
-        from eth.exceptions import OutOfGas, VMError
-        from eth.vm.forks.prague.computation import PRAGUE_PRECOMPILES
-
-        try:
-            PRAGUE_PRECOMPILES[address(number)](computation)
-        except VMError as error:
-            raise (PrecompileOutOfGas if isinstance(error, OutOfGas) else PrecompileError)(str(error)) from error
-
-    return precompile
+    return _with_input_limits(_py_evm_replacements(rules) | _native_precompiles(rules), rules)
 
 
 def run_without_frame(state: BlockState, number: int, gas: int, data: memoryview) -> PrecompileCall | None:
@@ -214,18 +200,24 @@ def check_deadline(state: BlockState, precompile: bytes, gas: int) -> None:
     if gas <= LONG_CALL_GAS or state.deadline is None or state.clock is None:
         return
     speed = gas_throughput(state.environment.rules.osaka).get(precompile, GAS_PER_S_DEFAULT)
+    if precompile == address(BN254_PAIRING) and bn254_library() is None:
+        speed = PORTABLE_PAIRING_GAS_PER_S
     if state.clock() + gas / speed >= state.deadline:
         raise OutOfTime("a long precompile call would not finish before the deadline")
 
 
 def _native_precompiles(rules: Rules) -> dict[int, Precompile]:
-    """Return the precompiles for which an installed native wheel is faster than py-evm."""
-    found: dict[int, Precompile] = {ECRECOVER: run_ecrecover, **_bn254()}
-    try:
-        from flashblocks.execution.evm import bls12_381
-    except ImportError:
-        return found
-    found[POINT_EVALUATION] = _point_evaluation(bls12_381)
+    """Return the precompiles for which compiled code is faster than py-evm."""
+    from flashblocks.execution.evm import bls12_381
+
+    found: dict[int, Precompile] = {
+        ECRECOVER: run_ecrecover,
+        BN254_ADD: run_bn254_add,
+        BN254_MULTIPLY: run_bn254_multiply,
+        BN254_PAIRING: run_bn254_pairing,
+        BLAKE2F: run_blake2f,
+        POINT_EVALUATION: _point_evaluation(bls12_381),
+    }
     if rules.isthmus:
         found.update(_bls12(bls12_381))
     return found
@@ -264,43 +256,64 @@ def bn254_library() -> Any:
     return bn254
 
 
-def warm_up() -> None:
-    """Load the native libraries now, so that they are not loaded while a block is executing."""
-    bn254_library()
+@cache
+def has_blake2b_library() -> bool:
+    """Return whether the native wheel that py-evm's BLAKE2F looks for is installed."""
+    try:
+        import blake2b  # noqa: F401
+    except ImportError:
+        return False
+    return True
 
 
-def _bn254() -> dict[int, Precompile]:
-    pure = {number: _lazy_py_evm_precompile(number) for number in (BN254_ADD, BN254_MULTIPLY, BN254_PAIRING)}
+def warm_up(loader: portable.ModuleLoader | None = None) -> None:
+    """Load the compiled code now, so that it is not loaded while a block is executing."""
+    import flashblocks.execution.evm.bls12_381  # noqa: F401
 
-    def add(computation: Any) -> None:
-        curve = bn254_library()
-        if curve is None:
-            pure[BN254_ADD](computation)
-            return
-        computation.consume_gas(BN254_ADD_GAS, "ecAdd")
-        computation._output = run_curve_operation(curve.add, padded_input(computation, 128))
+    p256_verify(b"")  # this imports cryptography
+    if bn254_library() is None:
+        portable.load(loader)
 
-    def multiply(computation: Any) -> None:
-        curve = bn254_library()
-        if curve is None:
-            pure[BN254_MULTIPLY](computation)
-            return
-        computation.consume_gas(BN254_MULTIPLY_GAS, "ecMul")
-        computation._output = run_curve_operation(curve.multiply, padded_input(computation, 96))
 
-    def pairing(computation: Any) -> None:
-        curve = bn254_library()
-        if curve is None:
-            pure[BN254_PAIRING](computation)
-            return
-        data = computation.msg.data
-        pairs, rest = divmod(len(data), curve.PAIR_BYTES)
-        computation.consume_gas(BN254_PAIRING_GAS + BN254_PAIRING_PAIR_GAS * pairs, "ecPairing")
-        if rest:
-            raise PrecompileError("ecPairing: input length is not a valid number of pairs")
-        computation._output = TRUE_WORD if run_curve_operation(curve.pairing_is_one, bytes(data)) else FALSE_WORD
+def run_bn254_add(computation: Any) -> None:
+    """Run ECADD (EIP-196)."""
+    computation.consume_gas(BN254_ADD_GAS, "ecAdd")
+    computation._output = _run_bn254(BN254_ADD, "add", padded_input(computation, 128))
 
-    return {BN254_ADD: add, BN254_MULTIPLY: multiply, BN254_PAIRING: pairing}
+
+def run_bn254_multiply(computation: Any) -> None:
+    """Run ECMUL (EIP-196)."""
+    computation.consume_gas(BN254_MULTIPLY_GAS, "ecMul")
+    computation._output = _run_bn254(BN254_MULTIPLY, "multiply", padded_input(computation, 96))
+
+
+def run_bn254_pairing(computation: Any) -> None:
+    """Run ECPAIRING (EIP-197)."""
+    pairs, rest = divmod(len(computation.msg.data), BN254_PAIR_BYTES)
+    computation.consume_gas(BN254_PAIRING_GAS + BN254_PAIRING_PAIR_GAS * pairs, "ecPairing")
+    if rest:
+        raise PrecompileError("ecPairing: input length is not a valid number of pairs")
+    computation._output = _run_bn254(BN254_PAIRING, "pairing", computation.msg.data_as_bytes)
+
+
+def _run_bn254(number: int, operation: str, data: bytes) -> bytes:
+    library = bn254_library()
+    run = partial(portable.run, f"bn254_{operation}") if library is None else getattr(library, operation)
+    return run_curve_operation(run, data) or _run_in_py_evm(number, data)
+
+
+def _run_in_py_evm(number: int, data: bytes) -> bytes:
+    """Return the output of py-evm's precompile, without charging gas."""
+    from eth.exceptions import VMError
+    from eth.vm.forks.prague.computation import PRAGUE_PRECOMPILES
+
+    message = SimpleNamespace(data=data, data_as_bytes=data)
+    computation = SimpleNamespace(msg=message, consume_gas=lambda amount, reason: None)
+    try:
+        PRAGUE_PRECOMPILES[address(number)](computation)
+    except VMError as error:
+        raise PrecompileError(str(error)) from error
+    return bytes(computation.output)
 
 
 def _bls12(curve: Any) -> dict[int, Precompile]:
@@ -358,10 +371,16 @@ def padded_input(computation: Any, size: int) -> bytes:
 
 
 def run_blake2f(computation: Any) -> None:
-    """Run py-evm's BLAKE2F (EIP-152), which finds its own wheel. Check the size first, as py-evm copies the input."""
+    """Run BLAKE2F (EIP-152) for the interpreter. Check the size first, to avoid copying a long input."""
     if len(computation.msg.data) != BLAKE2F_BYTES:
         raise PrecompileError("blake2f: input must be 213 bytes")
-    _lazy_py_evm_precompile(BLAKE2F)(computation)
+    data = computation.msg.data_as_bytes
+    output = None
+    if data[-1] <= 1:  # py-evm rejects any other final-block flag
+        computation.consume_gas(int.from_bytes(data[:4], "big"), "blake2f")
+        if not has_blake2b_library():
+            output = portable.run("blake2f", data)
+    computation._output = output or _run_in_py_evm(BLAKE2F, data)
 
 
 def with_input_limit(run: Precompile, limit_bytes: int) -> Precompile:

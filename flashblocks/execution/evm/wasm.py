@@ -1,7 +1,7 @@
 """A low-overhead wrapper of `wasmtime`: compiled modules, instances, and calls into them.
 
 wasmtime's public calls validate and convert every value, which takes 65 µs per call. Its ctypes layer (`wasmtime._ffi`)
-takes 4 µs, and only this module uses it. The GIL is held throughout, because a thread that released it on every call
+takes 4 µs, and only this module uses it. The GIL is held by default, because a thread that released it on every call
 would wait to reacquire it in every callback. Other threads run during the callbacks.
 
 A trap is a signal, because explicit checks would make revm two to four times slower. wasmtime installs its handlers
@@ -34,6 +34,8 @@ STDERR = 2
 _library: Any = ctypes.PyDLL(ffi.dll._name, handle=ffi.dll._handle)  # the same library, called with the GIL held
 _call = _library.wasmtime_func_call_unchecked
 _call.restype = ctypes.c_void_p  # no `argtypes`, which would convert on every call; callers pass C types
+_call_without_gil = ctypes.CDLL(ffi.dll._name, handle=ffi.dll._handle).wasmtime_func_call_unchecked
+_call_without_gil.restype = ctypes.c_void_p
 _new_function = _library.wasmtime_func_new_unchecked
 _new_function.argtypes = [ctypes.c_void_p] * 6
 _new_function.restype = None
@@ -146,7 +148,7 @@ class Instance:
         )
         return wasmtime.Func._from_raw(function)
 
-    def function(self, name: str) -> Callable[..., int]:
+    def function(self, name: str, *, releases_gil: bool = False) -> Callable[..., int]:
         """Return an exported function that takes up to two integers and returns one. Calling it may raise WasmTrap."""
         export = self._exports[name]
         assert isinstance(export, wasmtime.Func)
@@ -157,10 +159,11 @@ class Instance:
         function = ctypes.byref(export._func)
         values = ctypes.byref(raw)
         trapped = ctypes.byref(trap)
+        call = _call_without_gil if releases_gil else _call
 
         def run(first: int = 0, second: int = 0) -> int:
             raw[0], raw[2] = first, second
-            error = _call(context, function, values, count, trapped)
+            error = call(context, function, values, count, trapped)
             if error:
                 raise WasmTrap(name)
             if trap:

@@ -1,10 +1,7 @@
 """Precompiles against the test vectors of their EIPs, with and without native wheels."""
 
 import hashlib
-import json
 import random
-import subprocess
-import sys
 
 import pytest
 from eth.exceptions import OutOfGas, VMError
@@ -122,11 +119,13 @@ SLOW_IN_PYTHON = (0x08, 0x0A, 0x0F)
 
 
 @pytest.mark.parametrize(("rounds", "flag", "output"), BLAKE2_VECTORS)
+@pytest.mark.usefixtures("each_platform")
 def test_blake2f_vectors_of_eip_152(rounds: str, flag: str, output: str) -> None:
     data = bytes.fromhex(rounds + BLAKE2_STATE + BLAKE2_REST + flag)
     assert run(NATIVE, 0x09, data) == (bytes.fromhex(output), int(rounds, 16))
 
 
+@pytest.mark.usefixtures("each_platform")
 def test_blake2f_rejects_invalid_vectors_of_eip_152() -> None:
     good = bytes.fromhex("0000000c" + BLAKE2_STATE + BLAKE2_REST + "01")
     for bad in (b"", good[1:], b"\0" + good, good[:-1] + b"\2"):
@@ -136,40 +135,6 @@ def test_blake2f_rejects_invalid_vectors_of_eip_152() -> None:
 def test_p256_vectors() -> None:
     assert run(NATIVE, precompiles.P256_VERIFY, P256_VALID_INPUT) == (word(1), 3_450)
     assert run(NATIVE, precompiles.P256_VERIFY, b"\x3c" + P256_VALID_INPUT[1:]) == (b"", 3_450)
-
-
-BLOCKED_MODULES = ("mclbn256", "py_arkworks_bls12381", "blake2b")
-SUBPROCESS_SCRIPT = """
-import json, sys
-for name in json.loads(sys.argv[1]):
-    sys.modules[name] = None
-from eth.exceptions import VMError
-from flashblocks.execution.evm import precompiles
-from flashblocks.execution.chain_spec import ISTHMUS
-from tests.execution.evm.test_precompiles import run
-table = precompiles.table(ISTHMUS)
-for number, data in json.load(sys.stdin):
-    result = run(table, number, bytes.fromhex(data))
-    print(json.dumps(None if result is None else [result[0].hex(), result[1]]))
-"""
-
-
-@pytest.mark.extended
-def test_results_are_identical_without_native_wheels() -> None:
-    rng = random.Random(11)
-    cases = []
-    for number, inputs in valid_inputs(rng).items():
-        if number not in SLOW_IN_PYTHON:
-            cases += [(number, data.hex()) for data in (*inputs, mutated(rng, inputs[0]))]
-    cases.append((0x08, b"".join((bn_g1(2), bn_g2(3))).hex()))
-    done = subprocess.run(
-        [sys.executable, "-W", "ignore", "-c", SUBPROCESS_SCRIPT, json.dumps(BLOCKED_MODULES)],
-        input=json.dumps(cases), capture_output=True, text=True, check=True, timeout=150,
-    )  # fmt: skip
-    found = [json.loads(line) for line in done.stdout.splitlines()]
-    for (number, text), pure_python in zip(cases, found, strict=True):
-        native = run_ours(number, bytes.fromhex(text))
-        assert pure_python == (None if native is None else [native[0].hex(), native[1]]), number
 
 
 def test_gas_is_charged_before_the_work() -> None:

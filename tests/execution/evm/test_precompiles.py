@@ -84,6 +84,7 @@ def bn_g2(k: int) -> bytes:
 
 
 @pytest.mark.extended
+@pytest.mark.usefixtures("each_platform")
 def test_bn254_addition_and_multiplication() -> None:
     rng = random.Random(4)
     scalars = [0, 1, 2, BN_ORDER - 1, rng.randrange(BN_ORDER)]
@@ -101,6 +102,7 @@ def test_bn254_addition_and_multiplication() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("each_platform")
 def test_bn254_pairing() -> None:
     rng = random.Random(5)
     a = rng.randrange(1, BN_ORDER)
@@ -117,13 +119,7 @@ def test_bn254_pairing() -> None:
         assert run_native_and_pure(precompiles.BN254_PAIRING, bad) is None
 
 
-def test_bn254_falls_back_to_py_evm_without_wheel(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(precompiles, "bn254_library", lambda: None)
-    assert run_native_and_pure(precompiles.BN254_ADD, bn_g1(2) + bn_g1(3)) == (bn_g1(5), 150)
-    assert run_native_and_pure(precompiles.BN254_MULTIPLY, bn_g1(2) + word(3)) == (bn_g1(6), 6_000)
-    assert run_native_and_pure(precompiles.BN254_PAIRING, b"") == (word(1), 45_000)
-
-
+@pytest.mark.usefixtures("each_platform")
 def test_bn254_rejects_point_outside_subgroup() -> None:
     from py_ecc.fields import optimized_bn128_FQ2 as Fq2
     from py_ecc.optimized_bn128 import b2

@@ -265,8 +265,9 @@ def test_committed_wasm_is_reproducible_from_crate(tmp_path: Path) -> None:
     shutil.copytree(ENGINE, tmp_path / "flashblocks/execution/evm/engine")
     shutil.copy(ENGINE.parents[3] / "Makefile", tmp_path)
     subprocess.run(["make", "engine"], cwd=tmp_path, check=True)
-    built = (tmp_path / "flashblocks/execution/evm/engine.wasm.gz").read_bytes()
-    assert gzip.decompress(built) == backend.engine_code()
+    for committed in ENGINE.parent.glob("*.wasm.gz"):
+        built = tmp_path / "flashblocks/execution/evm" / committed.name
+        assert gzip.decompress(built.read_bytes()) == gzip.decompress(committed.read_bytes()), committed.name
 
 
 def has_rust_toolchain() -> bool:

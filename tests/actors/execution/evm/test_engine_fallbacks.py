@@ -6,11 +6,12 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.execution.evm.engine_fallbacks import report_engine_fallbacks
-from flashblocks.execution.evm import backend
+from flashblocks.execution.evm import backend, portable
 
 
 def test_missing_engine_is_logged_once_and_always_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backend, "on_fallback", None)
+    monkeypatch.setattr(portable, "on_failure", None)
     monkeypatch.setattr(backend, "_selected_module", [None])
     monkeypatch.setattr(backend, "_idle_instances", [])
     registry = CollectorRegistry()
@@ -20,3 +21,14 @@ def test_missing_engine_is_logged_once_and_always_counted(monkeypatch: pytest.Mo
         backend.warm_up()
     assert reasons == ["not_installed"]
     assert registry.get_sample_value("execution_interpreter_fallbacks_total", {"reason": "not_installed"}) == 3
+
+
+@pytest.mark.extended
+def test_trap_in_a_precompile_is_reported_and_its_instance_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backend, "on_fallback", None)
+    monkeypatch.setattr(portable, "on_failure", None)
+    registry = CollectorRegistry()
+    report_engine_fallbacks(registry, SimpleNamespace(error=lambda _, error: None))
+    assert portable.run("bn254_add", b"too short") is None
+    assert portable.run("bn254_add", bytes(128)) == bytes(64)
+    assert registry.get_sample_value("execution_interpreter_fallbacks_total", {"reason": "fault"}) == 1
