@@ -156,10 +156,11 @@ class BuildTrace:
             attributes: dict[str, Attribute] = flashblock_attributes(number, index, payload_id, "ok")
             attributes[names.TX_HASH] = "0x" + tx_hash.hex()
             tracer = self._stages.tracer
-            group = tracer.record_group(stage_span(trace, names.ADMIT), since, now)
+            admit = stage_span(trace, names.ADMIT)
             own = stage_span(trace, names.INCLUDE, build.span)
-            tracer.record_span(group, names.POOL, since, started, attributes)
-            tracer.record_span(group, names.INCLUDE, started, now, attributes, links=[build.span], span_context=own)
+            pool = tracer.record_span(admit, names.POOL, since, started, attributes)
+            tracer.record_group(pool, since, started)
+            tracer.record_span(admit, names.INCLUDE, started, now, attributes, links=[build.span], span_context=own)
 
     def _select_traced(self, hashes: Sequence[bytes], now: float) -> list[bytes]:
         """Select the transactions to trace among those that have a root span.

@@ -42,7 +42,7 @@ CLOCK_OFFSET_MS = "clock.offset_ms"
 CLOCK_SPREAD_MS = "clock.spread_ms"
 """Likewise, the largest difference between two conductors' clocks."""
 LABEL = "label"
-"""The stage of a span that is no work, and only shows a group or a cause in a row of Jaeger."""
+"""The stage of a span that is no hop, and only adds a row to Jaeger, such as for a group or a cause."""
 
 ERROR_TYPE = "error.type"
 OTHER_ERROR = "_OTHER"  # the semantic conventions' value for an unclassified error
@@ -74,6 +74,8 @@ IMPORT = "block import"
 
 # Spans of a transaction trace
 SEND = "eth_sendRawTransaction"
+RECEIVE_AND_FORWARD = "receive and forward"
+"""A label until the ingress responds. The hop `receive` ends earlier, at a time that only the ingress knows."""
 ADMIT = "transaction admit"
 POOL = "transaction pool"
 INCLUDE = "transaction include"

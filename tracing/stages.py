@@ -128,12 +128,12 @@ class StageRecorder:
             attributes = {**attributes, names.TX_HASH: "0x" + tx_hash.hex()}
             trace = transaction_root(tx_hash)
             parent = stage_span(trace, parent_stage, build)
-            if stage == names.FAN_OUT:
-                parent = self.tracer.record_group(parent, start, end)
             own = stage_span(trace, stage, build) if is_parent else None
-            self.tracer.record_span(
+            hop = self.tracer.record_span(
                 parent, stage, start, end, attributes, kind=kind, error=error, links=[recorded], span_context=own
             )
+            if stage == names.FAN_OUT:
+                self.tracer.record_group(hop, start, end)
 
     def record_frame(
         self,

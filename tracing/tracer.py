@@ -93,9 +93,9 @@ class Tracer:
         """
         return self._record(parent, span_context, name, start, end, attributes, kind, error, links)
 
-    def record_group(self, parent: TraceContext, start: float, end: float) -> TraceContext:
-        """Record a span that names this instance, as the parent of spans whose released names do not."""
-        return self.record_span(parent, f"on {self._group}", start, end, {names.STAGE: names.LABEL})
+    def record_group(self, parent: TraceContext, start: float, end: float) -> None:
+        """Record a span that names this instance, as the child of a span whose released name does not."""
+        self.record_span(parent, f"on {self._group}", start, end, {names.STAGE: names.LABEL})
 
     def record_stage(
         self,

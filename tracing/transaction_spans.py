@@ -47,6 +47,7 @@ class PendingSend(msgspec.Struct, gc=False):
     end: float
     records_root: bool
     parent: TraceContext | None
+    forwarded: float | None = None
 
 
 class _Failover(NamedTuple):
@@ -109,6 +110,12 @@ class SendTrace:
         sent = self._waiting.get(tx_hash)
         if sent is not None:
             sent.end = now
+
+    def on_forwarded(self, tx_hash: bytes, now: float) -> None:
+        """Record the time at which the ingress first accepted a transaction from this rpc-node."""
+        sent = self._waiting.get(tx_hash)
+        if sent is not None and sent.forwarded is None:
+            sent.forwarded = now
 
     def on_rejected(self, tx_hash: bytes, start: float, end: float, traceparent: str, error: str) -> None:
         """Record a rejected transaction in a separate trace, regardless of sampling, up to ERRORS_PER_S_MAX.
@@ -246,3 +253,5 @@ class SendTrace:
             tracer.record_span(
                 trace, self._span_name, sent.start, sent.end, attributes, kind=kind, error=error, span_context=own
             )
+        if sent.forwarded is not None:
+            tracer.record_span(trace, names.RECEIVE_AND_FORWARD, sent.start, sent.forwarded, {names.STAGE: names.LABEL})

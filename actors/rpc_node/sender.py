@@ -284,6 +284,7 @@ class RpcSender:
             except RpcError as error:
                 self._trace.on_rejected(transaction.hash, started_at, time.time(), caller.traceparent, error.message)
                 raise
+            self._trace.on_forwarded(transaction.hash, time.time())
         is_sealed = chain.head is not head and chain.find_transaction(transaction.hash) is not None
         may_be_dropped = self._sent.clear_count != clear_count or self._sent.drop_reason(transaction.hash) is not None
         if not is_sealed and not may_be_dropped:

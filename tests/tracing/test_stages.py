@@ -124,11 +124,11 @@ def test_transaction_of_uncommitted_flashblock_is_traced_in_next_block():
     builder.on_published(b"\4" * 8, 8, 1, HASHES, 2.8)
     own = [span for span in harness.spans() if span.trace_id == hex_id(transaction_root(late))]
     assert [(span.stage, span.start, span.end) for span in own] == [
-        (names.LABEL, 1.0, 2.2),
         (names.POOL, 1.0, 2.0),
+        (names.LABEL, 1.0, 2.0),
         (names.INCLUDE, 2.0, 2.2),
-        (names.LABEL, 2.2, 2.8),
         (names.POOL, 2.2, 2.6),
+        (names.LABEL, 2.2, 2.6),
         (names.INCLUDE, 2.6, 2.8),
     ]
 
@@ -294,6 +294,18 @@ def test_rejected_duplicate_keeps_trace_of_accepted_transaction():
     assert root_span(harness.traces()[hex_id(transaction_root(HASHES[0]))]).end == 1.5
 
 
+def test_receive_has_a_row_that_a_resend_does_not_extend_and_the_commands_omit():
+    harness = TracerHarness()
+    node = SendTrace(harness.stages, names.SEND)
+    for start in (1.0, 2.0):
+        node.on_accepted(HASHES[0], start, start, "")
+        node.on_forwarded(HASHES[0], start + 0.5)
+    node.on_included("", 7, 1, HASHES[:1], 3.0, 3.0)
+    spans = harness.spans()
+    assert [(span.start, span.end) for span in spans if span.name == names.RECEIVE_AND_FORWARD] == [(1.0, 1.5)]
+    assert [span.name for span in outline(spans)] == [names.SEND, names.PRECONFIRM]
+
+
 def test_expired_transaction_is_recorded_as_error():
     harness = TracerHarness()
     node = SendTrace(harness.stages, names.SEND)
@@ -343,7 +355,7 @@ def test_no_orphan_spans_for_any_delivery_path(seed):
         assert len([span for span in spans if not span.parent_id]) == 1
         # Without the context, the ingress cannot know that the builder has named its span as a parent.
         lacks_admit = contexts[0] != text and names.ADMIT not in {span.stage for span in spans}
-        expected = [span for span in spans if lacks_admit and span.stage == names.LABEL and span.start == 1.1]
+        expected = [span for span in spans if lacks_admit and span.stage in (names.POOL, names.INCLUDE)]
         assert orphan_spans(spans) == expected
         assert not orphan_spans(outline(spans))
 
