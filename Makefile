@@ -10,7 +10,8 @@ unexport PYTHONDONTWRITEBYTECODE
 STAMP := $(VENV)/.installed
 TESTS_STAMP := $(VENV)/.installed-for-tests
 COMPILED_STAMP := $(VENV)/.compiled
-PIP := $(BIN)/pip install --quiet --disable-pip-version-check
+PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+COMPILE_LOCK := $(BIN)/uv pip compile --quiet --system-certs --universal --python-version 3.11 --generate-hashes --custom-compile-command "make lock"
 
 # What `make test`, `make test-extended` and `make test-part` run; the markers are explained in pyproject.toml.
 QUICK := not extended and not long and not hosts and not slow and not soak
@@ -41,10 +42,13 @@ WEBSOCKET_TESTS := $(addprefix tests/,actors/links actors/websocket_proxy actors
 # The Rust crates from which engine.wasm.gz and portable.wasm.gz are built.
 ENGINE := flashblocks/execution/evm/engine
 
-.PHONY: up test test-extended test-install test-part test-all stalls mutants pythons web3-7 setup tools check bench drill docs picture lock engine clean
+.PHONY: up trace jaeger test test-extended test-install test-part test-all stalls mutants pythons web3-7 setup tools check bench drill docs picture lock engine clean
 
 up: setup  ## start five sequencers on this machine and watch them
 	$(BIN)/flashblocks up
+
+trace: jaeger  ## start them with Jaeger, kill the leader under load, and print links to the traces
+	@$(BIN)/python scripts/show_failover.py
 
 test: tools  ## format, lint, types, import contracts; unit and component tests, then cluster tests
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync check $(COMPILED_STAMP)
@@ -92,19 +96,24 @@ setup: $(STAMP)  ## install the runtime dependencies into .venv
 
 tools: $(TESTS_STAMP)  ## also install the test and benchmark dependencies
 
+jaeger: setup  ## also install Jaeger from conda-forge, unless one is on the PATH
+	@$(BIN)/python scripts/install_jaeger.py
+
 $(STAMP): requirements.lock pyproject.toml
 	@test "$$(uname)" = Linux || { echo "Linux is needed; on macOS and Windows, use the container (see the Dockerfile)"; exit 1; }
 	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null || { echo "Python 3.11 to 3.14 is needed: apt install python3 python3-venv, or make PYTHON=/path/to/python3.13"; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "Python's venv module is missing: apt install python3-venv"; exit 1; }
 	@echo "installing into $(VENV): 450 MB, one to three minutes; later starts install nothing"
-	@test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
-	@$(PIP) --require-hashes -r requirements.lock
+	@# After Ctrl-C, venv prints a traceback, and leaves a part of pip that it would regard as installed.
+	@test -x $(BIN)/pip || rm -rf $(VENV)/lib/*/site-packages/pip-*.dist-info
+	@test -x $(BIN)/pip || output=$$( $(PYTHON) -m venv $(VENV) 2>&1) || { echo "$$output"; exit 1; }
+	@$(BIN)/python scripts/install_packages.py requirements.lock
 	@PYTHONWARNINGS=ignore $(PIP) --no-deps --no-build-isolation -e .
 	@touch $(STAMP)
 
 $(TESTS_STAMP): requirements-test.lock $(STAMP)
 	@echo "installing the test dependencies: 200 MB, about a minute"
-	@$(PIP) --require-hashes -r requirements-test.lock
+	@$(BIN)/python scripts/install_packages.py requirements-test.lock
 	@touch $(TESTS_STAMP)
 
 check: tools
@@ -131,11 +140,12 @@ docs: tools  ## regenerate the reference of commands and settings
 picture: tools  ## update the screenshot of the live page; needs Chromium
 	$(BIN)/python -m tests.system.take_screenshot docs/images/live-page.webp
 
-lock: tools  ## update both lock files; requirements-test.lock is a superset of requirements.lock
+lock: tools  ## update the lock files; requirements-test.lock is a superset of requirements.lock
 	for more in "requirements-test.lock --extra test" "requirements.lock --constraints requirements-test.lock"; do \
 		$(BIN)/python -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["build-system"]["requires"])' | \
-		$(BIN)/uv pip compile --quiet --system-certs --universal --python-version 3.11 --generate-hashes --custom-compile-command "make lock" pyproject.toml - -o $$more || exit 1; \
+		$(COMPILE_LOCK) pyproject.toml - -o $$more || exit 1; \
 	done
+	echo py-rattler | $(COMPILE_LOCK) - -o scripts/conda-client.lock
 
 engine:  ## rebuild the EVM engine from its crate; needs Rust with the target wasm32-unknown-unknown
 	cd $(ENGINE) && cargo build --release --locked --target-dir $(CURDIR)/build/engine \

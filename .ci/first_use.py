@@ -1,17 +1,20 @@
-"""Does what the README tells a new user to do: `make up`, a transaction, a failover, and Ctrl-C.
+"""Does what the README tells a new user to do: `make up`, a transaction, a failover, Ctrl-C, and `make trace`.
 
 It uses only the standard library, because `make up` is what installs the rest.
 """
 
 import json
 import os
+import re
 import signal
 import subprocess
+import tempfile
 import time
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 FLASHBLOCKS = ".venv/bin/flashblocks"
 ENDPOINTS = Path(f"/tmp/flashblocks-{os.getuid()}/default/endpoints.json")
@@ -30,12 +33,16 @@ def wait_for(what: str, find: Callable[[], Any], wait_s_max: float = WAIT_S_MAX)
     return found
 
 
+def fetch(request: urllib.request.Request | str) -> Any:
+    """Return the JSON response to a request on loopback."""
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=WAIT_S_MAX) as response:
+        return json.load(response)
+
+
 def call(url: str, method: str, *params: Any) -> Any:
     """Return the result of a JSON-RPC call, or exit."""
     body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
-    request = urllib.request.Request(url, body, {"Content-Type": "application/json"})
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=WAIT_S_MAX) as response:
-        reply = json.load(response)
+    reply = fetch(urllib.request.Request(url, body, {"Content-Type": "application/json"}))
     if "error" in reply:
         raise SystemExit(f"{method}: {reply['error']}")
     return reply["result"]
@@ -63,20 +70,48 @@ def preconfirm_through_a_failover() -> None:
     print(f"after the failover, it is transaction {index} of the sealed block {number}", flush=True)
 
 
+def follow_links(output: str) -> None:
+    """Require the links that `make trace` printed to lead to a failover, and to a transaction that waited for it."""
+    failover, transaction = (
+        fetch(f"{jaeger}/api/traces/{trace_id}")["data"][0]
+        for jaeger, trace_id in re.findall(r"(http://\S+)/trace/(\w+)", output)
+    )
+    for trace, root in ((failover, "failover"), (transaction, "eth_sendRawTransaction")):
+        if root not in {span["operationName"] for span in trace["spans"]}:
+            raise SystemExit(f"trace {trace['traceID']} has no span {root}")
+    if failover["traceID"] not in {link["traceID"] for span in transaction["spans"] for link in span["references"]}:
+        raise SystemExit("the transaction did not wait for that failover")
+    print("Jaeger has the failover, and a transaction that waited for it", flush=True)
+
+
+@contextmanager
+def running(target: str, is_ready: Callable[[], bool], output: IO[str] | None = None) -> Iterator[None]:
+    """Run a target of make that starts a cluster, wait until it is ready, and press Ctrl-C after the block."""
+    with subprocess.Popen(["make", target], process_group=0, stdout=output) as make:
+        try:
+            wait_for(f"make {target}", lambda: is_ready() or make.poll() is not None, INSTALL_S_MAX)
+            if make.poll() is not None:
+                raise SystemExit(f"make {target} exited with {make.returncode}")
+            yield
+        finally:
+            if make.poll() is None:
+                os.killpg(make.pid, signal.SIGINT)
+    wait_for("Ctrl-C to remove the cluster's files", lambda: not ENDPOINTS.parent.exists())
+
+
 def main() -> None:
     """Run the steps, and exit with 1 if one fails."""
     signal.signal(signal.SIGINT, signal.default_int_handler)  # after `.ci/run &`, the cluster would ignore Ctrl-C
-    with subprocess.Popen(["make", "up"], process_group=0) as up:
+    with running("up", ENDPOINTS.exists):
+        wait_for("all components", is_healthy)
+        preconfirm_through_a_failover()
+    with tempfile.NamedTemporaryFile("w") as file:
+        output = Path(file.name)
         try:
-            wait_for("the cluster", lambda: ENDPOINTS.exists() or up.poll() is not None, INSTALL_S_MAX)
-            if up.poll() is not None:
-                raise SystemExit(f"make up exited with {up.returncode}")
-            wait_for("all components", is_healthy)
-            preconfirm_through_a_failover()
+            with running("trace", lambda: b"Ctrl-C stops" in output.read_bytes(), file):
+                follow_links(output.read_text())
         finally:
-            if up.poll() is None:
-                os.killpg(up.pid, signal.SIGINT)
-    wait_for("Ctrl-C to remove the cluster's files", lambda: not ENDPOINTS.parent.exists())
+            print(output.read_text(), flush=True)
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ import math
 import os
 import shutil
 import subprocess
+import sysconfig
 from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any
@@ -17,6 +18,8 @@ from flashblocks.actors.cluster.placement import LOOPBACK, http_url
 
 JAEGER = "jaeger"
 JAEGER_V1 = "jaeger-all-in-one"
+INSTALLED_JAEGER = Path(sysconfig.get_path("scripts"), JAEGER_V1)
+"""Where `make jaeger` puts it: in this Python environment, which may not be activated."""
 DOWNLOAD_PAGE = "https://www.jaegertracing.io/download/"
 UI_PORT = 16686
 STANDARD_JAEGER = http_url(LOOPBACK, UI_PORT)
@@ -25,7 +28,7 @@ PORT_STEP = 1000  # no component's port ends in the same three digits
 PORT_TRIES_MAX = 16  # further ports would be in Linux's ephemeral range
 # Jaeger's process stays under 500 MB: its code takes about 80 MB, and the rest is Go's heap.
 STORE_BYTES = 220 * 2**20
-TRANSACTION_SPANS = 12
+TRANSACTION_SPANS = 13
 SPAN_BYTES = 1500  # estimated from the Go types of a span with seven attributes and a link
 HEAP_TARGET_MIB = 330  # Go would otherwise let the heap grow to twice the stored traces
 HEAP_MIB_MAX = 380
@@ -33,6 +36,22 @@ HEAP_SPIKE_MIB = 30  # Jaeger refuses spans once its heap is this close to the m
 TRACES_KEPT = STORE_BYTES // (TRANSACTION_SPANS * SPAN_BYTES)  # a block counts as several (`jaeger_padding.py`)
 VERSION_S_MAX = 30.0
 CONFIG_FILE = "config.yaml"
+UI_CONFIG_FILE = "ui.json"
+WIDEN_NAMES = """
+new MutationObserver((_, observer) => {
+  const divider = document.querySelector(".TimelineHeaderRow [class$='Resizer--dragger']");
+  if (!divider) return;
+  observer.disconnect();
+  if (localStorage.getItem("spanNameColumnWidth")) return;
+  const clientX = Math.max(innerWidth / 4, Math.min(innerWidth / 2, 580));
+  for (const type of ["mousedown", "mouseup"]) divider.dispatchEvent(new MouseEvent(type, {bubbles: true, clientX}));
+}).observe(document.body, {childList: true, subtree: true});
+"""
+"""Drags the column of span names to 580 px, unless Jaeger remembers a width. No setting of its UI does that.
+
+By default the column cuts off nested hops, and the service graph needs their nesting.
+"""
+UI_CONFIG = json.dumps({"scripts": [{"type": "inline", "text": WIDEN_NAMES}]})
 FAILOVERS_KEPT = 200
 V1_GC_PERCENT = 25  # in place of HEAP_TARGET_MIB, which needs Go 1.19
 V1_QUEUE_SPANS_MAX = 16_384
@@ -42,10 +61,8 @@ V1_UNUSED_SERVERS = (
 )
 """The servers that Jaeger 1.x cannot disable. By default they listen on fixed ports of every interface."""
 REMEDY = (
-    f"Download Jaeger from {DOWNLOAD_PAGE}, and put it on the PATH or pass --jaeger PATH.\n"
-    "Or install it from conda-forge:\n"
-    f"  micromamba create -y -p ~/jaeger -c conda-forge {JAEGER_V1}\n"
-    f"  flashblocks up --jaeger ~/jaeger/bin/{JAEGER_V1}\n"
+    "In a clone of the repository, install Jaeger with: make jaeger\n"
+    f"Or download it from {DOWNLOAD_PAGE},\nand put it on the PATH or pass --jaeger PATH.\n"
     "Or use Docker:\n"
     f"  docker run --rm -d -p {LOOPBACK}:{UI_PORT}:{UI_PORT} -p {LOOPBACK}:{OTLP_PORT}:{OTLP_PORT} "
     "jaegertracing/jaeger:latest\n"
@@ -67,12 +84,22 @@ class JaegerPorts(msgspec.Struct, frozen=True):
 def find_jaeger(program: str) -> tuple[str, int]:
     """Return the absolute path and the major version of *program*, a path or a name on the PATH.
 
+    The name `jaeger` also stands for Jaeger 1.x on the PATH, and then for `INSTALLED_JAEGER`.
+
     Raises:
         JaegerError: If it is neither Jaeger v2 nor the all-in-one binary of Jaeger 1.x.
     """
-    path = shutil.which(os.path.expanduser(program)) or (shutil.which(JAEGER_V1) if program == JAEGER else None)
-    if path is None:
-        raise JaegerError(f"--jaeger: {program}: program not found or not executable.\n{REMEDY}")
+    candidates = (JAEGER, JAEGER_V1, str(INSTALLED_JAEGER)) if program == JAEGER else (os.path.expanduser(program),)
+    failure = JaegerError(f"--jaeger: {program}: program not found or not executable.\n{REMEDY}")
+    for path in filter(None, map(shutil.which, candidates)):
+        try:
+            return os.path.abspath(path), _major_version(path)
+        except JaegerError as error:
+            failure = error
+    raise failure
+
+
+def _major_version(path: str) -> int:
     try:
         result = subprocess.run(
             [path, "--help"], stdin=subprocess.DEVNULL, capture_output=True, timeout=VERSION_S_MAX, check=False
@@ -82,9 +109,9 @@ def find_jaeger(program: str) -> tuple[str, int]:
     # Version numbers do not tell the two apart: a build from source reports none.
     text = (result.stdout + result.stderr).decode(errors="replace")
     if "Jaeger backend v2" in text:
-        return os.path.abspath(path), 2
+        return 2
     if JAEGER_V1 in text:
-        return os.path.abspath(path), 1
+        return 1
     raise JaegerError(f"--jaeger: {path} is neither Jaeger v2 nor {JAEGER_V1}.\n{REMEDY}")
 
 
@@ -108,7 +135,7 @@ def spans_per_block(flashblocks: int, groups: int, edge_components: int) -> int:
     return (flashblocks + 2) * (6 + 2 * groups + edge_components)
 
 
-def jaeger_config(ports: JaegerPorts) -> str:
+def jaeger_config(ports: JaegerPorts, ui_config: str = "") -> str:
     """Return a configuration (JSON, and so YAML) with bounded in-memory storage that listens on loopback only.
 
     Jaeger's built-in one opens a dozen more fixed ports, so two could not run side by side. The memory limiter covers
@@ -130,6 +157,7 @@ def jaeger_config(ports: JaegerPorts) -> str:
             "jaeger_storage": {"backends": {"memory": {"memory": {"max_traces": TRACES_KEPT}}}},
             "jaeger_query": {
                 "storage": {"traces": "memory"},
+                "ui": {"config_file": ui_config},
                 "http": {"endpoint": f"{LOOPBACK}:{ports.ui}"},
                 "grpc": {"endpoint": f"{LOOPBACK}:0"},  # unused, but it cannot be disabled
             },
@@ -144,11 +172,12 @@ def jaeger_config(ports: JaegerPorts) -> str:
     return json.dumps(config, indent=2)
 
 
-def _v1_variables(ports: JaegerPorts) -> dict[str, str]:
+def _v1_variables(ports: JaegerPorts, ui_config: str) -> dict[str, str]:
     """Return the same configuration for Jaeger 1.x. Its releases reject unknown flags, but ignore unknown variables."""
     return {
         **{f"{server}_HOST_PORT": f"{LOOPBACK}:0" for server in V1_UNUSED_SERVERS},
         "QUERY_HTTP_SERVER_HOST_PORT": f"{LOOPBACK}:{ports.ui}",
+        "QUERY_UI_CONFIG": ui_config,
         "COLLECTOR_HTTP_SERVER_HOST_PORT": f"{LOOPBACK}:{ports.otlp}",
         "COLLECTOR_OTLP_ENABLED": "false",
         "COLLECTOR_ZIPKIN_HOST_PORT": "",
@@ -166,17 +195,19 @@ def jaeger_program(
 ) -> dict[str, Any]:
     """Return the `ProgramSpec` with which the external-binary actor runs Jaeger for the cluster in *cluster_dir*."""
     is_v1 = version == 1
+    directory = cluster_dir / JAEGER / JAEGER
+    ui_config = str(directory / UI_CONFIG_FILE)
     collector_url = http_url(LOOPBACK, ports.otlp)
     query_url = http_url(LOOPBACK, ports.ui)
     return {
         "seat": JAEGER,
         "prepare": [],
-        "command": [path] if is_v1 else [path, f"--config=file:{cluster_dir / JAEGER / JAEGER / CONFIG_FILE}"],
-        "files": {} if is_v1 else {CONFIG_FILE: jaeger_config(ports)},
+        "command": [path] if is_v1 else [path, f"--config=file:{directory / CONFIG_FILE}"],
+        "files": {UI_CONFIG_FILE: UI_CONFIG} | ({} if is_v1 else {CONFIG_FILE: jaeger_config(ports, ui_config)}),
         "environment": {
             "OTEL_TRACES_SAMPLER": "always_off",  # or Jaeger would trace its own queries, and export them to port 4317
             "GOMEMLIMIT": f"{HEAP_TARGET_MIB}MiB",
-            **(_v1_variables(ports) if is_v1 else {}),
+            **(_v1_variables(ports, ui_config) if is_v1 else {}),
         },
         "url": query_url if is_v1 else collector_url,  # the server that starts last
         "log_path": str(log_path),

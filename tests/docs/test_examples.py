@@ -21,7 +21,6 @@ OTHER_PROGRAMS = {
     "docker": "needs Docker",
     "cast": "needs Foundry",
     "forge": "needs Foundry",
-    "micromamba": "needs conda-forge",
 }
 NEEDS_HOSTS = "needs OpenSSH and seven hosts; tests/hosts runs its equivalent on emulated ones"
 NEEDS_OP_NODE = "needs upstream's op-node; see tests/system/test_external_binaries.py"
@@ -29,8 +28,7 @@ NEEDS_ROLLUP_BOOST = "needs upstream's rollup-boost; see tests/system/test_exter
 NEEDS_INDEX = "installs a release, which needs a package index"
 EXEMPT = {
     "make test": "runs the test suite itself, as CI does",
-    "flashblocks up --jaeger": "needs Jaeger; see tests/tracing/test_jaeger.py",
-    "flashblocks up --jaeger ~/jaeger/bin/jaeger-all-in-one": "needs Jaeger; see tests/tracing/test_own_jaeger.py",
+    "make trace": "needs conda-forge; .ci/first_use.py runs it",
     "flashblocks up --detach --op-node ./op-node": NEEDS_OP_NODE,
     "flashblocks up --op-node '0=./op-node --l1={l1_url} --l2={engine_url} --l2.jwt-secret={jwt_secret_path} "
     "--rollup.config={rollup_config} …'": NEEDS_OP_NODE,

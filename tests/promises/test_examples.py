@@ -43,6 +43,8 @@ FILLED_IN = {
 
 NOT_RUN = (
     "sudo ",
+    "micromamba ",
+    "flashblocks up --jaeger",  # tests/tracing runs the real Jaeger
     "flashblocks run conductor",  # tests/upstream runs the conductor without its newer options too
     "ray exec cluster.yaml 'flashblocks ray restart'",  # needs hosts; tests/hosts/test_with_a_spare_host.py runs it
 )

@@ -1,4 +1,4 @@
-"""Runs each real Jaeger on the PATH, v2 and 1.x, as `flashblocks up --jaeger` configures it."""
+"""Runs each real Jaeger on the PATH or from `make jaeger`, v2 and 1.x, as `flashblocks up --jaeger` configures it."""
 
 import json
 import os
@@ -11,7 +11,14 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from flashblocks.actors.cluster.jaeger import JAEGER, JAEGER_V1, JaegerPorts, find_jaeger, jaeger_program
+from flashblocks.actors.cluster.jaeger import (
+    INSTALLED_JAEGER,
+    JAEGER,
+    JAEGER_V1,
+    JaegerPorts,
+    find_jaeger,
+    jaeger_program,
+)
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.actors.external.jaeger_failovers import STORE_S, FailoverKeeper, KeeperSpec
 from flashblocks.cli.jaeger import Jaeger
@@ -27,14 +34,18 @@ from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.summary import summarize
 from flashblocks.tracing.tracer import create_tracer
 from tests.ports import free_ports
+from tests.system.browser import CHROMIUM, browser
 from tests.tracing.jaeger import get_json
 from tests.tracing.tracer_harness import hex_id, record_failover
-from tests.waiting import wait_until
+from tests.waiting import until, wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(240)]
 
 BLOCK_SPANS = 228
 TRACES_KEPT = 30
+TRANSACTION_LEVELS = 7
+ROWS = "[...document.querySelectorAll('.span-name')]"
+IS_CUT = "row => row.lastElementChild.getBoundingClientRect().right > row.getBoundingClientRect().right"
 
 
 def is_serving(url):
@@ -47,6 +58,7 @@ def is_serving(url):
 
 @pytest.fixture(params=[JAEGER, JAEGER_V1])
 def spec(request, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(INSTALLED_JAEGER.parent), prepend=os.pathsep)
     if shutil.which(request.param) is None:
         pytest.skip(f"no {request.param} on the PATH")
     monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path / "runs"))
@@ -137,3 +149,22 @@ def test_a_block_takes_the_room_of_many_transactions_and_an_evicted_trace_has_no
     keeper.poll(0.0)
     wait_until(lambda: not jaeger.by_id(hex_id(root)))
     assert _link(files, spans) is None
+
+
+@pytest.mark.skipif(CHROMIUM is None, reason="no Chromium on this machine (apt-get install chromium)")
+async def test_nested_hops_keep_their_names_at_1280_px(spec):
+    proxy = tracer_for(spec, "websocket-proxy")
+    now = time.time()
+    span = proxy.record_root(transaction_root(bytes(32)), names.SEND, now - 1, now, {})
+    for _ in range(TRANSACTION_LEVELS - 1):
+        span = proxy.record_span(span, names.FAN_OUT, now - 1, now, {}, links=[failover_root(901, 1)])
+    proxy.flush()
+    proxy.close()
+    await until(lambda: len(Jaeger(spec.query_url).by_id(hex_id(span))) == TRANSACTION_LEVELS)
+    async with browser() as tab:
+        await tab.call("Network.setBlockedURLs", urls=["https://*"])  # Jaeger 1.x loads its icons from the internet
+        await tab.set_viewport(1280, 800)
+        await tab.open(f"{spec.query_url}/trace/{hex_id(span)}")
+        await tab.wait_for(f"{ROWS}.length === {TRANSACTION_LEVELS} && !{ROWS}.some({IS_CUT})")
+        await tab.set_viewport(640, 800)
+        await tab.wait_for(f"{ROWS}.some({IS_CUT})")

@@ -52,8 +52,10 @@ def test_rejects_other_programs(tmp_path, help_text):
 
 def test_without_a_binary_prints_the_download_page_and_the_docker_command(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr("flashblocks.actors.cluster.jaeger.INSTALLED_JAEGER", tmp_path / "absent")
     assert main(["up", "--jaeger"]) == 1
     error = capsys.readouterr().err
+    assert "make jaeger" in error
     assert DOWNLOAD_PAGE in error
     assert "docker run --rm -d -p 127.0.0.1:16686:16686" in error
 
