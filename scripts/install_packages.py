@@ -19,7 +19,7 @@ def describe_progress(output: str, installed: int) -> str:
     if wanted := re.search(r"^Installing collected packages: (.*)", output, re.MULTILINE):
         return f"installed {installed} of {len(wanted[1].split())} packages"
     names = re.findall(r"^Collecting ([\w.-]+)", output, re.MULTILINE)
-    return f"downloading package {len(names)}, {names[-1]}" if names else "waiting for the package index"
+    return f"downloading package {len(names)}, {names[-1]}" if names else "looking for the packages"
 
 
 def find_installed() -> set[Path]:
