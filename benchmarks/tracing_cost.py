@@ -74,6 +74,7 @@ def cost_per_second_ms(tracer: Tracer, *, all_traced: bool) -> float:
         for tx_hash in own:
             node.on_accepted(tx_hash, now, now, "")
             ingress.on_accepted(tx_hash, now, now, transaction_root(tx_hash).traceparent)
+            node.on_forwarded(tx_hash, now)
             builder.on_transaction_received(tx_hash, now)
         if all_traced:
             builder.on_takeover()
