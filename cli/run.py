@@ -31,7 +31,9 @@ def configure(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
         metavar="COMPONENT",
         help=f"the component to run: {', '.join(sorted(COMPONENTS))}; add --help after it to list its settings",
     )
-    parser.add_argument("command", nargs="?", choices=("node",), help=argparse.SUPPRESS)  # as in `op-rbuilder node`
+    # As in `op-rbuilder node`. If it is omitted, newer Pythons would take the value of a mistyped flag for it.
+    if "node" in arguments or not any(word.startswith("-") for word in arguments):
+        parser.add_argument("command", nargs="?", choices=("node",), help=argparse.SUPPRESS)
     if arguments and arguments[0] in COMPONENTS:
         parser.usage = f"flashblocks run {arguments[0]} [--SETTING VALUE …]"
         _add_flags(parser, arguments[0])
