@@ -144,7 +144,7 @@ def without_x86_wheels(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(precompiles, "has_blake2b_library", lambda: False)
 
 
-@pytest.fixture(params=["installed", pytest.param("portable", marks=pytest.mark.extended)])
+@pytest.fixture(params=["installed", "portable"])
 def each_platform(request: pytest.FixtureRequest) -> None:
     """Run the test once with the installed wheels, and once with only those that every processor has."""
     if request.param == "portable":
