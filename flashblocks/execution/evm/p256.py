@@ -23,3 +23,8 @@ def p256_verify(data: bytes) -> bool:
     except (ValueError, InvalidSignature):  # ValueError: not a point of the curve
         return False
     return True
+
+
+def load_cryptography() -> None:
+    """Import the modules that the first verification would otherwise wait for."""
+    p256_verify(b"")

@@ -14,7 +14,7 @@ from flashblocks.execution.errors import InvalidTransaction, OutOfTime
 from flashblocks.execution.evm import portable
 from flashblocks.execution.evm.modexp import OSAKA_LENGTH_BYTES_MAX, modexp, modexp_gas, modexp_lengths
 from flashblocks.execution.evm.modular_power import load_libcrypto
-from flashblocks.execution.evm.p256 import p256_verify
+from flashblocks.execution.evm.p256 import load_cryptography, p256_verify
 from flashblocks.execution.primitives.signature import CURVE_ORDER, recover_allowing_high_s
 from flashblocks.execution.state.block_state import BlockState
 
@@ -270,7 +270,7 @@ def warm_up(loader: portable.ModuleLoader | None = None) -> None:
     """Load the compiled code now, so that it is not loaded while a block is executing."""
     import flashblocks.execution.evm.bls12_381  # noqa: F401
 
-    p256_verify(b"")  # this imports cryptography
+    load_cryptography()
     if bn254_library() is None:
         portable.load(loader)
 
