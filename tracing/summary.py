@@ -122,12 +122,14 @@ def summarize(window: Window, kinds: Collection[str] = tuple(STAGES)) -> Summary
                 traces[root.name].append(_Trace(root, hop_durations(root, aligned.spans), weight, missing, aligned))
     transactions = _section(traces[names.SEND], round(sum(trace.weight for trace in traces[names.SEND])))
     transactions = _with_waiting(transactions, window)
-    transactions = msgspec.structs.replace(transactions, failover_waits=_count_waits(traces[names.SEND], window))
+    failover_roots = _failover_roots(window)
+    waits = _count_waits(traces[names.SEND], failover_roots, window)
+    transactions = msgspec.structs.replace(transactions, failover_waits=waits)
     blocks = _section(traces[names.BLOCK], _count_blocks(traces[names.BLOCK]))
     failovers = _section(traces[names.FAILOVER], len(traces[names.FAILOVER]))
 
     notes = [*window.notes, *_describe_gaps("transactions", transactions), *_describe_gaps("blocks", blocks)]
-    notes += _describe_lost_spans([*traces[names.SEND], *traces[names.BLOCK]], window)
+    notes += _describe_lost_spans([*traces[names.SEND], *traces[names.BLOCK]], failover_roots.values())
     clock_notes = describe_offsets([trace.aligned for trace in traces[names.SEND]])
     spread_ms = max((span.attributes.get(names.CLOCK_SPREAD_MS, 0) for span in window.spans), default=0)
     notes += clock_notes
@@ -184,8 +186,7 @@ def _failover_roots(window: Window) -> dict[int, Span]:
     return {int(root.attributes[names.EPOCH]): root for root in sorted(roots, key=_end)}
 
 
-def _count_waits(transactions: Sequence[_Trace], window: Window) -> list[FailoverWait]:
-    failovers = _failover_roots(window)
+def _count_waits(transactions: Sequence[_Trace], failovers: dict[int, Span], window: Window) -> list[FailoverWait]:
     counts = defaultdict(float, {epoch: 0.0 for epoch, root in failovers.items() if _is_in(window, root)})
     for trace in transactions:
         if names.FAILOVER_EPOCH in trace.root.attributes:
@@ -196,9 +197,8 @@ def _count_waits(transactions: Sequence[_Trace], window: Window) -> list[Failove
     ]
 
 
-def _describe_lost_spans(traces: Sequence[_Trace], window: Window) -> Iterable[str]:
+def _describe_lost_spans(traces: Sequence[_Trace], failovers: Collection[Span]) -> Iterable[str]:
     """Name the failed components that explain missing spans."""
-    failovers = _failover_roots(window).values()
     losses = Counter[str]()
     for trace in (trace for trace in traces if trace.missing_stages):
         if found := next((each.attributes for each in failovers if _has_lost_spans_in(each, trace)), None):
