@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
-import time
 from typing import TYPE_CHECKING
 
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.cli.output import print_notice
 
 if TYPE_CHECKING:
-    from flashblocks.actors.cluster.client import ClusterClient
     from flashblocks.actors.cluster.status import Failover
 
 FAILOVER_S_MAX = 5.0
-POLL_S = 0.05
 
 
 async def wait_for_last_failover(directory: RunDirectory) -> Failover | None:
@@ -26,28 +22,13 @@ async def wait_for_last_failover(directory: RunDirectory) -> Failover | None:
 
     client = ClusterClient(directory.endpoints)
     try:
-        return await _poll_leader(client)
+        found = await client.wait_for_established_leader(FAILOVER_S_MAX)
     except ClusterError:  # the cluster is starting or has just stopped
         return None
     finally:
         await client.close()
-
-
-async def _poll_leader(client: ClusterClient) -> Failover | None:
-    deadline = time.monotonic() + FAILOVER_S_MAX
-    first_positions: dict[tuple[str, int], tuple[int | None, int | None]] = {}
-    while time.monotonic() < deadline:
-        if (found := await client.find_leader(client.groups())) is not None:
-            group, status = found
-            if status.is_external:
-                return None
-            summary = status.last_failover
-            if summary is not None and status.publishing:
-                # A rewind raises the epoch without a failover. Any commit shows that the takeover is over.
-                position = (status.number, status.index)
-                has_committed = first_positions.setdefault((group.name, status.epoch), position) != position
-                if summary.epoch == status.epoch or has_committed:
-                    return summary
-        await asyncio.sleep(POLL_S)
-    print_notice("no leader is producing flashblocks, so a failover may be unfinished; check: flashblocks status")
-    return None
+    if found is None:
+        print_notice("no leader is producing flashblocks, so a failover may be unfinished; check: flashblocks status")
+        return None
+    _, status = found
+    return status.last_failover

@@ -126,6 +126,24 @@ class ClusterClient:
             await asyncio.sleep(POLL_S)
         return found
 
+    async def wait_for_established_leader(self, timeout_s: float) -> tuple[Group, Status] | None:
+        """Wait until a leader has finished taking over, and return its (group, status), or None after `timeout_s`."""
+        deadline = time.monotonic() + timeout_s
+        first_positions: dict[tuple[str, int], tuple[int | None, int | None]] = {}
+        while time.monotonic() < deadline:
+            if (found := await self.find_leader(self.groups())) is not None:
+                group, status = found
+                if status.is_external:  # op-conductor does not report its takeover
+                    return found
+                if status.last_failover is not None and status.publishing:
+                    # A rewind raises the epoch without a failover. Any commit shows that the takeover is over.
+                    position = (status.number, status.index)
+                    has_committed = first_positions.setdefault((group.name, status.epoch), position) != position
+                    if status.last_failover.epoch == status.epoch or has_committed:
+                        return found
+            await asyncio.sleep(POLL_S)
+        return None
+
     async def wait_for_successor(
         self, old: Group, old_status: Status, since: float, timeout_s: float
     ) -> dict[str, Any]:

@@ -7,10 +7,8 @@ import contextlib
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Sequence
 
-from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.chaos.drills.definition import Drill, FaultContext
 from flashblocks.chaos.expectation import StreamExpectation
 from flashblocks.chaos.faults.process import KILL, RESTORED_S_MAX, Fault, SignalFault, select_victims
@@ -19,7 +17,6 @@ from flashblocks.chaos.target import DrillError, DrillTarget
 
 OPERATION_S_MAX = 900.0
 LEADER_S_MAX = 30.0
-POLL_S = 0.05
 ERROR_LINES_MAX = 3
 TRANSFER_TEXTS = ("transferring leadership", "transferred leadership")
 """How the progress lines of `rollout` and of `scale` report a transfer."""
@@ -44,15 +41,11 @@ class OperationFault(Fault):
         self._target = target
         self._command = (*program, *arguments)
         self._kill_leader_at = kill_leader_at
-        self._first_epoch = 0
         self._process: asyncio.subprocess.Process | None = None
         self._following: asyncio.Task[None] | None = None
 
     async def inject(self) -> None:
         """Start the command."""
-        if self._kill_leader_at:
-            _, status = await self._target.wait_for_leader(LEADER_S_MAX)
-            self._first_epoch = status.epoch or 0
         self._process = await asyncio.create_subprocess_exec(
             *self._command,
             *("--name", self._target.endpoints().name),
@@ -99,19 +92,15 @@ class OperationFault(Fault):
             lines.append(line.decode().strip())
             if self._kill_leader_at and self._kill_leader_at in lines[-1]:
                 self._kill_leader_at = ""
-                leader = await self._wait_for_established_leader()
-                await SignalFault(self._target, KILL, select_victims([leader], ["conductor"])).inject()
+                await self._kill_leader()
         return lines
 
-    async def _wait_for_established_leader(self) -> Group:
-        """Return the leader once it has taken over. An earlier kill would be traced as a part of that failover."""
-        deadline = time.monotonic() + LEADER_S_MAX
-        while True:
-            leader, status = await self._target.wait_for_leader(LEADER_S_MAX)
-            is_traced = status.last_failover is not None and status.last_failover.epoch == status.epoch
-            if status.epoch == self._first_epoch or is_traced or time.monotonic() > deadline:
-                return leader
-            await asyncio.sleep(POLL_S)
+    async def _kill_leader(self) -> None:
+        """Kill the leader once it has taken over. An earlier kill would be traced as a part of that failover."""
+        if (found := await self._target.wait_for_established_leader(LEADER_S_MAX)) is None:
+            raise DrillError(f"no leader has taken over after {LEADER_S_MAX:.0f} s; see `flashblocks status`")
+        leader, _ = found
+        await SignalFault(self._target, KILL, select_victims([leader], ["conductor"])).inject()
 
 
 def _rollout_with_leader_killed(context: FaultContext) -> Fault:

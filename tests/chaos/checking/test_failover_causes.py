@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from flashblocks.actors.cluster.status import Status
 from flashblocks.chaos.checking.evaluation import evaluate
 from flashblocks.chaos.checking.failover_causes import expected_causes
 from flashblocks.chaos.drills import commands
@@ -13,6 +14,8 @@ from flashblocks.chaos.drills.catalogue import DRILLS
 from flashblocks.chaos.drills.commands import OperationFault
 from flashblocks.chaos.expectation import StreamExpectation
 from flashblocks.chaos.history import DrillStarted, FailoverTraced
+from flashblocks.chaos.target import DrillTarget
+from tests.endpoints import write_endpoints
 
 BUILDER = ("unhealthy", "builder", "connection lost")
 PLANNED = ("transfer", "", "requested by an operator")
@@ -74,18 +77,26 @@ async def test_operation_records_whether_it_transferred_leadership(line, is_skip
     assert fault.skipped_transfer == is_skipped
 
 
-@pytest.mark.parametrize("statuses", [[(1, None), (1, None)], [(1, None), (3, None), (3, 2), (3, 3)]])
-async def test_operation_kills_no_leader_that_is_still_taking_over(statuses, monkeypatch):
+@pytest.mark.parametrize("statuses", [[(1, 1)], [(3, None), (3, 2), (3, 3)]])
+async def test_operation_kills_no_leader_that_is_still_taking_over(statuses, monkeypatch, tmp_path):
     leaders = [
-        (f"answer {number}", SimpleNamespace(epoch=epoch, last_failover=traced and SimpleNamespace(epoch=traced)))
+        (
+            SimpleNamespace(name=f"answer {number}"),
+            Status(
+                component="conductor",
+                epoch=epoch,
+                publishing=True,
+                last_failover=traced and SimpleNamespace(epoch=traced),
+            ),
+        )
         for number, (epoch, traced) in enumerate(statuses)
     ]
     killed = []
     monkeypatch.setattr(commands, "select_victims", lambda groups, actors: killed.extend(groups))
     monkeypatch.setattr(commands, "SignalFault", lambda *arguments: AsyncMock())
-    target = SimpleNamespace(
-        endpoints=lambda: SimpleNamespace(name="a"), wait_for_leader=AsyncMock(side_effect=leaders)
-    )
+    write_endpoints(tmp_path / "endpoints.json")
+    target = DrillTarget(tmp_path / "endpoints.json")
+    monkeypatch.setattr(target, "find_leader", AsyncMock(side_effect=leaders))
     fault = OperationFault(target, ["backup"], "copying", program=("sh", "-c", "echo copying >&2"))
     await fault.inject()
     await fault.lift()
