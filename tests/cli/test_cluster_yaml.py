@@ -171,6 +171,12 @@ def test_kuberay_pods_use_host_network_and_persist_data() -> None:
         assert [mount["mountPath"] for mount in mounts] == ([] if name == "head" else ["/var/lib/flashblocks"])
 
 
+def test_kuberay_image_is_the_newest_release() -> None:
+    release = re.search(r"^## (\d\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[1]
+    images = {group["template"]["spec"]["containers"][0]["image"] for group in kuberay_groups().values()}
+    assert images == {f"registry.example/flashblocks:{release}"}
+
+
 def test_kuberay_drain_leaves_more_than_a_quorum() -> None:
     _, budget = yaml.safe_load_all((ROOT / "docs/kuberay.yaml").read_text())
     groups = kuberay_groups()
