@@ -19,6 +19,7 @@ from flashblocks.chaos.checking.checker import DUPLICATE, GAP, LOST_FLASHBLOCK, 
 from flashblocks.wire.dialects import Dialect
 from tests.actors.op_node.single_sequencer import LOG, SingleSequencer
 from tests.ports import CLOSED_ADDRESS
+from tests.promises.survey import missing_keys
 from tests.waiting import WAIT_S_MAX, until
 
 MISSING = (3, 1)
@@ -90,6 +91,8 @@ async def test_violations_are_printed_and_written_to_report(tmp_path: Path, dial
     figures = orjson.loads(rest.splitlines()[-1])
     assert (figures["transactions"], figures["not_in_block"]) == (2, 1)
     assert figures["tells_hashes"] == (dialect == "flashblocks")
+    assert not missing_keys("audit block", records[-1])
+    assert not missing_keys("audit figures", figures)
     assert "lost transaction" in report.read_text()
 
 

@@ -24,6 +24,7 @@ from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import create_tracer
 from flashblocks.tracing.transaction_spans import SendTrace
 from tests.endpoints import write_endpoints
+from tests.promises.survey import missing_keys
 from tests.tracing.tracer_harness import record_failover
 from tests.waiting import WAIT_S_MAX, until
 
@@ -208,13 +209,18 @@ async def test_transfer_reports_the_pause_of_its_own_failover(conductor, capsys,
     assert json.loads(capsys.readouterr().out) == leader | {"failover_pause_ms": pause_ms}
 
 
-async def test_kill_waits_for_the_successors_claim_and_first_flashblock(conductor, capsys, monkeypatch):
+@pytest.mark.parametrize("options", [[], ["--json"]], ids=["text", "json"])
+async def test_kill_waits_for_the_successors_claim_and_first_flashblock(conductor, capsys, monkeypatch, options):
     monkeypatch.setattr("flashblocks.actors.hosts.signalling.send_signal", lambda *_: None)
     conductor.fields |= {"active": True, "owner": GROUP, "epoch": 2}
-    command = start("leader", "kill")
+    command = start("leader", "kill", *options)
     await conductor.report()
     await conductor.report(epoch=3, owner="sequencer-0")
     await conductor.report(epoch=4, owner=GROUP)
     record_failover(conductor.failover, 4, 10.0)
     assert await command == 0
-    assert capsys.readouterr().out.startswith(f"{GROUP} leads now, epoch 4\nfailover pause 500.0 ms, ")
+    printed = capsys.readouterr().out
+    if options:
+        assert not missing_keys("leader kill", json.loads(printed))
+    else:
+        assert printed.startswith(f"{GROUP} leads now, epoch 4\nfailover pause 500.0 ms, ")

@@ -10,6 +10,7 @@ from flashblocks.cli.trace import read_trace
 from flashblocks.tracing import names
 from flashblocks.tracing.reader import TRACE_FILES, read_files
 from tests.archives import unpack
+from tests.promises.survey import missing_keys
 
 STORED = Path(__file__).parents[1] / "promises" / "stored"
 WITHOUT_TRACES = {"backup-77b6e22.tar.xz", "data-7b23bf9.tar.xz", "data-format4-200ms.tar.xz"}
@@ -50,3 +51,17 @@ def test_transactions_blocks_and_failovers_are_found(
     for path in tmp_path.glob(TRACE_FILES):
         path.write_bytes(path.read_bytes().replace(b'{"stringValue":"start"}', b'{"stringValue":"lost"}'))
     assert read_trace(tmp_path, "last-failover")["trace_id"] == roots[names.FAILOVER].trace_id
+
+
+@pytest.mark.extended
+def test_released_json_keys_are_printed(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    unpack(STORED / "data-a4c9666.tar.xz", tmp_path)
+    roots = {span.name: span for span in read_files(tmp_path) if not span.parent_id}
+
+    def printed(subject):
+        assert main(["trace", subject, "--data-dir", str(tmp_path), "--json"]) == 0
+        return json.loads(capsys.readouterr().out)
+
+    transaction = roots[names.SEND].attributes[names.TX_HASH]
+    block = roots[names.BLOCK].attributes[names.BLOCK_HASH]
+    assert not missing_keys("trace", *map(printed, (transaction, block, "last-failover")))

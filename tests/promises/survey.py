@@ -104,6 +104,11 @@ def keys(value: Any, path: str = "") -> set[str]:
     return set()
 
 
+def missing_keys(command: str, *printed: Any) -> set[str]:
+    """Return the released `--json` keys of a command that none of the *printed* values has."""
+    return set(released("json")[command].split()).difference(*map(keys, printed))
+
+
 def python_names() -> dict[str, list[str]]:
     """Return the public attributes and parameters of the Python API, by the module, class or function that has them."""
     endpoints = {"rpc": {"http": "", "ws": ""}, "stream": [], "chain_id": 0, "accounts": []}

@@ -15,7 +15,7 @@ import pytest
 from flashblocks import story
 from flashblocks.cli.main import main
 from tests.archives import unpack
-from tests.promises.survey import keys, missing
+from tests.promises.survey import missing_keys
 
 ARCHIVES = sorted(Path(__file__).with_name("incidents").glob("*.tar.xz"))
 
@@ -33,7 +33,7 @@ def test_incident_command_prints_saved_incidents(incidents, capsys):
     for incident in incidents:
         assert main(["incident", "--from", str(incident), "--json"]) == 0
         printed = json.loads(capsys.readouterr().out)
-        assert "incident" not in missing("json", {"incident": keys(printed)})
+        assert not missing_keys("incident", printed)
         assert len({line["node"] for line in printed["lines"]}) >= 2
 
 

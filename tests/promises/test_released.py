@@ -12,7 +12,7 @@ from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.actors.hosts.agent import HostAgent
 from flashblocks.cli.main import main
 from flashblocks.tracing import names
-from tests.promises.survey import keys, missing, options, python_names, released
+from tests.promises.survey import missing, missing_keys, options, python_names, released
 
 
 def test_released_options_are_accepted() -> None:
@@ -41,7 +41,11 @@ def test_exit_status_is_unchanged(line: str, status: int, tmp_path: Path, monkey
 @pytest.mark.parametrize(("command", "more"), [("drill list", []), ("drill simulate", ["--seeds", "1"])])
 def test_released_json_keys_are_printed(command: str, more: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     assert main([*command.split(), *more, "--json"]) == 0
-    assert command not in missing("json", {command: keys(json.loads(capsys.readouterr().out))})
+    assert not missing_keys(command, json.loads(capsys.readouterr().out))
+
+
+def test_a_missing_json_key_is_noticed():
+    assert missing_keys("leader show", {"active": True}, {"epoch": 1, "other": {"group": ""}}) == {"group"}
 
 
 def test_obsolete_options_are_accepted_with_a_warning(capsys: pytest.CaptureFixture[str]) -> None:

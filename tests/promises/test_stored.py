@@ -16,7 +16,7 @@ import pytest
 from flashblocks.actors.cluster.run_directory import run_root
 from flashblocks.wire.jwt import create_token, read_secret
 from tests.archives import unpack
-from tests.promises.survey import keys, known_methods, missing, released, servers
+from tests.promises.survey import keys, known_methods, missing, missing_keys, released, servers
 from tests.system.command_line import flashblocks
 from tests.waiting import wait_until
 
@@ -151,7 +151,7 @@ def test_released_json_keys_of_operations_are_printed(cluster: StoredCluster, tm
 
 @on_one_release
 def test_endpoints_json_has_the_released_keys(cluster: StoredCluster) -> None:
-    assert "up" not in missing("json", {"up": keys(cluster.endpoints)})
+    assert not missing_keys("up", cluster.endpoints)
 
 
 @on_one_release

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.cluster.run_directory import run_root
+from tests.promises.survey import missing_keys
 from tests.system.command_line import Cluster, flashblocks
 
 SHORT_DRILLS = ["hang-op-node", "failing-transactions"]
@@ -28,6 +29,7 @@ def test_short_drills_pass_and_write_report(cluster: Cluster, tmp_path: Path) ->
         results
     )
     assert all(one["included"] > 0 and one["kills"] == 1 for one in results)
+    assert not missing_keys("drill run", results)
     again = flashblocks("drill", "report", str(tmp_path), "--json", root=cluster.root)
     reevaluated = {one["drill"]: one for one in json.loads(again.stdout)}
     assert [reevaluated[one["drill"]] for one in results] == results  # the saved histories alone reproduce the results

@@ -24,7 +24,7 @@ from flashblocks.wire.frames import SUBPROTOCOL, FlashblockFrame, decode_frame
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
 from tests.endpoints import make_snapshot
 from tests.installations import add_distribution, create_installation, create_released_installation, edit_source
-from tests.promises.survey import keys, missing
+from tests.promises.survey import missing_keys
 from tests.system.command_line import FLASHBLOCKS, flashblocks
 from tests.waiting import wait_until
 
@@ -98,7 +98,7 @@ def test_upgrade_and_rollback_lose_nothing(chain: Chain, tmp_path: Path) -> None
         chain.loop.run(stop_subscriber())
     assert report.result.violations == []
     result = json.loads(back.stdout)
-    assert "rollout" not in missing("json", {"rollout": keys(result)})
+    assert not missing_keys("rollout", result)
     assert (result["previous_python"], result["restarted"][3:]) == (str(python), EDGE)
     assert result["restarted"][2] == leader or "transferring leadership" in back.stderr  # overload may move it
     assert back.stderr.index("only one rpc-node: its clients will reconnect") < back.stderr.index("restarting")

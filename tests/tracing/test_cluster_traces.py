@@ -22,6 +22,7 @@ from flashblocks.actors.component.chain_files import read_cluster_run_id
 from flashblocks.tracing import names
 from flashblocks.tracing.context import set_run_name, transaction_root
 from flashblocks.tracing.reader import Span, orphan_spans, outline, root_span
+from tests.promises.survey import missing_keys
 from tests.tracing import jaeger
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(400)]
@@ -263,6 +264,7 @@ def test_parents_follow_the_links_between_the_components(cluster: Cluster, recei
 def test_leader_kill_keeps_traces_complete_and_adds_failover_trace(cluster: Cluster, receiver: Receiver) -> None:
     result = json.loads(cluster.run("drill", "kill-leader", "--count", "1", "--tps", "10", "--json"))
     assert result["verdict"] == "pass", result
+    assert not missing_keys("drill kill-leader", result)
 
     def lost(traces: dict[str, list[Span]]) -> list[list[Span]]:
         failovers = roots_named(traces, names.FAILOVER)
