@@ -14,7 +14,7 @@ from flashblocks.chaos.drills.catalogue import DRILLS
 from flashblocks.chaos.drills.commands import OperationFault
 from flashblocks.chaos.expectation import StreamExpectation
 from flashblocks.chaos.history import DrillStarted, FailoverTraced
-from flashblocks.chaos.target import DrillTarget
+from flashblocks.chaos.target import DrillError, DrillTarget
 from tests.endpoints import write_endpoints
 
 BUILDER = ("unhealthy", "builder", "connection lost")
@@ -101,3 +101,14 @@ async def test_operation_kills_no_leader_that_is_still_taking_over(statuses, mon
     await fault.inject()
     await fault.lift()
     assert killed == [leaders[-1][0]]
+
+
+async def test_operation_fails_if_no_leader_takes_over(monkeypatch, tmp_path):
+    monkeypatch.setattr(commands, "LEADER_S_MAX", 0.0)
+    write_endpoints(tmp_path / "endpoints.json")
+    target = DrillTarget(tmp_path / "endpoints.json")
+    fault = OperationFault(target, ["backup"], "copying", program=("sh", "-c", "exec >&-; echo copying >&2"))
+    await fault.inject()
+    with pytest.raises(DrillError, match="no leader has taken over"):
+        await fault.lift()
+    await fault._process.wait()
