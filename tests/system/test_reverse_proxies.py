@@ -109,7 +109,7 @@ def check_cluster(directory: Path) -> None:
     options = ("--groups", "2", "--proxies", "1", "--rewindable", "--trusted-proxy-addresses", "127.0.0.1")
     try:
         up = flashblocks("up", *options, "--detach", "--json", root=root)
-        assert "development methods" in up.stderr
+        assert "the reverse proxy at 127.0.0.1 needs a JWT" in up.stderr
         endpoints = json.loads(up.stdout)
         secret = read_jwt_secret(endpoints["jwt_secret"])
         asyncio.run(check_internal_ports(endpoints))
