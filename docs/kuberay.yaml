@@ -49,7 +49,7 @@ spec:
         containers:
           - &container
             name: ray
-            image: registry.example/flashblocks:0.4.0
+            image: registry.example/flashblocks:0.5.0
             env:
               - {name: RAY_USAGE_STATS_ENABLED, value: "0"}
               - {name: RAY_enable_autoscaler_v2, value: "0"}
