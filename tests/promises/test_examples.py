@@ -21,6 +21,7 @@ PAGES = {
     "0.3.0+8f4c52ad": ["README.md", "docs/how-to/read-traces.md", "docs/tutorials/chaos-test.md"],
     "0.4.0": ["README.md"],
     "0.4.0+4249cf53": ["README.md"],
+    "0.5.0": [],
 }
 """The pages that are run. `tests/docs` runs the others, for as long as today's manual has the same examples."""
 

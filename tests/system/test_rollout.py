@@ -114,6 +114,7 @@ def test_upgrade_and_rollback_lose_nothing(chain: Chain, tmp_path: Path) -> None
         ("0.3.0+8f4c52ad", VersionRange(1, 2)),
         ("0.4.0", VersionRange(1, 3)),
         ("0.4.0+4249cf53", VersionRange(1, 3)),
+        ("0.5.0", VersionRange(1, 3)),
     ],
 )
 def test_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(release, protocol, tmp_path: Path) -> None:
