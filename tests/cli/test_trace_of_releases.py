@@ -15,7 +15,10 @@ from tests.promises.survey import missing_keys
 STORED = Path(__file__).parents[1] / "promises" / "stored"
 WITHOUT_TRACES = {"backup-77b6e22.tar.xz", "data-7b23bf9.tar.xz", "data-format4-200ms.tar.xz"}
 WITHOUT_TRANSACTIONS = {"data-ac7aa04.tar.xz"}
-LAST_FAILOVERS = {"data-a4c9666.tar.xz": "e8ed124b8510b6c83dae38b86ac502b6"}
+LAST_FAILOVERS = {
+    "data-a4c9666.tar.xz": "e8ed124b8510b6c83dae38b86ac502b6",
+    "data-2ffb8c7.tar.xz": "90bad755f0f3b0a136f962fc3f995681",
+}
 """The trace ids of the clusters whose leader was killed."""
 
 
@@ -55,7 +58,7 @@ def test_transactions_blocks_and_failovers_are_found(
 
 @pytest.mark.extended
 def test_released_json_keys_are_printed(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    unpack(STORED / "data-a4c9666.tar.xz", tmp_path)
+    unpack(STORED / "data-2ffb8c7.tar.xz", tmp_path)
     roots = {span.name: span for span in read_files(tmp_path) if not span.parent_id}
 
     def printed(subject):
@@ -65,3 +68,4 @@ def test_released_json_keys_are_printed(tmp_path: Path, capsys: pytest.CaptureFi
     transaction = roots[names.SEND].attributes[names.TX_HASH]
     block = roots[names.BLOCK].attributes[names.BLOCK_HASH]
     assert not missing_keys("trace", *map(printed, (transaction, block, "last-failover")))
+    assert not missing_keys("trace summary", printed("summary"))
