@@ -143,10 +143,10 @@ def test_released_json_keys_of_operations_are_printed(cluster: StoredCluster, tm
         "scale": ("--proxies", "2"),
         "rotate-secrets": (),
     }
-    found = {command: keys(cluster.printed(command, *words)[0]) for command, words in operations.items()}
+    for command, words in operations.items():
+        assert not missing_keys(command, cluster.printed(command, *words)[0])
     words = ("restore", str(tmp_path / "backup"), "--data-dir", str(tmp_path / "restored"), "--json")
-    found["restore"] = keys(json.loads(flashblocks(*words, root=cluster.root).stdout))
-    assert {name: gone for name, gone in missing("json", found).items() if name in found} == {}
+    assert not missing_keys("restore", json.loads(flashblocks(*words, root=cluster.root).stdout))
 
 
 @on_one_release
