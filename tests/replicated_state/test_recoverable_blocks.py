@@ -7,6 +7,7 @@ import sys
 
 import pytest
 from msgspec.structs import replace
+from packaging.version import Version
 
 from flashblocks.replicated_state.commands import Append, Claim, Rewind, Seal, encode_command
 from flashblocks.replicated_state.state import RECOVERABLE_BLOCKS, RECOVERABLE_BYTES_MAX, read_snapshot
@@ -80,6 +81,7 @@ def test_extra_blocks_survive_a_rewind_and_a_snapshot(rewind_target):
 @pytest.mark.parametrize("release", RELEASES)
 def test_earlier_release_has_the_same_results_and_exchanges_snapshots(release, tmp_path):
     source = check_out_release(release, tmp_path, "flashblocks", "pyproject.toml")
+    retains_extra_blocks = Version(release) >= Version("0.5.0")
     for commands in map(history, (10, 50)):
         machine = StateMachine(0, hash_of(0))
         results = [repr(machine.apply(each)[0]) for each in commands]
@@ -88,4 +90,5 @@ def test_earlier_release_has_the_same_results_and_exchanges_snapshots(release, t
         their_results, their_snapshot = pickle.loads(output)
         assert their_results == results
         common = replace(machine.state, sealed_blocks=machine.state.common_blocks, extra_count=0)
-        assert read_snapshot(their_snapshot) == common != machine.state
+        assert common != machine.state
+        assert read_snapshot(their_snapshot) == (machine.state if retains_extra_blocks else common)
