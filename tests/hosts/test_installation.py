@@ -37,6 +37,7 @@ pytestmark = [pytest.mark.hosts, pytest.mark.timeout(1800)]
 SEQUENCER = SEQUENCERS[0]
 SETTING = "builder.max_gas_per_txn=5000000"
 API_KEY = "key-of-the-collector"
+RAY_LOGS = "/tmp/ray/session_latest/logs"
 UP = ("up", "--address", "auto", "--detach", "--data-dir", DATA_DIRECTORY)
 FAILING_COMMANDS = [
     (HEAD, (*UP, "--name", NAME)),
@@ -107,14 +108,22 @@ def test_hosts_get_exactly_each_tree_with_the_released_file_and_then_with_ours(
 def test_failing_setup_command_shuts_down_no_worker(site: Deployment) -> None:
     config = site.machines[OPERATOR].file(f"{SOURCES}/cluster.yaml")
     text = config.read_text()
-    log = ("grep", "-c", "flashblocks keeps the worker", "/tmp/ray/session_latest/logs/monitor.log")
+    head = site.machines[HEAD]
+    offset = len(head.run("cat", f"{RAY_LOGS}/monitor.log").stdout)
+
+    def has_kept_every_worker() -> bool:
+        # The previous autoscaler has the same log, and attempts the update too until `ray up` restarts the head.
+        log = head.run("cat", f"{RAY_LOGS}/monitor.log").stdout[offset:].partition("Starting monitor")[2]
+        return all(f"flashblocks keeps the worker {site.machines.address(name)}," in log for name in site.workers)
+
     with steps.no_restarts(site):
         config.write_text(text.replace("worker_setup_commands: []", "worker_setup_commands: [exit 1]"))
         site.run_as_operator("ray", "up", "-y", "cluster.yaml")
         config.write_text(text)
-        wait_until(
-            lambda: site.machines[HEAD].run(*log, check=False).stdout.strip() == "2", wait_s_max=steps.INSTALL_S_MAX
-        )
+        try:
+            wait_until(has_kept_every_worker, "the new autoscaler keeps every worker", wait_s_max=steps.INSTALL_S_MAX)
+        finally:
+            print(head.run("sh", "-c", f"tail -n 40 {RAY_LOGS}/monitor*", check=False).stdout)
     steps.change_ssh_key(site)
 
 
