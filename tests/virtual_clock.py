@@ -120,3 +120,7 @@ def _await_chain(awaitable: Any) -> str:
         places.append(f"{frame.f_code.co_name}:{frame.f_lineno}")
         awaitable = awaitable.cr_await
     return " > ".join(places)
+
+
+def now() -> float:
+    return asyncio.get_running_loop().time()

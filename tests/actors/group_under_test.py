@@ -31,6 +31,7 @@ from flashblocks.wire.frames import FlashblockFrame, Frame, SealedFrame
 from tests.actors.rollup_boost.scripted_boost import ScriptedBoost
 from tests.ports import free_ports
 from tests.virtual_clock import LOCALHOST, World
+from tests.waiting import until
 
 GENESIS_HASH = bytes(31) + b"\x01"
 
@@ -333,3 +334,7 @@ class StreamObserver:
             blocks = [*view.sealed_blocks, *([view.open_block] if view.open_block is not None else [])]
             sealed |= {(block.number, entry.index): entry.digest for block in blocks for entry in block.entries}
         return [key for key, digest in self.seen.items() if sealed.get(key) != digest]
+
+
+async def wait_for_leader(deployment: Cluster) -> Group:
+    return await until(lambda: deployment.leader, "a leader")

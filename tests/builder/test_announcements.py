@@ -8,7 +8,7 @@ from flashblocks.builder.flashblock_builder import build_base_flashblock
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain.flashblock_executor import run_to_completion
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
-from tests.builder.test_flashblock_builder import NEVER, fill_and_seal, new_builder
+from tests.builder.builder_harness import NEVER, fill_and_seal, new_builder
 
 
 @pytest.fixture

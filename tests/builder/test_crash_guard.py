@@ -6,9 +6,9 @@ from flashblocks.builder.budget import BlockLimits, flashblock_budget
 from flashblocks.builder.bundles import BundlePool
 from flashblocks.builder.crash_guard import CrashGuard, CrashRecord
 from flashblocks.builder.flashblock_builder import FlashblockBuilder, build_base_flashblock
-from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import InvalidTransaction
+from tests.builder.execution_faults import fail_after
 
 NEVER = float("inf")
 
@@ -40,18 +40,6 @@ def build(open_block, block_payload_id, deposit, pool, guard):
         return list(builder.assemble().transactions)
 
     return build
-
-
-def fail_after(monkeypatch, method, transaction, error):
-    original = getattr(OpenBlock, method)
-
-    def failing(block, *arguments, **options):
-        result = original(block, *arguments, **options)
-        if transaction.raw in block.transactions:
-            raise error
-        return result
-
-    monkeypatch.setattr(OpenBlock, method, failing)
 
 
 @pytest.mark.parametrize("method", ["append", "assemble"])

@@ -1,11 +1,10 @@
 import weakref
 from collections.abc import Callable
-from itertools import count
 from types import SimpleNamespace
 
 import pytest
 
-from flashblocks.builder.budget import BlockLimits, FlashblockBudget, flashblock_budget
+from flashblocks.builder.budget import BlockLimits, flashblock_budget
 from flashblocks.builder.bundles import Bundle, BundlePool
 from flashblocks.builder.flashblock_builder import BuiltFlashblock, FlashblockBuilder, build_base_flashblock
 from flashblocks.execution.accounts import TEST_ACCOUNTS
@@ -17,23 +16,11 @@ from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.flashblock import encode_body
+from tests.builder.builder_harness import NEVER, fill_and_seal, new_builder
 
 Sign = Callable[..., Transaction]
 REVERTS = bytes.fromhex("aa").rjust(20, b"\0")
 SPINS = bytes.fromhex("bb").rjust(20, b"\0")
-FULL_BUDGET = flashblock_budget(BlockLimits(gas_limit=140_000_000), 1, 1)
-NEVER = float("inf")
-
-
-class SteppingClock:
-    """A fake clock that advances by `step_s` each time it is read."""
-
-    def __init__(self, step_s: float = 0.0) -> None:
-        self.ticks = count()
-        self.step_s = step_s
-
-    def __call__(self) -> float:
-        return next(self.ticks) * self.step_s
 
 
 @pytest.fixture
@@ -58,27 +45,6 @@ def create(genesis: SimpleNamespace) -> Sign:
 @pytest.fixture
 def base(open_block: OpenBlock, block_payload_id: bytes, deposit: bytes) -> BuiltFlashblock:
     return build_base_flashblock(open_block, block_payload_id, (deposit,))
-
-
-def new_builder(
-    after: BuiltFlashblock,
-    pool: TransactionPool,
-    index: int = 1,
-    bundles: BundlePool | None = None,
-    share: FlashblockBudget = FULL_BUDGET,
-    step_s: float = 0.0,
-) -> FlashblockBuilder:
-    assert after.working is not None
-    block = after.working.copy()
-    return FlashblockBuilder(
-        after.flashblock.payload_id, index, block, pool, bundles or BundlePool(), share, SteppingClock(step_s)
-    )
-
-
-def fill_and_seal(builder: FlashblockBuilder) -> BuiltFlashblock:
-    builder.refresh_transactions()
-    assert builder.run(NEVER, NEVER)
-    return builder.assemble()
 
 
 def test_base_flashblock_contains_forced_transactions_and_is_valid(

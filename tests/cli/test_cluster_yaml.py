@@ -4,23 +4,15 @@ import json
 import re
 import tomllib
 from importlib.metadata import version
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.actors.hosts.test_spec import cluster_spec
+from tests.actors.hosts.example_spec import cluster_spec
+from tests.cli.cluster_files import ROOT, load, yaml
 
-yaml = pytest.importorskip("yaml")
-
-ROOT = Path(__file__).parents[2]
 FILES = ("cluster.yaml", "docs/cluster-aws.yaml")
 NODES = 7
-
-
-def load(name: str) -> dict[str, Any]:
-    found: dict[str, Any] = next(yaml.safe_load_all((ROOT / name).read_text()))
-    return found
 
 
 @pytest.mark.cluster  # imports Ray's launcher; starts nothing

@@ -37,7 +37,7 @@ from flashblocks.cli.main import main
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.up import format_hosts
 from flashblocks.cli.view import StreamView
-from tests.actors.hosts.test_spec import cluster_spec
+from tests.actors.hosts.example_spec import cluster_spec
 from tests.endpoints import make_endpoints
 from tests.ports import CLOSED_ADDRESS
 

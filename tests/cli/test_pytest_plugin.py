@@ -9,17 +9,9 @@ from pathlib import Path
 import pytest
 
 from flashblocks.cli.pytest_plugin import up_arguments
+from tests.cli.example_projects import run_example
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
-
-
-def run_example(example: Path, directory: Path, **environment: str) -> str:
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-c", "/dev/null", str(example)]
-    done = subprocess.run(
-        command, cwd=directory, env=os.environ | environment, capture_output=True, text=True, timeout=380, check=False
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
 
 
 @pytest.mark.extended

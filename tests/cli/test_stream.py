@@ -14,24 +14,11 @@ from flashblocks.cli.stream import SeenFlashblock, SeenGap, follow_stream
 from flashblocks.cli.watch import format_event
 from flashblocks.wire.dialects import as_subblock
 from flashblocks.wire.flashblock import (
-    Flashblock,
-    FlashblockBase,
-    FlashblockDiff,
-    FlashblockMetadata,
     decode_body,
-    encode_body,
 )
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, build_frame
-
-HASH = b"\xaa" * 32
-
-
-def frame(number: int, index: int) -> FlashblockFrame:
-    base = FlashblockBase(HASH, HASH, b"\x01" * 20, HASH, number, 30_000_000, 1, b"", 7) if index == 0 else None
-    diff = FlashblockDiff(HASH, HASH, bytes(256), 42_000, b"\xbb" * 32, (b"\x02", b"\x02\x03"), HASH)
-    flashblock = Flashblock(b"\x04" * 8, index, base, diff, FlashblockMetadata(number))
-    return build_frame(flashblock, encode_body(flashblock), HASH, epoch=5)
+from flashblocks.wire.frames import AnnounceGapFrame
+from tests.cli.stream_frames import frame
 
 
 @pytest.fixture

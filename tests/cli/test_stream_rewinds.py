@@ -4,7 +4,7 @@ import pytest
 
 from flashblocks.cli import stream
 from flashblocks.wire.frames import Frame, RewindFrame
-from tests.cli.test_stream import frame
+from tests.cli.stream_frames import frame
 
 
 async def test_replayed_rewinds_are_not_reported_as_new(monkeypatch: pytest.MonkeyPatch) -> None:

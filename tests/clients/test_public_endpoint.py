@@ -10,7 +10,6 @@ import pytest
 from web3 import Web3
 
 from flashblocks.network_faults.rpc import EXTRA_GAS, RPC_FAULTS
-from tests.clients.test_node_clients import suite  # noqa: F401  a fixture
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "unreliable"
 RUN_S_MAX = 120

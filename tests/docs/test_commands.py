@@ -15,9 +15,9 @@ import pytest
 from packaging.version import Version
 
 from flashblocks.cli.main import COMMANDS, main
+from tests.docs.example_runner import PROGRAM_FILES
 from tests.docs.generate_reference import STANDALONE_PARSERS, generate, with_shared_table
 from tests.docs.pages import MANUAL, ROOT, code_blocks, prose
-from tests.docs.test_examples import PROGRAM_FILES
 
 PAGES = [*MANUAL, ROOT / "CONTRIBUTING.md", ROOT / "SECURITY.md", ROOT / "CHANGELOG.md"]
 

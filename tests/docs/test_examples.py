@@ -1,130 +1,34 @@
-"""Runs the commands and Python programs of the README and docs/, as printed and in the order of each page.
-
-An example must exit with 0, unless a table below says otherwise. The tables name examples by `Example.key`.
-"""
+"""Runs the commands and Python programs of the README and docs/, as printed and in the order of each page."""
 
 import re
-import time
 from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import CODE_BLOCK, MANUAL, ROOT, SHELL_LANGUAGES, Example, examples
-from tests.docs.terminal import Terminal, open_terminal
+from tests.docs.example_runner import (
+    EXEMPT,
+    EXIT_STATUSES,
+    EXPECTED_OUTPUT,
+    PAGE_S_MAX,
+    PROGRAM_FILES,
+    UNTIL_INTERRUPTED,
+    is_exempt,
+    run_examples,
+)
+from tests.docs.pages import CODE_BLOCK, MANUAL, ROOT, SHELL_LANGUAGES, examples
 from tests.promises.preparations import RELEASED_PREPARATIONS, Preparations
 
-PAGE_S_MAX = 1800
 README = ROOT / "README.md"
-STARTS_CLUSTER = re.compile(r"(flashblocks|make) up\b")
-
-OTHER_PROGRAMS = {
-    "docker": "needs Docker",
-    "cast": "needs Foundry",
-    "forge": "needs Foundry",
-}
-NEEDS_HOSTS = "needs OpenSSH and seven hosts; tests/hosts runs its equivalent on emulated ones"
-NEEDS_OP_NODE = "needs upstream's op-node; see tests/system/test_external_binaries.py"
-NEEDS_ROLLUP_BOOST = "needs upstream's rollup-boost; see tests/system/test_external_binaries.py"
-NEEDS_INDEX = "installs a release, which needs a package index"
-EXEMPT = {
-    "make test": "runs the test suite itself, as CI does",
-    "make trace": "needs conda-forge; .ci/first_use.py runs it",
-    "flashblocks up --detach --op-node ./op-node": NEEDS_OP_NODE,
-    "flashblocks up --op-node '0=./op-node --l1={l1_url} --l2={engine_url} --l2.jwt-secret={jwt_secret_path} "
-    "--rollup.config={rollup_config} …'": NEEDS_OP_NODE,
-    "flashblocks up --groups 3 --rollup-boost ./rollup-boost --detach": NEEDS_ROLLUP_BOOST,
-    "flashblocks run conductor --raft-peers $RAFT_PEERS --raft-password-path raft-password "
-    "--start-block $NUMBER:$HASH --jwt-secret-path jwt.hex --host $ADDRESS --peer-urls $PEER_URLS "
-    "--peer-execution-urls $CLIENT_URLS --rollup-boost-debug-url http://127.0.0.1:5555 "
-    "--builder-url $BUILDER_URL --operator-addresses $BATCHER_ADDRESS": NEEDS_ROLLUP_BOOST,
-    'flashblocks audit --stream "$STREAM_URL" --rpc "$RPC_URL" --key-file KEY --tps 10 '
-    '--fault "docker kill sequencer-0" --recover "docker start sequencer-0" --count 10 --report out.html': (
-        "needs Docker; see tests/cli/test_audit_drill.py"
-    ),
-    "python3 -m venv ~/new-venv": NEEDS_INDEX,
-    "~/new-venv/bin/pip install --require-hashes -r requirements.lock": NEEDS_INDEX,
-    "~/new-venv/bin/pip install --no-deps --no-build-isolation .": NEEDS_INDEX,
-    "ray up -y cluster.yaml": NEEDS_HOSTS,
-    "ray exec cluster.yaml 'flashblocks up --address auto --wait 300 --detach --data-dir /var/lib/flashblocks'": (
-        NEEDS_HOSTS
-    ),
-    "ray exec cluster.yaml 'flashblocks status'": NEEDS_HOSTS,
-    "ray exec cluster.yaml 'flashblocks replace-host --address auto 192.0.2.13 192.0.2.16'": NEEDS_HOSTS,
-    "flashblocks down --address auto": NEEDS_HOSTS,
-    "flashblocks ray restart": NEEDS_HOSTS,
-    "flashblocks ray stop": NEEDS_HOSTS,
-    "flashblocks up --address auto --wait 300 --detach --data-dir /var/lib/flashblocks": NEEDS_HOSTS,
-}
-"""The examples that are not run, with the reason."""
-
-UNTIL_INTERRUPTED = {
-    "flashblocks watch --name rehearsal": r"\d+",
-    "flashblocks metrics --serve 127.0.0.1:9464": r"127\.0\.0\.1:9464",
-    "async def listen():": r"(?m)^\d+ \d+ \d+$",
-}
-"""The examples that run until Ctrl-C, with the output after which it is pressed."""
-
-EXIT_STATUSES = {"flashblocks drill simulate --seeds 5 --mutant no-fence": 1}
-
-EXPECTED_OUTPUT = {
-    'w3 = Web3(Web3.HTTPProvider("http://127.0.0.1:8545/public"))': "preconfirmed in block",
-    'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))': "'result'",
-    "flashblocks drill simulate --seeds 5 --mutant no-fence": "stale epoch",
-    "ray list actors": "sequencer-0/conductor",
-}
-"""Text that an example must print, where its exit status says too little."""
 
 
 PREPARATIONS: Preparations = {}
 """What a page's text tells or assumes the reader to have done before an example that no release has printed yet."""
-
-PROGRAM_FILES = {
-    '@drill(expect="unnoticed")': "my_drills.py",
-    "def test_a_preconfirmation_survives_the_leader(flashblocks):": "test_failover.py",
-    "def test_my_app_reports_a_rate_limit(flashblocks):": "test_rate_limit.py",
-}
-
-
-def is_exempt(example: Example) -> bool:
-    return example.key in EXEMPT or example.key.split()[0] in OTHER_PROGRAMS
-
-
-def save_program(terminal: Terminal, example: Example) -> str:
-    """Write a Python example to a file, and return the command that runs it."""
-    name = PROGRAM_FILES.get(example.key, "test_example.py" if example.key.startswith("def test_") else "example.py")
-    is_test = name.startswith("test_")
-    (terminal.home / name).write_text(example.text)
-    return f"{'pytest' if is_test else 'python'} {name}"
-
-
-def run_example(terminal: Terminal, example: Example) -> str:
-    command = save_program(terminal, example) if example.is_python else example.text
-    if STARTS_CLUSTER.match(command):
-        return terminal.up(command)
-    if example.key in UNTIL_INTERRUPTED:
-        job = terminal.start(command)
-        job.wait_until(lambda: re.search(UNTIL_INTERRUPTED[example.key], job.output))
-        return job.interrupt()
-    return terminal.run(command, EXIT_STATUSES.get(example.key, 0))
 
 
 def run_page(page: Path, home: Path) -> dict[str, str]:
     """Run a page's examples, and return the output of each."""
     printed = [each for each in examples(page) if not is_exempt(each)]
     return run_examples(page.name, printed, home, PREPARATIONS | RELEASED_PREPARATIONS)
-
-
-def run_examples(page_name: str, printed: list[Example], home: Path, preparations: Preparations) -> dict[str, str]:
-    outputs: dict[str, str] = {}
-    with open_terminal(home) as terminal:
-        for example in printed:
-            if (page_name, example.key) in preparations and example.key not in outputs:
-                preparations[page_name, example.key](terminal)
-            started = time.monotonic()
-            output = outputs[example.key] = run_example(terminal, example)
-            print(f"$ {example.key}  ({time.monotonic() - started:.0f} s)\n{output}")
-            assert EXPECTED_OUTPUT.get(example.key, "") in output, example.key
-    return outputs
 
 
 @pytest.mark.extended

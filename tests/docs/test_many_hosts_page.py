@@ -8,7 +8,7 @@ import pytest
 from flashblocks.actors.hosts.endpoints import exposed_listeners
 from flashblocks.actors.hosts.ray_options import ray_ports
 from flashblocks.cli.host_ray import build_parser
-from tests.actors.hosts.test_spec import cluster_spec
+from tests.actors.hosts.example_spec import cluster_spec
 
 DOCS = Path(__file__).parents[2] / "docs"
 PAGE = (DOCS / "reference/security.md").read_text() + (DOCS / "how-to/deploy.md").read_text()

@@ -23,7 +23,7 @@ from flashblocks.execution.primitives.transaction import Transaction, decode_tra
 from flashblocks.execution.state.block_state import HISTORY_ADDRESS
 from flashblocks.op_node.deposits import ISTHMUS_SELECTOR, JOVIAN_SELECTOR
 from tests.execution.stock_py_evm import StockBlock
-from tests.execution.test_stock_py_evm import trie_nodes
+from tests.execution.trie_database import trie_nodes
 
 RECIPIENT = b"\x77" * 20
 BLOCK_S = 2

@@ -20,8 +20,10 @@ from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.trie import update
 from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.wire.engine import PayloadAttributes
+from tests.execution.bytecode import STORE_CODE
+from tests.execution.fork_rules import FORKS, switch_to_fork
 from tests.execution.stock_py_evm import build_stock
-from tests.execution.test_stock_py_evm import FORKS, switch_to_fork, trie_nodes
+from tests.execution.trie_database import trie_nodes
 
 RECIPIENT = b"\x77" * 20
 PROBER, CALLER, DESTROYER, BLOBS, STORE = (bytes([0x79 + n]) * 20 for n in range(5))
@@ -52,8 +54,6 @@ DESTROYER_CODE = assemble(
 BLOBS_CODE = assemble(
     "blobbasefee push0 mstore push0 blobhash 32 mstore number 1 swap1 sub blockhash 64 mstore 96 push0 log0"
 )
-# Toggles the slot named in the calldata between 0 and 1.
-STORE_CODE = assemble("push0 calldataload dup1 sload iszero swap1 sstore stop")
 LARGE_RUNTIME = b"\x5b" * 24_576
 LARGE_INITCODE = assemble("24576 @end push0 codecopy 24576 push0 return end:")[:-1].ljust(24_576, b"\0") + LARGE_RUNTIME
 

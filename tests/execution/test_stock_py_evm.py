@@ -4,50 +4,23 @@ import random
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 from eth_utils import ValidationError
-from trie import HexaryTrie
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.open_block import OpenBlock
-from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.evm.assembler import assemble
-from flashblocks.execution.primitives.rlp import encode_uint
 from flashblocks.execution.primitives.signing import sign_authorization
 from flashblocks.execution.replay import replay_file
-from flashblocks.execution.state import trie
 from flashblocks.execution.state.code import Code
-from flashblocks.execution.state.world import Account, WorldState
+from flashblocks.execution.state.world import Account
+from tests.execution.fork_rules import FORKS, switch_to_fork
 from tests.execution.stock_py_evm import StockBlock, build_stock
+from tests.execution.trie_database import trie_nodes
 
 RECIPIENT = b"\x77" * 20
 COUNTER = b"\x78" * 20
-NO_HOLOCENE = {"holocene_time": None, "isthmus_time": None}
-FORKS: dict[str, dict[str, Any]] = {
-    "ecotone": {"fjord_time": None, "granite_time": None, **NO_HOLOCENE},
-    "fjord": {"granite_time": None, **NO_HOLOCENE},
-    "granite": NO_HOLOCENE,
-    "holocene": {"isthmus_time": None},
-    "isthmus": {"isthmus_time": 0},
-    "jovian": {"isthmus_time": 0, "jovian_time": 0},
-}
-
-
-def trie_nodes(state: WorldState) -> dict[bytes, bytes]:
-    """Return the state as a database of trie nodes and contract code, built with py-trie."""
-    nodes: dict[bytes, bytes] = {}
-    accounts = HexaryTrie(nodes)
-    for key, account in trie.items(state.node):
-        assert isinstance(account, Account)
-        storage = HexaryTrie(nodes)
-        for slot, value in trie.items(account.storage):
-            storage[bytes.fromhex(slot)] = encode_uint(value)  # type: ignore[arg-type]
-        accounts[bytes.fromhex(key)] = account.rlp()
-        nodes[account.code.hash] = account.code.raw
-    assert accounts.root_hash == state.root
-    return nodes
 
 
 def random_transaction(chain: Any, rng: random.Random, index: int, set_code: bool) -> bytes:
@@ -86,15 +59,6 @@ def random_transaction(chain: Any, rng: random.Random, index: int, set_code: boo
         return chain.send(sender, RECIPIENT, nonce=max(nonce, 0), **fields)  # type: ignore[no-any-return]
     to = rng.choice([wallet.address, COUNTER, rng.randbytes(20), bytes(19) + bytes([rng.randrange(1, 11)])])
     return chain.send(sender, to, kind=rng.choice([0, 1, 2]), **fields)  # type: ignore[no-any-return]
-
-
-def switch_to_fork(chain: Any, fork: str) -> None:
-    """Make the next block of `chain` follow the rules of `fork`."""
-    extra = {"jovian": b"\1" + chain.head.extra_data[1:] + bytes(8)}.get(fork, chain.head.extra_data)
-    if "holocene_time" in FORKS[fork]:
-        extra = b""
-    chain.head = msgspec.structs.replace(chain.head, extra_data=extra)
-    chain.spec = ChainSpec(chain_id=901, **FORKS[fork])
 
 
 def compare(new_chain: Any, fork: str, seed: int, count: int) -> None:

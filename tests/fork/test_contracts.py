@@ -15,10 +15,10 @@ from flashblocks.execution.state.trie import update
 from flashblocks.execution.state.world import Account
 from flashblocks.op_node.deposits import decode_l1_info
 from flashblocks.wire.hexadecimal import data
+from tests.execution.bytecode import STORE_CODE
 from tests.execution.conftest import Chain
-from tests.execution.test_forks import STORE_CODE
 from tests.fork.fake_endpoint import FakeEndpoint
-from tests.fork.test_system import forked_cluster
+from tests.fork.forked_chain import forked_cluster
 
 pytestmark = [pytest.mark.extended, pytest.mark.cluster]
 

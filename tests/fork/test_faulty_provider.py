@@ -19,10 +19,19 @@ from flashblocks.fork.requests import ACCOUNT_METHODS, SLOT_METHOD, StateKey
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import RpcError
 from tests.actors.fork import mock_provider as mock
+from tests.fork.forked_chain import Endpoint, User, forked_cluster
 from tests.fork.in_process_cluster import eventually, in_process_cluster
-from tests.fork.test_history import LOGGER_INITCODE, REVERTING_CALL, outcome, requests_naming, send_sealed
-from tests.fork.test_system import Endpoint, User, forked_cluster
-from tests.fork.test_transactions import COUNT_LIST, IMPERSONATED, SIGNER, send
+from tests.fork.rpc_requests import (
+    COUNT_LIST,
+    IMPERSONATED,
+    LOGGER_INITCODE,
+    REVERTING_CALL,
+    SIGNER,
+    outcome,
+    requests_naming,
+    send,
+    send_sealed,
+)
 from tests.virtual_clock import on_virtual_clock
 
 ERROR_SHARE = 0.03

@@ -1,63 +1,17 @@
 """A fork of a running chain serves that chain's past by every name, and nothing of its future."""
 
 import time
-from typing import Any
 
 import aiohttp
 import pytest
 
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
-from flashblocks.actors.execution.rpc.pre_fork_proxy import ROUTES, ByBlock, ByTransaction
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
-from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.wire.hexadecimal import data
+from tests.fork.forked_chain import Endpoint, User, forked_cluster
 from tests.fork.in_process_cluster import eventually, in_process_cluster
-from tests.fork.test_system import Endpoint, User, forked_cluster
+from tests.fork.rpc_requests import LOGGER_INITCODE, REVERTING_CALL, outcome, requests_naming, send_sealed
 
-SENDER = data(TEST_ACCOUNTS[0].address)
-LOGGER_INITCODE = "0x635f5fa0005f526004601cf3"  # deploys PUSH0 PUSH0 LOG0 STOP
-REVERTING_CALL = {"data": "0x63123456785f526004601cfd"}
 UNKNOWN_HASH = "0x" + "ab" * 32
-CALL_TRACER = {"tracer": "callTracer"}
-
-
-async def outcome(user: User, method: str, *params: Any) -> Any:
-    """Return the result, or the error's code, message and data."""
-    try:
-        return await user.call(method, *params)
-    except RpcRejected as error:
-        return error.code, error.message, error.data
-
-
-async def send_sealed(user: User, **fields: str) -> dict[str, Any]:
-    tx_hash = await user.call("eth_sendTransaction", {"from": SENDER, **fields})
-    number = (await user.receipt(tx_hash))["blockNumber"]
-    await eventually(lambda: user.call("eth_getBlockByNumber", hex(int(number, 16) + 2), False))
-    return await user.receipt(tx_hash)
-
-
-def requests_naming(contract: str, receipt: dict[str, Any], *, with_numbers: bool) -> list[tuple[Any, ...]]:
-    """Return a request for every routed method and every way to name the receipt's block or transaction."""
-    number, block_hash = receipt["blockNumber"], receipt["blockHash"]
-    call = {"from": SENDER, "to": contract}
-    before = {
-        "eth_getStorageAt": [contract, "0x0"],
-        "eth_getProof": [contract, ["0x0"]],
-        "eth_getStorageValues": [{contract: ["0x0"]}],
-        "eth_simulateV1": [{"blockStateCalls": [{"calls": [call]}]}],
-        **{name: [call] for name in ("eth_call", "eth_estimateGas", "eth_createAccessList", "debug_traceCall")},
-    }
-    numbers = [number, {"blockNumber": number}, "earliest"] if with_numbers else []
-    requests: list[tuple[Any, ...]] = [("eth_getLogs", {"blockHash": block_hash})]
-    for method, route in ROUTES.items():
-        after = ["0x0"] if "Index" in method else [CALL_TRACER] if "debug_trace" in method else []
-        if isinstance(route, ByTransaction):
-            requests.append((method, receipt["transactionHash"], *after))
-        elif isinstance(route, ByBlock):
-            names = [block_hash] if "Hash" in method else [*numbers, block_hash, {"blockHash": block_hash}]
-            leading = before.get(method, [SENDER] * route.position)
-            requests += [(method, *leading, name, *after) for name in (numbers if "Number" in method else names)]
-    return requests
 
 
 @pytest.mark.long

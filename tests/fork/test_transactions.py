@@ -23,14 +23,12 @@ from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY
 from flashblocks.wire.hexadecimal import data
 from tests.fork.exchange import BOB, address_of, live_exchange
 from tests.fork.fake_endpoint import FakeEndpoint
-from tests.fork.test_system import User, forked_cluster
+from tests.fork.forked_chain import forked_cluster
+from tests.fork.rpc_requests import COUNT_LIST, IMPERSONATED, SIGNER, send
 
 pytestmark = pytest.mark.long
 
-SIGNER = data(TEST_ACCOUNTS[0].address)
-IMPERSONATED = data(b"\x66" * 20)
 LIST_ENTRIES = 1_000
-COUNT_LIST = "5f5f5b54801560115790600101906002565b505f5260205fa060205ff3"  # logs and returns the length
 READ_TIME_MS = f"63{keccak256(b'timestampMs()')[:4].hex()}5f5260205f6004601c73{BASE_TIME_PREDEPLOY.hex()}5afa505f51"
 SLOTS = {
     "milliseconds": READ_TIME_MS,
@@ -59,12 +57,6 @@ def deploy_list(live: FakeEndpoint) -> str:
 
 def deploy_writer(live: FakeEndpoint, slot: str, storage: dict[int, int] | None = None) -> str:
     return deploy(live, SLOTS[slot] + "80545f5260205fa060019055", storage or {})
-
-
-async def send(user: User, sender: str, to: str, gas: int = 200_000) -> dict[str, Any]:
-    """Send a transaction, signed if the node has the sender's key, and return its receipt."""
-    await user.call("anvil_impersonateAccount", sender)
-    return await user.receipt(await user.call("eth_sendTransaction", {"from": sender, "to": to, "gas": hex(gas)}))
 
 
 def logged(receipt: dict[str, Any]) -> int:

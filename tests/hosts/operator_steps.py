@@ -1,5 +1,6 @@
 """What an operator does to a running cluster on its second day. Each step checks its own result."""
 
+import asyncio
 import json
 import os
 import re
@@ -11,6 +12,7 @@ from contextlib import contextmanager
 from functools import partial
 
 from flashblocks.actors.component.version import VERSION
+from flashblocks.actors.hosts.ray_watchdog import RUNNING
 from tests.hosts.deployment import DATA_DIRECTORY, HEAD, INSTALL_S_MAX, NAME, OPERATOR, SOURCES, UP_S_MAX, Deployment
 from tests.hosts.machine import HOME, VENV, Machine, generate_key
 from tests.installations import create_installation
@@ -22,6 +24,8 @@ DAY_S = 24 * 3600
 TOKEN = f"{HOME}/.ray/auth_token"
 KEY = f"{HOME}/.ssh/id_ed25519"
 NEXT_INSTALLATION = f"{HOME}/next"
+
+SYNC_S_MAX = 240.0
 
 
 def read_status(machine: Machine) -> tuple[int, dict]:
@@ -171,3 +175,12 @@ def roll_out_and_back(deployment: Deployment) -> None:
         done = deployment.machines[HEAD].run(*words, timeout_s=ROLLOUT_S_MAX)
         assert json.loads(done.stdout)["version"]["release"] == release
         wait_until_whole(deployment)
+
+
+async def wait_for_ray(machine: Machine) -> None:
+    """Wait until the host's watchdog reports that Ray is running."""
+    lock = machine.file(f"{HOME}/.flashblocks/ray-{machine.address}.lock")
+    deadline = time.monotonic() + SYNC_S_MAX
+    while not (lock.exists() and RUNNING in lock.read_text()):
+        assert time.monotonic() < deadline, f"Ray does not run on {machine.name}"
+        await asyncio.sleep(1.0)

@@ -9,9 +9,8 @@ from tests.clients.first_transaction import first_transactions
 from tests.docs.pages import ROOT, examples
 from tests.hosts.deployment import EDGE, HEAD, HOSTS, OPERATOR, SEQUENCERS, SOURCES, SPARE, Deployment, ray_processes
 from tests.hosts.machines import Machines
-from tests.hosts.operator_steps import read_status, wait_until_whole
-from tests.hosts.test_with_a_spare_host import wait_for_ray
-from tests.system.test_data_directory import call
+from tests.hosts.operator_steps import read_status, wait_for_ray, wait_until_whole
+from tests.system.private_cluster import call
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.timeout(3600)]

@@ -1,23 +1,20 @@
 """The documented procedure for replacing a lost host. This file must run last, because it changes the placement."""
 
-import asyncio
 import json
 import shutil
-import time
 from subprocess import CompletedProcess
 
 import pytest
 
-from flashblocks.actors.hosts.ray_watchdog import RUNNING
 from flashblocks.actors.operations.health import group_problem
 from tests.clients.first_transaction import first_transactions
 from tests.hosts.deployment import EDGE, HEAD, NAME, SEQUENCERS, SPARE, Deployment
 from tests.hosts.machine import HOME, SSH_PORT, Machine
+from tests.hosts.operator_steps import SYNC_S_MAX, wait_for_ray
 from tests.hosts.sockets import exposed_sockets
 
 pytestmark = [pytest.mark.hosts, pytest.mark.slow, pytest.mark.timeout(900)]
 
-SYNC_S_MAX = 240.0
 REPLACED_S_MAX = 500.0
 
 
@@ -27,15 +24,6 @@ async def restart_head(deployment: Deployment) -> None:
     # Ray may time out on a busy machine, but its watchdog retries
     head.run("flashblocks", "ray", "restart", check=False)
     await wait_for_ray(head)
-
-
-async def wait_for_ray(machine: Machine) -> None:
-    """Wait until the host's watchdog reports that Ray is running."""
-    lock = machine.file(f"{HOME}/.flashblocks/ray-{machine.address}.lock")
-    deadline = time.monotonic() + SYNC_S_MAX
-    while not (lock.exists() and RUNNING in lock.read_text()):
-        assert time.monotonic() < deadline, f"Ray does not run on {machine.name}"
-        await asyncio.sleep(1.0)
 
 
 def group_pids(deployment: Deployment, without: str = "") -> dict[str, list[int]]:

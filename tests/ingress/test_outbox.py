@@ -1,9 +1,6 @@
 """Tests of the outbox: an accepted transaction is forwarded until a block includes it, despite any failures."""
 
-from functools import cache
-
 import pytest
-from eth_account import Account
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -15,29 +12,9 @@ from flashblocks.ingress.outbox import DROPPED_REMEMBERED_MAX, PRUNE_AFTER_BLOCK
 from flashblocks.ingress.rejections import DROPPED_BY_OPERATOR, Rejection
 from flashblocks.ingress.target_queues import BATCH_BYTES_MAX, BATCH_TRANSACTIONS_MAX
 from flashblocks.ingress.transaction_table import OutboxLimits
-from flashblocks.ingress.validation import decode_with_sender
+from tests.ingress.transactions import transaction
 
 TARGETS = ("builder-0", "el-0", "el-1")
-KEYS = [bytes([index + 1]) * 32 for index in range(3)]
-
-
-@cache
-def transaction(key: int, nonce: int, tip: int = 1, size_bytes: int = 0) -> Transaction:
-    signed = Account.sign_transaction(
-        {
-            "chainId": 901,
-            "nonce": nonce,
-            "gas": 21_000,
-            "maxFeePerGas": 10**9 + tip,
-            "maxPriorityFeePerGas": tip,
-            "to": "0x" + "22" * 20,
-            "value": 5,
-            "type": 2,
-            "data": bytes(size_bytes),
-        },
-        KEYS[key],
-    )
-    return decode_with_sender(bytes(signed.raw_transaction))
 
 
 def enqueue_and_flush(outbox: Outbox, now: float, tx: Transaction) -> list[Action]:

@@ -4,7 +4,7 @@ import pytest
 
 from flashblocks.ingress import recently_sealed
 from flashblocks.ingress.recently_sealed import RecentlySealed
-from tests.ingress.test_outbox import transaction
+from tests.ingress.transactions import transaction
 
 
 @pytest.mark.parametrize(("limit", "value"), [("SEALED_TRANSACTIONS_MAX", 3), ("SEALED_BYTES_MAX", 3_600)])

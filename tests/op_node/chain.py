@@ -1,5 +1,6 @@
 """A small test chain for the op-node tests, with consistent configuration, heads and payloads."""
 
+from flashblocks.op_node.deposits import UserDeposit, encode_deposit
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.references import L2BlockRef
 from flashblocks.op_node.rollup import RollupConfig, SystemConfig
@@ -38,3 +39,7 @@ def envelope(head: L2BlockRef, attributes: PayloadAttributes, extra: bytes = b""
         withdrawals_root=b"\0" * 32,
     )
     return Envelope(attributes.parent_beacon_block_root, payload)
+
+
+def deposit(name: int, gas: int = 21_000) -> bytes:
+    return encode_deposit(name.to_bytes(32, "big"), UserDeposit(sender=b"\x01" * 20, to=b"\x02" * 20, gas=gas))

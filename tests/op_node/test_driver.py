@@ -25,6 +25,7 @@ from flashblocks.op_node.origin import select_origin
 from flashblocks.op_node.references import block_ref_from_payload
 from flashblocks.wire.payload_id import payload_id
 from tests.op_node.chain import CONFIG, GENESIS, GENESIS_TIME, L1, envelope
+from tests.op_node.driver_steps import advance_to_build, expect
 
 NOW = float(GENESIS_TIME)
 
@@ -34,19 +35,6 @@ def started_driver(now: float = NOW) -> SequencerDriver:
     driver.on_head(now, GENESIS)
     driver.start(now, GENESIS.hash)
     return driver
-
-
-def expect(driver: SequencerDriver, now: float, kind: type):
-    step = driver.next_step(now)
-    assert isinstance(step, kind), step
-    driver.check()
-    return step
-
-
-def advance_to_build(driver: SequencerDriver, now: float, open_block: ResumePoint | None = None) -> StartBuildAction:
-    query = expect(driver, now, QueryOpenBlockAction)
-    driver.on_open_block(now, query.job, open_block)
-    return expect(driver, now, StartBuildAction)
 
 
 def advance_to_commit(driver: SequencerDriver, now: float = NOW) -> CommitPayloadAction:

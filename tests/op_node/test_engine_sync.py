@@ -16,9 +16,8 @@ from flashblocks.op_node.events import (
 from flashblocks.op_node.payload_queue import PayloadDisposition
 from flashblocks.op_node.references import block_ref_from_payload
 from flashblocks.wire.engine import ENGINE_SYNC_GAP_BLOCKS
-from tests.op_node.chain import GENESIS
-from tests.op_node.test_core import NOW, blocks, following_harness
-from tests.op_node.test_forced_deposits import deposit
+from tests.op_node.chain import GENESIS, deposit
+from tests.op_node.core_harness import NOW, blocks, following_harness
 
 CHAIN = blocks(ENGINE_SYNC_GAP_BLOCKS + 8)
 REFS = [block_ref_from_payload(each.payload) for each in CHAIN]

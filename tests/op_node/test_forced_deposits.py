@@ -11,10 +11,7 @@ from flashblocks.op_node.deposits import (
     encode_deposit,
 )
 from flashblocks.op_node.forced_deposits import ForcedDeposits
-
-
-def deposit(name: int, gas: int = 21_000) -> bytes:
-    return encode_deposit(name.to_bytes(32, "big"), UserDeposit(sender=b"\x01" * 20, to=b"\x02" * 20, gas=gas))
+from tests.op_node.chain import deposit
 
 
 def test_repeated_deposit_is_included_once() -> None:

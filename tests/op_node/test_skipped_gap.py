@@ -9,7 +9,7 @@ from flashblocks.op_node.driver import SequencerDriver
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.references import block_ref_from_payload
 from tests.op_node.chain import CONFIG, GENESIS, GENESIS_TIME, envelope
-from tests.op_node.test_driver import advance_to_build
+from tests.op_node.driver_steps import advance_to_build
 
 GAP_S = 7 * 3600  # beyond the sequencer drift at both block times
 RESUMED_AT = GENESIS_TIME + GAP_S

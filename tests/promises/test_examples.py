@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.test_pytest_plugin import run_example
-from tests.docs import test_examples as today
+from tests.cli.example_projects import run_example
+from tests.docs.example_runner import PAGE_S_MAX, is_exempt, run_examples
 from tests.docs.pages import MANUAL, Example, examples
 from tests.installations import RELEASES, check_out_release
 from tests.promises import preparations
@@ -52,7 +52,7 @@ NOT_RUN = (
 
 
 def runnable(page: Path) -> list[Example]:
-    return [each for each in examples(page) if not today.is_exempt(each) and not each.key.startswith(NOT_RUN)]
+    return [each for each in examples(page) if not is_exempt(each) and not each.key.startswith(NOT_RUN)]
 
 
 def fill_in(example: Example) -> Example:
@@ -88,13 +88,13 @@ def test_every_page_of_a_release_is_run_here_or_unchanged(release: str, tmp_path
 
 @pytest.mark.long
 @pytest.mark.cluster
-@pytest.mark.timeout(today.PAGE_S_MAX)
+@pytest.mark.timeout(PAGE_S_MAX)
 @pytest.mark.parametrize(("release", "page"), [(release, page) for release in PAGES for page in PAGES[release]])
 def test_released_page_runs(release: str, page: str, tmp_path: Path) -> None:
     path = check_out_release(release, tmp_path / "source", page) / page
     (home := tmp_path / "home").mkdir()
     printed = [fill_in(each) if release == "0.2.0" else each for each in runnable(path)]
-    assert today.run_examples(path.name, printed, home, preparations.RELEASED_PREPARATIONS)
+    assert run_examples(path.name, printed, home, preparations.RELEASED_PREPARATIONS)
 
 
 @pytest.mark.long

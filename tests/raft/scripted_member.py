@@ -6,6 +6,8 @@ import random
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from flashblocks.raft import elections, rejoin, syncobj
 from flashblocks.raft.consensus import COMMAND_ENTRY_PREFIX, Consensus
 from flashblocks.raft.journal import Journal
@@ -18,6 +20,9 @@ from tests.raft.simulated_disk import SimulatedDisk
 
 STEP_S = 1 / 128  # exact in binary, so that a test can reach a deadline exactly
 FIRST_ENTRY = (b"\x01", 1, 0)
+
+RETRY_S = 0.08
+GRANTED = [{"type": "pre_vote_granted", "round": 7}]
 
 
 def address_of(name: str) -> str:
@@ -272,3 +277,17 @@ def scripted_member(directory: Path, monkeypatch, members: str = "abc", **settin
     finally:
         member.stop()
         member.disk.close()
+
+
+def soon_after(seconds):
+    return pytest.approx(seconds + STEP_S / 2, abs=STEP_S / 2 + 1e-9)
+
+
+def ask_pre_vote(member, name="c", term=2, last=(4, 2)):
+    return member.receive(name, "pre_vote", term=term, last_log_index=last[0], last_log_term=last[1], round=7)
+
+
+def grant(member, names, round_number=1):
+    for name in names:
+        member.receive(name, "pre_vote_granted", round=round_number)
+    member.tick()

@@ -3,7 +3,6 @@
 import contextlib
 import os
 import ssl
-from functools import cache
 
 import pytest
 from cryptography import x509
@@ -22,23 +21,7 @@ from flashblocks.raft.channel import (
     check_tls_policy,
 )
 from flashblocks.wire.keys import keys_of
-
-
-@cache
-def credentials(member: str, password: bytes = b"s" * 32, context: bytes = b"c") -> Credentials:
-    return Credentials(member, keys_of(password), context)
-
-
-def channel_pair(dialling: Credentials | None = None) -> tuple[Channel, Channel]:
-    dialler = Channel(dialling or credentials("dialler"), initiator=True)
-    listener = Channel(credentials("listener"), initiator=False)
-    for sender, receiver in ((dialler, listener), (listener, dialler), (dialler, listener)):
-        assert receiver.feed(sender.take_output()) == []
-    return dialler, listener
-
-
-def encrypted(channel: Channel, message: bytes) -> bytes:
-    return b"".join(channel.encrypt(message))
+from tests.raft.channels import channel_pair, credentials, encrypted
 
 
 def test_both_ends_learn_the_peers_name_and_exchange_messages_over_tls_1_3():

@@ -8,8 +8,7 @@ import pytest
 from flashblocks.raft import delays
 from flashblocks.raft.delays import ROUND_TRIP_SAMPLES, STALL_S_MAX, STALL_WINDOW_S, STARVED_FOR_S, StallMeter
 from flashblocks.raft.syncobj import CANDIDATE
-from tests.raft.scripted_member import STEP_S
-from tests.raft.test_election_rules import GRANTED, RETRY_S, ask_pre_vote, grant, soon_after
+from tests.raft.scripted_member import GRANTED, RETRY_S, STEP_S, ask_pre_vote, grant, soon_after
 
 ROUND_TRIP_S = 0.125
 

@@ -6,24 +6,7 @@ from flashblocks.raft.elections import LOW_PRIORITY_DELAY_S, PREVOTE_HOLD_S, UNA
 from flashblocks.raft.leader_loss import CONNECTION_CLOSED, NO_HEARTBEAT
 from flashblocks.raft.membership import MemberChange, encode_change
 from flashblocks.raft.syncobj import CANDIDATE, FOLLOWER, LEADER
-from tests.raft.scripted_member import STEP_S, address_of
-
-RETRY_S = 0.08
-GRANTED = [{"type": "pre_vote_granted", "round": 7}]
-
-
-def soon_after(seconds):
-    return pytest.approx(seconds + STEP_S / 2, abs=STEP_S / 2 + 1e-9)
-
-
-def ask_pre_vote(member, name="c", term=2, last=(4, 2)):
-    return member.receive(name, "pre_vote", term=term, last_log_index=last[0], last_log_term=last[1], round=7)
-
-
-def grant(member, names, round_number=1):
-    for name in names:
-        member.receive(name, "pre_vote_granted", round=round_number)
-    member.tick()
+from tests.raft.scripted_member import GRANTED, RETRY_S, STEP_S, address_of, ask_pre_vote, grant, soon_after
 
 
 class TestCampaigning:

@@ -24,19 +24,7 @@ from flashblocks.raft.journal import (
     quarantine_journal,
 )
 from flashblocks.raft.records import RECORD_OVERHEAD_BYTES, SEGMENT_HEADER_BYTES, RecordKind, read_segment
-
-SEGMENT_BYTES = 2_000
-
-
-def open_journal(directory: Path, segment_bytes: int = SEGMENT_BYTES, *, free: int = 1) -> Journal:
-    return Journal(directory, segment_bytes, free)
-
-
-def filled_journal(directory: Path, entries: int = 30, command_bytes: int = 100) -> Journal:
-    journal = open_journal(directory)
-    for index in range(1, entries + 1):
-        journal.add(bytes([index % 251]) * command_bytes, index, 1 + index // 10)
-    return journal
+from tests.raft.journals import SEGMENT_BYTES, filled_journal, open_journal, segments
 
 
 @contextlib.contextmanager
@@ -53,10 +41,6 @@ def small_file_system(path: Path) -> Iterator[None]:
 
 def contents(journal: Journal) -> list:
     return journal[:]
-
-
-def segments(directory: Path) -> list[Path]:
-    return sorted(directory.glob("log-*.segment"))
 
 
 def reopen(journal: Journal, directory: Path) -> Journal:

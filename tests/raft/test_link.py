@@ -9,7 +9,7 @@ import pytest
 from flashblocks.raft import link as link_module
 from flashblocks.raft.channel import Channel
 from flashblocks.raft.link import ERROR, READ, RECEIVE_BUFFER_BYTES, WRITE, Link
-from tests.raft.test_channel import channel_pair, credentials, encrypted
+from tests.raft.channels import channel_pair, credentials, encrypted
 
 
 class Harness:

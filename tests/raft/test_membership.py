@@ -11,7 +11,7 @@ from flashblocks.raft.settings import MEMBERS_MAX
 from flashblocks.replicated_state.state_machine import Claim, Rejected, RejectionReason, Seal
 from tests.ports import free_ports
 from tests.raft.member import next_append
-from tests.raft.test_node import append, claim, commit_blocks
+from tests.raft.proposals import append, claim, commit_blocks
 
 BASE = {"n0": "h:1", "n1": "h:2", "n2": "h:3"}
 TIMEOUT_S = 10.0

@@ -14,7 +14,7 @@ from flashblocks.raft.membership import MemberChange
 from flashblocks.raft.node import Member, _to_outcome
 from flashblocks.replicated_state.commands import Accepted, Claim, RejectionReason, UnknownOutcome, encode_command
 from flashblocks.wire.protocol import PROTOCOL
-from tests.raft.test_node import TIMEOUT_S, append, claim
+from tests.raft.proposals import TIMEOUT_S, append, claim
 
 
 @pytest.fixture

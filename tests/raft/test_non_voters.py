@@ -6,10 +6,14 @@ import pytest
 
 from flashblocks.raft.membership import MemberChange, encode_change
 from flashblocks.raft.syncobj import SUCCESS
-from flashblocks.replicated_state.state_machine import Accepted
-from tests.raft.member import next_append
 from tests.raft.simulated_members import CALM_S, SimulatedNode, SimulatedTransport, World, address_of, create_world, run
-from tests.raft.test_simulation import is_ready_leader, partition, submit, wait_for_claimed_leader, wait_for_leader
+from tests.raft.simulation_steps import (
+    append,
+    is_ready_leader,
+    partition,
+    wait_for_claimed_leader,
+    wait_for_leader,
+)
 
 
 @pytest.fixture
@@ -33,11 +37,6 @@ def set_suffrage(world: World, leader: SimulatedNode, node: SimulatedNode, voter
     leader.consensus.propose_change(change, lambda result, reason: reasons.append(reason))
     run(world, 0.1, with_faults=False)
     return reasons == [SUCCESS]
-
-
-def append(world: World, leader: SimulatedNode) -> bool:
-    state = leader.consensus.state_machine.state
-    return submit(world, leader, next_append(state, state.epoch, leader.name, 50)) == [Accepted()]
 
 
 def test_non_voters_receive_the_log_but_neither_commit_nor_elect(world, monkeypatch):

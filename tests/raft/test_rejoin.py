@@ -11,7 +11,7 @@ from flashblocks.raft.node import RaftNode
 from flashblocks.raft.rejoin import needs_rejoin
 from flashblocks.wire.chain_identity import ChainIdentity, OtherChainData
 from tests.damage import read_files
-from tests.raft.test_node import append, claim, commit_blocks
+from tests.raft.proposals import append, claim, commit_blocks
 
 OTHERS = {"b", "c", "d", "e"}
 

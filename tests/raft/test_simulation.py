@@ -36,6 +36,7 @@ from tests.raft.simulated_members import (
     run,
     simulate,
 )
+from tests.raft.simulation_steps import is_ready_leader, partition, submit, wait_for_claimed_leader, wait_for_leader
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.extended) for n in range(1, 12))])
@@ -43,24 +44,6 @@ def test_acknowledged_flashblocks_survive_random_faults(seed, tmp_path, monkeypa
     world = simulate(tmp_path, seed, monkeypatch)
     assert len(world.acknowledged) > 20, "the fault schedule must allow progress"
     assert len(world.leaders) > 1, "the fault schedule must change the leader at least once"
-
-
-def wait_for_leader(world: World) -> SimulatedNode:
-    run(world, CALM_S, False, until=lambda: any(is_ready_leader(node) for node in world.nodes.values()))
-    return max(filter(is_ready_leader, world.nodes.values()), key=lambda node: node.consensus.stats()["term"])
-
-
-def is_ready_leader(node: SimulatedNode) -> bool:
-    consensus = node.consensus
-    return consensus is not None and not node.paused and consensus.role() == LEADER and consensus.is_caught_up()
-
-
-def submit(world: World, leader: SimulatedNode, command) -> list:
-    """Propose a command, run for half a second and return the results received."""
-    results: list = []
-    leader.consensus.submit(encode_command(command), lambda result, reason: results.append(result))
-    run(world, 0.5, with_faults=False)
-    return results
 
 
 def claim(world: World, leader: SimulatedNode) -> None:
@@ -120,25 +103,11 @@ def test_claim_is_reported_as_live_after_longer_log_was_truncated(tmp_path, monk
         claim(world, cut_off)  # `on_change_applied` asserts that the claim is not marked as replayed
 
 
-def wait_for_claimed_leader(world: World) -> SimulatedNode:
-    """Return a leader that has claimed its term, retrying because the first one may be deposed immediately."""
-    for _ in range(20):
-        leader = wait_for_leader(world)
-        results = submit(world, leader, Claim(leader.consensus.stats()["term"], leader.name))
-        if all(isinstance(result, Accepted) for result in results):
-            return leader
-    raise AssertionError("no leader lasted long enough to claim an epoch")
-
-
 def lose_disk(node: SimulatedNode) -> None:
     """Crash the node and restart it with an empty disk."""
     node.crash()
     shutil.rmtree(node.settings.data_dir)
     node.start()
-
-
-def partition(world: World, one: list[SimulatedNode], two: list[SimulatedNode]) -> None:
-    world.cut_links |= {(a.name, b.name) for a in one for b in two} | {(a.name, b.name) for a in two for b in one}
 
 
 def commit_on_three_nodes(world: World, at_once: bool) -> list[SimulatedNode]:

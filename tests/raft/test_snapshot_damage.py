@@ -8,8 +8,8 @@ import pytest
 from flashblocks.raft.journal import SNAPSHOT_FILE, JournalDamaged
 from tests.damage import SEEDS, damage_each_sector, read_files, restore
 from tests.raft.simulated_members import CALM_S, create_world, has_converged, run
-from tests.raft.test_simulation import wait_for_claimed_leader
-from tests.raft.test_snapshots import machine_with_blocks, store_in, write
+from tests.raft.simulation_steps import wait_for_claimed_leader
+from tests.raft.snapshot_stores import machine_with_blocks, store_in, write
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from flashblocks.raft.journal import SYNC_MARK_FILE, quarantine_journal
-from tests.raft.test_journal import SEGMENT_BYTES, filled_journal, open_journal
-from tests.raft.test_snapshots import store_in, write
+from tests.raft.journals import SEGMENT_BYTES, filled_journal, open_journal
+from tests.raft.snapshot_stores import store_in, write
 
 FIRST, SECOND = "log-00000001.segment", "log-00000002.segment"
 

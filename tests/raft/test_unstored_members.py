@@ -6,8 +6,7 @@ import pytest
 from flashblocks.raft.elections import UNANIMOUS_ELECTION_S_MAX
 from flashblocks.raft.membership import Membership
 from tests.raft.simulated_members import World, address_of, create_world, run
-from tests.raft.test_non_voters import append
-from tests.raft.test_simulation import is_ready_leader, wait_for_claimed_leader
+from tests.raft.simulation_steps import append, is_ready_leader, wait_for_claimed_leader
 
 
 @pytest.fixture

@@ -24,7 +24,7 @@ from flashblocks.replicated_state.state_machine import (
 )
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
 from flashblocks.wire.frames import RewindFrame
-from tests.replicated_state.test_state_machine import (
+from tests.replicated_state.commands import (
     GENESIS,
     TWO,
     append,

@@ -15,7 +15,7 @@ from flashblocks.replicated_state.state_machine import (
     StateMachine,
 )
 from flashblocks.wire import frames
-from tests.replicated_state.test_state_machine import (
+from tests.replicated_state.commands import (
     GENESIS,
     append,
     assert_duplicate,

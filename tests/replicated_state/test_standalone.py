@@ -13,8 +13,8 @@ from flashblocks.replicated_state.state_machine import (
     Rewind,
     StateMachine,
 )
-from tests.replicated_state.test_state_machine import GENESIS, TWO, append, fallback, hash_of, machine_with
-from tests.replicated_state.test_state_machine import seal as sealing
+from tests.replicated_state.commands import GENESIS, TWO, append, fallback, hash_of, machine_with
+from tests.replicated_state.commands import seal as sealing
 
 
 def machine_with_open_block() -> StateMachine:

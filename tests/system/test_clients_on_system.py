@@ -11,10 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests.clients import test_node_clients
 from tests.clients.first_transaction import first_transactions
-from tests.clients.test_node_clients import pytestmark as node_marks
-from tests.clients.test_node_clients import suite
+from tests.clients.node_suite import needs_node, run_suite, suite
 from tests.system.command_line import Cluster
 
 __all__ = ["suite"]  # a fixture
@@ -51,12 +49,12 @@ def kill_leaders_until_done(cluster: Cluster, work: Future[Any]) -> int:
     return kills
 
 
-@node_marks[1]
+@needs_node
 def test_viem_and_ethers_see_no_errors_during_failovers(cluster: Cluster, suite: Path) -> None:
     rpc = cluster.endpoints["rpc"]
     edge: Any = SimpleNamespace(url=rpc["http"], ws_url=rpc["ws"])
     with ThreadPoolExecutor(1) as pool:
-        work = pool.submit(test_node_clients.run_suite, suite, edge, rounds=6)
+        work = pool.submit(run_suite, suite, edge, rounds=6)
         kills = kill_leaders_until_done(cluster, work)
         results = work.result()
     assert kills > 0

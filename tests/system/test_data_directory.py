@@ -1,60 +1,19 @@
 """Restarts of real clusters on one data directory: other options, a failed first start, a full disk."""
 
-import json
 import os
 import signal
 import subprocess
 import time
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.cluster.run_directory import run_root
 from flashblocks.chaos.faults.full_disk import fill_file_system
-from tests.system.command_line import flashblocks
+from tests.system.private_cluster import call, cluster, run, wait_for_status
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
-
-NAME = f"dir-{os.getpid()}"
-WAIT_S_MAX = 120
-
-
-def run(*arguments, check=True):
-    return flashblocks(*map(str, arguments), "--name", NAME, root=run_root(), check=check)
-
-
-@contextmanager
-def cluster(data_dir, *options):
-    """Yield the endpoints of a cluster, and what `up` printed to stderr."""
-    try:
-        done = run("up", "--data-dir", data_dir, "--detach", "--json", "--no-page", *options)
-        yield json.loads(done.stdout), done.stderr
-    finally:
-        run("down")
-
-
-def call(url, method, *params):
-    body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
-    request = urllib.request.Request(url, body, {"Content-Type": "application/json"})
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60) as response:
-        reply = json.load(response)
-    assert "error" not in reply, reply["error"]
-    return reply["result"]
-
-
-def wait_for_status(condition):
-    """Return the exit status and the result of the first `status --json` for which `condition` holds."""
-    deadline = time.monotonic() + WAIT_S_MAX
-    while True:
-        done = run("status", "--json", check=False)
-        status = json.loads(done.stdout)
-        if condition(status):
-            return done.returncode, status
-        assert time.monotonic() < deadline, done.stderr
 
 
 @pytest.mark.extended

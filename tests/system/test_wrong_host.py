@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.component.fault_points import CLOCK, FAULT_POINTS_VARIABLE
-from tests.system.test_data_directory import call, cluster, run, wait_for_status
+from tests.system.private_cluster import call, cluster, run, wait_for_status
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(600)]
 

@@ -16,7 +16,7 @@ from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.flashblock import decode_body
 from tests.actors.builder.builder_driver import Driver, running_builder
 from tests.actors.execution.execution_driver import with_slow_processor
-from tests.actors.fallback_el.test_fallback_building import SPIN
+from tests.execution.bytecode import SPIN
 from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
 

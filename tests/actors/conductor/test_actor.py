@@ -14,7 +14,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.conductor import transcript
 from flashblocks.conductor.catch_up import envelope_of
 from flashblocks.wire.frames import FlashblockFrame, RewindFrame
-from tests.actors.group_under_test import GENESIS_HASH, Cluster, Group, StreamObserver, cluster
+from tests.actors.group_under_test import GENESIS_HASH, Cluster, Group, StreamObserver, cluster, wait_for_leader
 from tests.idle_clock import IdleClock
 from tests.ports import CLOSED_PORT
 from tests.virtual_clock import World, on_virtual_clock
@@ -70,10 +70,6 @@ async def wait_until_in_sync(deployment: Cluster) -> None:
     """Wait until every op-node has advanced past the highest current head."""
     start = max(group.head for group in deployment.groups)
     await until(lambda: all(group.head >= start + 2 for group in deployment.groups), "every group follows")
-
-
-async def wait_for_leader(deployment: Cluster) -> Group:
-    return await until(lambda: deployment.leader, "a leader")
 
 
 async def wait_for_new_leader(deployment: Cluster, old: Group) -> Group:

@@ -9,8 +9,7 @@ import pytest
 from flashblocks.actors.conductor import membership
 from flashblocks.actors.conductor.actor import Conductor
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
-from tests.actors.conductor.test_actor import wait_for_leader
-from tests.actors.group_under_test import Cluster, RunningComponent
+from tests.actors.group_under_test import Cluster, RunningComponent, wait_for_leader
 from tests.waiting import WAIT_S_MAX, until
 
 

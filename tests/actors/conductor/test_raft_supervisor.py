@@ -13,7 +13,7 @@ import structlog
 from flashblocks.chaos.faults.full_disk import fill_file_system
 from flashblocks.raft.node import LeadershipTransferred
 from flashblocks.replicated_state.commands import ENTRY_SIZE_BYTES_MAX, Append
-from tests.actors.group_under_test import Cluster, Group, StreamObserver, cluster
+from tests.actors.group_under_test import Cluster, StreamObserver, cluster, wait_for_leader
 from tests.waiting import until
 
 DISK_BYTES = 160 * 1024 * 1024  # one segment, the required free space, and a margin
@@ -33,10 +33,6 @@ def small_disk(path: Path) -> Iterator[None]:
         yield
     finally:
         subprocess.run(["umount", "--lazy", str(path)], check=True)
-
-
-async def wait_for_leader(deployment: Cluster) -> Group:
-    return await until(lambda: deployment.leader, "a leader")
 
 
 def stream_progress_check(listener: StreamObserver) -> Callable[[], bool]:

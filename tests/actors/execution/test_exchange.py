@@ -26,7 +26,7 @@ from tests.execution import vyper_contracts as contracts
 from tests.execution.block_factory import BlockFactory
 from tests.execution.eels_chain import EelsChain
 from tests.execution.stock_py_evm import StockBlock
-from tests.execution.test_stock_py_evm import trie_nodes
+from tests.execution.trie_database import trie_nodes
 
 FORGE = BlockFactory()
 ALICE = 0

@@ -10,7 +10,6 @@ import shutil
 import signal
 import struct
 import sys
-import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -27,7 +26,8 @@ from flashblocks.chaos.faults.full_disk import fill_file_system, mount_group_dis
 from flashblocks.execution.chain.database import CODE, DATABASE_FILE, Database
 from flashblocks.execution.chain.persistence import DAMAGE_FILE, FAILED_CHECKPOINTS_MAX
 from flashblocks.execution.chain.store import StoreCorrupt, StoreError, StoreFull
-from tests.execution.chain.test_state_store import SPEC, Model, small_limits  # noqa: F401
+from tests.child_process import in_child
+from tests.execution.chain.state_model import SPEC, Model, small_limits  # noqa: F401
 
 pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 
@@ -76,18 +76,6 @@ class Client(Model):
         self.storage.close()
         self.expected = expected
         return head
-
-
-def in_child(function):
-    """Run a function in a forked process. Return its exit code, which is negative after a signal."""
-    if (pid := os.fork()) == 0:
-        try:
-            function()
-        except BaseException:
-            traceback.print_exc()
-            os._exit(1)
-        os._exit(0)
-    return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
 
 
 def kill_at_disk_call(nth):

@@ -20,13 +20,13 @@ from flashblocks.wire.frames import FALLBACK_BUILD_PATH, PAYLOAD_PATH, Flashbloc
 from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.payload_id import payload_id
 from tests.actors.execution.execution_driver import Driver, running_fallback_el, with_slow_processor
-from tests.builder.test_crash_guard import fail_after
+from tests.builder.execution_faults import fail_after
 from tests.execution.block_factory import BlockFactory
+from tests.execution.bytecode import SPIN
 from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
 
 FORGE = BlockFactory()
-SPIN = "5b6120005f20505f56"  # hashes 8 KiB in a loop: the engine's slowest workload without a precompile
 
 
 async def request_flashblock(driver: Driver, identifier: bytes, index: int) -> Flashblock:

@@ -18,7 +18,7 @@ from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.registry import HostReport
 from flashblocks.actors.hosts.spec import ClusterSpec
 from flashblocks.wire.durable import write_file
-from tests.actors.hosts.test_spec import cluster_spec
+from tests.actors.hosts.example_spec import cluster_spec
 
 MARKER = "00ff"
 

@@ -8,7 +8,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from flashblocks.actors.cluster.ray_site.sitecustomize import keep_workers
-from tests.cli.test_cluster_yaml import load
+from tests.cli.cluster_files import load
 
 pytestmark = [pytest.mark.extended, pytest.mark.cluster]  # imports Ray's autoscaler; starts nothing
 

@@ -11,7 +11,7 @@ from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
 from flashblocks.actors.hosts.controller import complete_files
 from flashblocks.actors.hosts.spec import DATA_FILES, FORK_FILES
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from tests.actors.hosts.test_spec import cluster_spec
+from tests.actors.hosts.example_spec import cluster_spec
 from tests.fork.exchange import live_exchange
 
 

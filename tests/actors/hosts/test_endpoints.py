@@ -3,7 +3,7 @@
 import msgspec
 
 from flashblocks.actors.hosts.endpoints import describe_hosts, exposed_listeners
-from tests.actors.hosts.test_spec import cluster_spec
+from tests.actors.hosts.example_spec import cluster_spec
 
 
 def test_exposed_listeners_have_host_and_clients() -> None:

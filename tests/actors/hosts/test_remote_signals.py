@@ -2,7 +2,7 @@
 
 from flashblocks.actors.hosts.endpoints import describe_hosts
 from flashblocks.actors.hosts.remote_signals import is_remote_pid, remote_pid, with_remote_pids
-from tests.actors.hosts.test_spec import cluster_spec
+from tests.actors.hosts.example_spec import cluster_spec
 
 PID_MAX = 4_194_304  # Linux's pid limit
 

@@ -15,7 +15,7 @@ from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.agent import HostAgent
 from flashblocks.actors.hosts.replace import HostReplacement
-from tests.actors.hosts.test_spec import cluster_spec
+from tests.actors.hosts.example_spec import cluster_spec
 
 OLD = "127.0.0.10"
 EDGES = ("127.0.0.21", "127.0.0.22")

@@ -9,11 +9,14 @@ from prometheus_client import CollectorRegistry
 from flashblocks.actors.ingress.actor import Ingress, Settings
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.chaos.simulation.network import ComponentSlot
+from flashblocks.wire.hexadecimal import data
 from tests.actors.execution.fake_client import FakeExecutionClient
 from tests.virtual_clock import World
 
 PORT = 8545
 CONNECT_S = 1.0  # enough for every link to connect
+
+SEND = "eth_sendRawTransaction"
 
 
 def url_of(slot: ComponentSlot) -> str:
@@ -51,3 +54,13 @@ def rejections_by_cause(ingress: ComponentSlot) -> dict[str, float]:
     registry: CollectorRegistry = ingress.component.server.registry
     samples = (sample for metric in registry.collect() for sample in metric.samples)
     return {each.labels["by"]: each.value for each in samples if each.name == "ingress_transactions_refused_total"}
+
+
+async def restored_by(ingress: ComponentSlot, pool: ComponentSlot) -> list[str]:
+    """Restart the ingress without a pool that could correct it, and return the raw transactions in its outbox."""
+    pool.kill()
+    ingress.kill()
+    ingress.start()
+    await asyncio.sleep(CONNECT_S)
+    assert ingress.component._outbox.drop_reasons == {}
+    return [data(entry.transaction.raw) for entry in ingress.component._outbox.table]

@@ -12,8 +12,7 @@ from flashblocks.actors.ingress.journal import DAMAGED_FILE, JOURNAL_FILE, Outbo
 from flashblocks.actors.ingress.sealed_journal import SealedJournal
 from flashblocks.wire.hexadecimal import data
 from tests.actors.execution.fake_client import signed_transfer_hex
-from tests.actors.ingress.simulated import CONNECT_S, client_of, spawn_ingress, spawn_pools
-from tests.actors.ingress.test_restore import SEND, restored_by
+from tests.actors.ingress.simulated import CONNECT_S, SEND, client_of, restored_by, spawn_ingress, spawn_pools
 from tests.damage import SECTOR_BYTES, SEEDS, damage_each_sector, read_files
 from tests.virtual_clock import World, on_virtual_clock
 

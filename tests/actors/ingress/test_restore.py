@@ -6,23 +6,9 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
-from flashblocks.chaos.simulation.network import ComponentSlot
-from flashblocks.wire.hexadecimal import data
 from tests.actors.execution.fake_client import signed_transfer_hex
-from tests.actors.ingress.simulated import CONNECT_S, client_of, spawn_ingress, spawn_pools
+from tests.actors.ingress.simulated import SEND, client_of, restored_by, spawn_ingress, spawn_pools
 from tests.virtual_clock import World, on_virtual_clock
-
-SEND = "eth_sendRawTransaction"
-
-
-async def restored_by(ingress: ComponentSlot, pool: ComponentSlot) -> list[str]:
-    """Restart the ingress without a pool that could correct it, and return the raw transactions in its outbox."""
-    pool.kill()
-    ingress.kill()
-    ingress.start()
-    await asyncio.sleep(CONNECT_S)
-    assert ingress.component._outbox.drop_reasons == {}
-    return [data(entry.transaction.raw) for entry in ingress.component._outbox.table]
 
 
 @on_virtual_clock

@@ -15,7 +15,7 @@ from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.links.websocket.transaction_link import ForwardingClient
 from flashblocks.wire.jwt import bearer_header
 from flashblocks.wire.keys import Keys
-from tests.actors.links.websocket import test_transaction_link as transactions
+from tests.actors.links.websocket import transaction_receiver
 from tests.actors.links.websocket.helpers import Inbox, flashblock_frame, start_server
 
 OLD = b"o" * 32
@@ -63,17 +63,17 @@ async def test_frame_link(monkeypatch, role):
 
 async def test_transaction_link():
     secret = RotatingSecret()
-    receiver = transactions.Receiver()
-    server = await transactions.start_server(receiver, secret)
+    receiver = transaction_receiver.Receiver()
+    server = await transaction_receiver.start_server(receiver, secret)
     changes = Inbox()
     following, stale = (ForwardingClient(server.url, changes, secret=each) for each in (secret, OLD))
     following.start()
     stale.start()
     await changes.wait_for(2)
     secret.keys = Keys(NEW, (NEW,))
-    await following.forward([transactions.outgoing()])
+    await following.forward([transaction_receiver.outgoing()])
     with pytest.raises(RpcNoResponse):
-        await stale.forward([transactions.outgoing()])
+        await stale.forward([transaction_receiver.outgoing()])
     assert receiver.trusted == [True]
     for each in (following, stale, server):
         await each.close()

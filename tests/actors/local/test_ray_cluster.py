@@ -6,7 +6,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,7 +14,6 @@ import orjson
 import pytest
 
 from flashblocks.actors.cluster import reaper
-from flashblocks.actors.cluster.plan import Addresses, ClusterOptions, ComponentPlan
 from flashblocks.actors.cluster.run_directory import (
     MARKER_VARIABLE,
     ROOT_VARIABLE,
@@ -24,11 +22,11 @@ from flashblocks.actors.cluster.run_directory import (
     claim_name,
     ports_of_running_clusters,
 )
-from flashblocks.actors.local.start import LaunchSpec, LocalClusterHandle, launch, stop, write_state
+from flashblocks.actors.local.start import LocalClusterHandle, stop
 from flashblocks.cli.discovery import find_cluster
 from flashblocks.cli.main import main
 from tests.actors.local import ray_user
-from tests.ports import free_ports
+from tests.actors.local.tiny_cluster import start_tiny_cluster
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
@@ -60,30 +58,6 @@ def run_root(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         for directory in root.iterdir():
             stop(RunDirectory(directory.name))
     assert not root.exists(), list(root.iterdir())
-
-
-def start_tiny_cluster(name: str, count: int = 2) -> LocalClusterHandle:
-    claim = claim_name(name)
-    data = claim.directory.temporary_data
-    data.mkdir()
-    ports = free_ports(count)
-    plan = [
-        ComponentPlan(
-            component="tiny_component:Tiny",
-            instance=f"tiny-{index}",
-            group=index,
-            settings={"port": port, "group": index, "data_dir": str(data / f"tiny-{index}")},
-            addresses=Addresses(rpc=f"http://127.0.0.1:{port}"),
-        )
-        for index, port in enumerate(ports)
-    ]
-    write_state(claim, data, True, ports)
-    spec = LaunchSpec(
-        options=ClusterOptions(name=name), plan=plan, data_dir=str(data), command_at=time.time(), prepare_chain=False
-    )
-    started = launch(claim, spec)
-    claim.release()
-    return started
 
 
 def events(directory: RunDirectory) -> list[dict[str, Any]]:
@@ -348,7 +322,7 @@ def test_nothing_is_left_after_infrastructure_process_is_killed(victim: str) -> 
 
 STARTER = """
 import sys, time
-from tests.actors.local.test_ray_cluster import start_tiny_cluster
+from tests.actors.local.tiny_cluster import start_tiny_cluster
 started = start_tiny_cluster("orphan", 1)
 print("launched", flush=True)
 time.sleep(600)

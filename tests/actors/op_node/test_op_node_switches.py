@@ -4,7 +4,7 @@ import pytest
 
 from flashblocks.tracing.log_sinks import flush_logs
 from flashblocks.tracing.logs import get_logger
-from tests.actors.op_node.test_actor import OpNodeHarness, running_harness
+from tests.actors.op_node.op_node_harness import OpNodeHarness, running_harness
 
 
 async def restart(harness: OpNodeHarness) -> None:

@@ -27,7 +27,7 @@ from flashblocks.execution.chain.database import ACCOUNT_NODES, BLOCKS, DATABASE
 from flashblocks.execution.chain.store import StoreCorrupt, StoreError
 from flashblocks.execution.chain.verification import verify_store
 from tests.endpoints import make_endpoints, make_group
-from tests.execution.chain.test_state_store import Model, small_limits  # noqa: F401
+from tests.execution.chain.state_model import Model, small_limits  # noqa: F401
 from tests.file_systems import without_shared_mappings
 
 

@@ -10,9 +10,9 @@ from flashblocks.actors.cluster.placement import place_components
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.hosts.endpoints import describe_hosts
 from flashblocks.actors.operations.replace_host import replace_host
-from tests.actors.hosts.test_spec import HOSTS, cluster_spec
-from tests.actors.operations.test_rollout import SYNC_S, ModelCluster, now, sequencers
-from tests.virtual_clock import on_virtual_clock
+from tests.actors.hosts.example_spec import HOSTS, cluster_spec
+from tests.actors.operations.model_cluster import SYNC_S, ModelCluster, sequencers
+from tests.virtual_clock import now, on_virtual_clock
 
 FOLLOWER = "10.0.0.10"
 LEADER = "10.0.0.11"

@@ -7,7 +7,7 @@ from flashblocks.actors.rollup_boost.builder_stream import BuilderStream, Connec
 from flashblocks.actors.rollup_boost.metrics import create_metrics
 from flashblocks.rollup_boost.events import FlashblockReceivedEvent, MalformedMessageEvent
 from flashblocks.wire.flashblock_json import encode_json
-from tests.wire.test_external_stream import flashblock
+from tests.wire.example_flashblock import flashblock
 
 
 def test_a_json_flashblock_with_a_malformed_lazy_field_is_reported_not_raised() -> None:

@@ -23,6 +23,7 @@ from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.hexadecimal import data
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
+from tests.actors.rpc_node.following_node import wait_for_pending
 from tests.ports import CLOSED_ADDRESS
 from tests.waiting import until
 
@@ -36,13 +37,6 @@ async def wallet(node: RpcNode) -> AsyncIterator[RpcClient]:
     client = RpcClient(node.server.url, timeout_s=10)
     yield client
     await client.close()
-
-
-async def wait_for_pending(node: RpcNode, number: int, index: int) -> None:
-    await until(
-        lambda: (s := node.driver.pending()) is not None and (s.number, s.index) == (number, index),
-        f"flashblock {number}.{index} is pending",
-    )
 
 
 async def test_before_any_flashblock_pending_is_latest(wallet: RpcClient, sequencer: SingleSequencer) -> None:

@@ -6,8 +6,8 @@ import websockets
 from flashblocks.wire.frames import RewindFrame
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keccak import keccak256
-from tests.actors.rpc_node.test_subscriptions import WebSocketClient
 from tests.actors.rpc_node.token import TOKEN, deployment, token_transfer
+from tests.actors.rpc_node.websocket_client import WebSocketClient
 from tests.waiting import until
 
 BY_TOKEN = {"address": data(TOKEN)}

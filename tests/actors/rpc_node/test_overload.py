@@ -14,7 +14,7 @@ from flashblocks.execution.pool.load_shedding import BUSY_MESSAGE, HOLD_S, NONCE
 from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED
-from tests.actors.rpc_node.test_timing import start
+from tests.actors.rpc_node.following_node import start_node
 from tests.virtual_clock import World, on_virtual_clock
 
 INCLUDED_PER_FLASHBLOCK = 8
@@ -29,7 +29,7 @@ async def test_overload_is_rejected_before_decoding_and_strands_nothing(
     monkeypatch.setattr(load_shedding, "BACKLOG_TRANSACTIONS_MIN", 16)  # the chain is scaled down too
     decoded = []
     monkeypatch.setattr(sender, "decode_for_pool", lambda raw: decoded.append(raw) or decode_for_pool(raw))
-    sequencer, _, client = await start(world, tmp_path)
+    sequencer, _, client = await start_node(world, tmp_path)
     queue = deque[tuple[float, bytes]]()
     waits_s = []
 
@@ -77,7 +77,7 @@ async def test_delay_includes_the_wait_before_decoding(
     monkeypatch.setattr(
         load_shedding.LoadShedder, "record_completed", lambda _, now, waited, left: waits_s.extend(waited)
     )
-    sequencer, _, client = await start(world, tmp_path)
+    sequencer, _, client = await start_node(world, tmp_path)
     raw = sequencer.forge.transfer(0, 0)
     await client.call("eth_sendRawTransaction", data(raw))
     if not is_streamed:

@@ -11,7 +11,9 @@ from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 from flashblocks.wire.keccak import keccak256
 from tests.actors.op_node.single_sequencer import following_rpc_node
-from tests.actors.rpc_node.test_view import ALICE, DEPLOY_TX, OTHER_CLIENT, wait_for_pending
+from tests.actors.rpc_node.following_node import wait_for_pending
+from tests.actors.rpc_node.senders import DEPLOY_TX, OTHER_CLIENT
+from tests.actors.rpc_node.token import ALICE
 
 ADDRESS = data(ALICE.address)
 

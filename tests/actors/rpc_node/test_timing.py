@@ -6,11 +6,9 @@ from typing import Any
 
 import pytest
 
-from flashblocks.actors.fallback_el.actor import FallbackEl
-from flashblocks.actors.fallback_el.actor import Settings as FallbackElSettings
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcClient
-from flashblocks.actors.rpc_node.actor import RECEIPT_FLASHBLOCKS_MAX, RpcNode, Settings
+from flashblocks.actors.rpc_node.actor import RECEIPT_FLASHBLOCKS_MAX, RpcNode
 from flashblocks.actors.rpc_node.sender import ETHERS_NONCE_CACHE_S
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.evm import backend
@@ -19,30 +17,10 @@ from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.frames import SealedFrame
 from flashblocks.wire.hexadecimal import data
 from tests.actors.op_node.single_sequencer import LOG, SingleSequencer
+from tests.actors.rpc_node.following_node import start_node
 from tests.virtual_clock import World, on_virtual_clock
 
 SETTLE_S = 0.01  # enough for all messages in flight, and less than any timer of the node
-
-
-async def start(world: World, directory: Path, **changes: Any) -> tuple[SingleSequencer, RpcNode, RpcClient]:
-    """Start a sequencer with an open block 1, an rpc-node that follows it, and a client of that node."""
-    platform = world.platform
-    sequencer = SingleSequencer(directory)
-    await sequencer.el.close()
-    genesis_path = str(sequencer.genesis_path)
-    sequencer.el = FallbackEl(
-        FallbackElSettings(name="el-0", engine_port=0, rpc_port=0, genesis_path=genesis_path), LOG, platform
-    )
-    sequencer.proxy = platform.frame_server("127.0.0.1", 0, "/ws", greet=sequencer._greet)
-    await sequencer.start()
-    world.cleanup.push_async_callback(sequencer.close)
-    urls = {"stream_urls": [sequencer.stream_url], "execution_urls": [sequencer.rpc_url]}
-    settings = Settings(name="rpc-0", port=0, genesis_path=genesis_path, **urls, **changes)
-    node = await world.start(RpcNode(settings, LOG, platform))
-    sequencer.start_block()
-    await asyncio.sleep(0.1)
-    assert node.driver.pending() is not None
-    return sequencer, node, platform.rpc_client(node.server.url)
 
 
 async def send_transfer(sequencer: SingleSequencer, client: RpcClient) -> str:
@@ -56,7 +34,7 @@ async def test_reuses_validator_result_for_long_transaction(
     reused = []
     take = backend.apply_result
     monkeypatch.setattr(backend, "apply_result", lambda *args, **how: reused.append(args) or take(*args, **how))
-    sequencer, _, client = await start(world, tmp_path)
+    sequencer, _, client = await start_node(world, tmp_path)
     sequencer.withheld.add((1, 1))
     frame = sequencer.publish_flashblock(sequencer.forge.long_transaction(0, 0, gas=LONG_RUNNING_GAS_MIN))
     for each in sequencer.frames:
@@ -72,7 +50,7 @@ async def test_reuses_validator_result_for_long_transaction(
 @on_virtual_clock
 async def test_concurrent_sync_sends_wait_for_earlier_nonces(world: World, tmp_path: Path) -> None:
     """Arrival order does not matter. A timeout above the maximum is capped, and an invalid one is the default."""
-    sequencer, _, client = await start(world, tmp_path)
+    sequencer, _, client = await start_node(world, tmp_path)
     sent = []
     for nonce, timeout in ((2, 10**6), (1, None), (0, "soon")):
         raw = data(sequencer.forge.transfer(0, nonce))
@@ -86,7 +64,7 @@ async def test_concurrent_sync_sends_wait_for_earlier_nonces(world: World, tmp_p
 
 @on_virtual_clock
 async def test_early_receipt_request_waits_for_flashblock(world: World, tmp_path: Path) -> None:
-    sequencer, _, client = await start(world, tmp_path)
+    sequencer, _, client = await start_node(world, tmp_path)
     tx_hash = await send_transfer(sequencer, client)
     started_at = world.time()
     request = asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash))
@@ -100,7 +78,7 @@ async def test_early_receipt_request_waits_for_flashblock(world: World, tmp_path
 
 @on_virtual_clock
 async def test_receipt_wait_is_bounded_from_send_time(world: World, tmp_path: Path) -> None:
-    sequencer, _, client = await start(world, tmp_path, flashblock_time_ms=100)
+    sequencer, _, client = await start_node(world, tmp_path, flashblock_time_ms=100)
     tx_hash = await send_transfer(sequencer, client)
     sent_at = world.time()
     await asyncio.sleep(0.4)
@@ -111,7 +89,7 @@ async def test_receipt_wait_is_bounded_from_send_time(world: World, tmp_path: Pa
 
 @on_virtual_clock
 async def test_ethers_receipt_is_delayed_until_its_nonce_cache_expires(world: World, tmp_path: Path) -> None:
-    sequencer, node, client = await start(world, tmp_path)
+    sequencer, node, client = await start_node(world, tmp_path)
 
     async def receipt_for(user_agent: str) -> tuple[Any, float]:
         CALLER.set(CALLER.get()._replace(user_agent=user_agent))
@@ -132,7 +110,7 @@ async def test_receipt_waiters_are_bounded_per_client(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("flashblocks.actors.rpc_node.inclusion_waiters.RECEIPT_WAITERS_PER_CLIENT_MAX", 2)
-    sequencer, _, client = await start(world, tmp_path)
+    sequencer, _, client = await start_node(world, tmp_path)
     tx_hash = await send_transfer(sequencer, client)
     requests = [asyncio.create_task(client.call("eth_getTransactionReceipt", tx_hash)) for _ in range(3)]
     done, waiting = await asyncio.wait(requests, timeout=SETTLE_S)
@@ -143,7 +121,7 @@ async def test_receipt_waiters_are_bounded_per_client(
 
 @on_virtual_clock
 async def test_node_is_syncing_while_the_stream_replays_older_blocks(world: World, tmp_path: Path) -> None:
-    sequencer, _, client = await start(world, tmp_path, stale_after_ms=60_000)
+    sequencer, _, client = await start_node(world, tmp_path, stale_after_ms=60_000)
     sequencer.proxy.publish(SealedFrame(4, bytes(32), 1))
     for number in range(4):
         await asyncio.sleep(SETTLE_S)
@@ -157,7 +135,7 @@ async def test_node_is_syncing_while_the_stream_replays_older_blocks(world: Worl
 
 @on_virtual_clock
 async def test_new_node_is_syncing_before_it_has_heard_from_a_proxy(world: World, tmp_path: Path) -> None:
-    sequencer, first, _ = await start(world, tmp_path)
+    sequencer, first, _ = await start_node(world, tmp_path)
     for _ in range(2):
         await sequencer.seal()
         sequencer.start_block()

@@ -11,19 +11,19 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.local_chain import LocalChain
-from flashblocks.chaos.clients.erc20 import DEPLOY_GAS, deployment_code, transfer_calldata
+from flashblocks.chaos.clients.erc20 import transfer_calldata
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.frames import RewindFrame
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keccak import keccak256
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
+from tests.actors.rpc_node.following_node import wait_for_pending
+from tests.actors.rpc_node.senders import DEPLOY_TX, OTHER_CLIENT, signed
+from tests.actors.rpc_node.token import ALICE
 from tests.waiting import WAIT_S_MAX, until
 
-ALICE = TEST_ACCOUNTS[0]
 TOKEN = "0x5fbdb2315678afecb367f032d93f642f64180aa3"  # Alice's first contract
 BALANCE_OF_ALICE = {"to": TOKEN, "data": "0x70a08231" + data(ALICE.address)[2:].rjust(64, "0")}
-OTHER_CLIENT = {"X-Forwarded-For": "10.1.2.3"}
 
 
 @pytest.fixture
@@ -39,28 +39,7 @@ async def client(node: RpcNode) -> AsyncIterator[RpcClient]:
     await started.close()
 
 
-def signed(nonce: int, to: str | None, code: bytes) -> bytes:
-    return sign_transaction(
-        ALICE.private_key,
-        chain_id=901,
-        nonce=nonce,
-        to=None if to is None else bytes.fromhex(to[2:]),
-        data=code,
-        gas_limit=DEPLOY_GAS,
-        max_fee_per_gas=10**10,
-        max_priority_fee_per_gas=10**6,
-    )
-
-
-DEPLOY_TX = signed(0, None, deployment_code())
 TRANSFER_TX = signed(1, TOKEN, transfer_calldata(TEST_ACCOUNTS[9].address, 10))
-
-
-async def wait_for_pending(node: RpcNode, number: int, index: int) -> None:
-    await until(
-        lambda: (s := node.driver.pending()) is not None and (s.number, s.index) == (number, index),
-        f"flashblock {number}.{index} is pending",
-    )
 
 
 @pytest.fixture

@@ -127,3 +127,12 @@ def require(condition, text):
     """Raise an error, not an assertion, if a test does not reach its precondition."""
     if not condition:
         raise RuntimeError(f"the test proves nothing, because this does not hold: {text}")
+
+
+def conductor_of(cluster, group):
+    return cluster.network.slots[f"{group}/conductor"].component
+
+
+def sequencers(cluster):
+    running = [group for group in cluster.groups if conductor_of(cluster, group)]
+    return [group for group in running if conductor_of(cluster, group).control.core.control.active]

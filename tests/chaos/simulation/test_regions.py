@@ -8,7 +8,7 @@ import pytest
 from flashblocks.chaos.history import FlashblockSeen
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.network import STRAGGLER_S_MAX
-from tests.chaos.simulation.test_wrong_clock import NEVER_S, conductor_of, sequencers
+from tests.chaos.simulation.scenario import NEVER, conductor_of, sequencers
 
 SHAPE = ClusterShape(5, 2, 200, -110, 1.0, 0)
 
@@ -20,7 +20,7 @@ def start(regions, round_trip_ms, seed=1):
         shape=SHAPE,
         schedule=(),
         fork_s=10**6,
-        single_flashblock_from=NEVER_S,
+        single_flashblock_from=NEVER,
         regions=regions,
         round_trip_ms=round_trip_ms,
     )

@@ -8,29 +8,19 @@ import pytest
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.wallets import Wallets
 from flashblocks.conductor.health import UnhealthyReason
-from tests.chaos.simulation.scenario import Scenario
+from tests.chaos.simulation.scenario import NEVER, Scenario, conductor_of, sequencers
 
 SHAPE = ClusterShape(3, 1, 250, -70, 1.0, 0)
-NEVER_S = 1 << 40
 
 pytestmark = pytest.mark.extended
 
 
 @pytest.fixture
 def cluster():
-    options = SimulationOptions(shape=SHAPE, schedule=(), fork_s=10**6, single_flashblock_from=NEVER_S)
+    options = SimulationOptions(shape=SHAPE, schedule=(), fork_s=10**6, single_flashblock_from=NEVER)
     with closing(SimulatedCluster(1, options)) as cluster:
         cluster.clock.run(2.3)
         yield cluster
-
-
-def conductor_of(cluster, group):
-    return cluster.network.slots[f"{group}/conductor"].component
-
-
-def sequencers(cluster):
-    running = [group for group in cluster.groups if conductor_of(cluster, group)]
-    return [group for group in running if conductor_of(cluster, group).control.core.control.active]
 
 
 def run_and_check_the_pace(cluster, seconds, witness):
@@ -104,7 +94,7 @@ def test_chain_follows_when_all_clocks_are_set_ahead(cluster):
     assert head == pytest.approx(cluster.clock.now + 12, abs=1.1)
 
 
-@pytest.mark.parametrize("single_flashblock_from", [NEVER_S, 0])
+@pytest.mark.parametrize("single_flashblock_from", [NEVER, 0])
 def test_development_chain_continues_when_all_clocks_are_set_back(single_flashblock_from):
     options = SimulationOptions(
         shape=SHAPE, schedule=(), fork_s=10**6, single_flashblock_from=single_flashblock_from, rewindable=True

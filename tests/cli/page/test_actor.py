@@ -19,15 +19,10 @@ from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli.page import actor
 from flashblocks.cli.page.actor import Page, Settings
 from flashblocks.wire.durable import write_file
-from tests.endpoints import DEFAULTS
+from tests.cli.page.example_endpoints import ENDPOINTS
 from tests.ports import CLOSED_ADDRESS
 from tests.tracing.tracer_harness import record_send
 
-ENDPOINTS = DEFAULTS | {
-    "stream": [f"ws://{CLOSED_ADDRESS}/ws"],
-    "accounts": [{"address": "0x01", "private_key": "0xsecret"}],
-    "jwt_secret": "/data/jwt.hex",
-}
 FOLLOW = {"jsonrpc": "2.0", "id": 1, "method": "page_follow", "params": []}
 
 

@@ -18,7 +18,7 @@ from flashblocks.page.events import (
     GuaranteeEvent,
     LeaderEvent,
 )
-from tests.cli.page.test_actor import ENDPOINTS
+from tests.cli.page.example_endpoints import ENDPOINTS
 from tests.ports import CLOSED_ADDRESS
 from tests.system.browser import CHROMIUM, browser
 

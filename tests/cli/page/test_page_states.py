@@ -7,7 +7,7 @@ import pytest
 import structlog
 
 from flashblocks.cli.page.actor import Page, Settings
-from tests.cli.page.test_actor import ENDPOINTS
+from tests.cli.page.example_endpoints import ENDPOINTS
 from tests.system.browser import CHROMIUM, Tab, browser
 
 pytestmark = [

@@ -12,7 +12,7 @@ from flashblocks.execution.chain.history_download import HistoryDownload, read_b
 from flashblocks.execution.chain.state_download import DownloadProgress, InvalidChunk, StateDownload, read_chunk
 from flashblocks.execution.chain.store import StoreFull
 from flashblocks.execution.chain.sync_pivot import install_pivot, offer_pivot
-from tests.execution.chain.test_state_store import REACH_BLOCKS, Model, content, small_limits  # noqa: F401
+from tests.execution.chain.state_model import REACH_BLOCKS, Model, content, small_limits  # noqa: F401
 
 
 @pytest.fixture(autouse=True)

@@ -20,33 +20,13 @@ from flashblocks.execution.chain.store import (
     StoreFull,
     StoreLocked,
 )
-from flashblocks.execution.state.world import StateDiff, WorldState
-
-NO_CHANGE = StateDiff(WorldState().root, WorldState().root, (), {})
+from tests.execution.chain.store_records import NO_CHANGE, block_hash, forkchoice_at, records, reopen
 
 
 def block(number: int, fork: int = 0, size_bytes: int = 100) -> StoredBlock:
     return StoredBlock(
         number, block_hash(number, fork), block_hash(number - 1, 0), bytes(size_bytes), (b"\x01",), NO_CHANGE
     )
-
-
-def block_hash(number: int, fork: int = 0) -> bytes:
-    return bytes((fork,)) + number.to_bytes(31, "big", signed=True)
-
-
-def forkchoice_at(number: int) -> StoredForkchoice:
-    return StoredForkchoice(block_hash(number), block_hash(0), block_hash(0))
-
-
-def reopen(directory: Path, **options: int) -> ChainStore:
-    store = ChainStore(directory, **options)
-    store.truncate_torn_tail()
-    return store
-
-
-def records(store: ChainStore, *start) -> list:
-    return [record for _, record in store.records_from(*start)]
 
 
 def test_records_survive_reopening(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.world import Account
 from tests.execution.stock_py_evm import StockBlock
-from tests.execution.test_stock_py_evm import trie_nodes
+from tests.execution.trie_database import trie_nodes
 
 CALLER, READER, INNER_CALLEE = (bytes([0x91 + n]) * 20 for n in range(3))
 

@@ -12,7 +12,7 @@ from flashblocks.execution.evm.modexp import modexp_gas
 from flashblocks.execution.rpc.calls import call
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.world import Account
-from tests.execution.evm.test_precompiles import Computation, run, word
+from tests.execution.evm.precompile_calls import Computation, run, word
 
 TARGET = b"\x61" * 20
 TABLE = precompiles.table(KARST)

@@ -12,8 +12,8 @@ from flashblocks.execution.chain_spec import ISTHMUS
 from flashblocks.execution.errors import OutOfTime
 from flashblocks.execution.evm import portable, precompiles, wasm
 from flashblocks.execution.rpc import calls
-from tests.execution.evm.test_precompile_vectors import mutated, run_ours, valid_inputs
-from tests.execution.evm.test_precompiles import BN_ORDER, bn_g1, bn_g2, word
+from tests.execution.evm.precompile_calls import BN_ORDER, bn_g1, bn_g2, word
+from tests.execution.evm.precompile_vectors import mutated, run_ours, valid_inputs
 
 pytestmark = pytest.mark.extended
 

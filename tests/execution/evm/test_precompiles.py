@@ -1,7 +1,6 @@
 """Native precompiles match py-evm's pure-Python ones in output and gas, and enforce OP's input limits."""
 
 import functools
-import hashlib
 import random
 from typing import Any
 
@@ -12,75 +11,33 @@ from flashblocks.execution.chain_spec import HOLOCENE, ISTHMUS, JOVIAN
 from flashblocks.execution.evm import precompiles
 from flashblocks.execution.evm.modexp import modexp, modexp_gas
 from flashblocks.execution.evm.p256 import p256_verify
+from tests.execution.evm.precompile_calls import (
+    BLS_ORDER,
+    BN_ORDER,
+    COMMITMENT,
+    KZG_PROOF,
+    KZG_Y,
+    Computation,
+    bls_g1,
+    bls_g1_outside_subgroup,
+    bls_g2,
+    bn_g1,
+    bn_g2,
+    kzg_input,
+    run,
+    word,
+)
 
-BN_ORDER = 21888242871839275222246405745257275088548364400416034343698204186575808495617
 BN_FIELD = 21888242871839275222246405745257275088696311157297823662689037894645226208583
-BLS_ORDER = 0x73EDA753299D7D483339D80809A1D80553BDA402FFFE5BFEFFFFFFFF00000001
 
 NATIVE = precompiles.table(ISTHMUS)
 PURE = precompiles.table(ISTHMUS, native=False)
-
-
-class Message:
-    def __init__(self, data: bytes) -> None:
-        self.data = self.data_as_bytes = data
-
-
-class Computation:
-    """The minimal computation interface that a precompile uses."""
-
-    def __init__(self, data: bytes) -> None:
-        self.msg = Message(data)
-        self._output = b""
-        self.gas = 0
-
-    def consume_gas(self, amount: int, reason: str) -> None:
-        self.gas += amount
-
-    @property
-    def output(self) -> bytes:
-        return self._output
-
-    @output.setter
-    def output(self, value: bytes) -> None:
-        self._output = value
-
-
-def run(table: Any, number: int, data: bytes) -> tuple[bytes, int] | None:
-    computation = Computation(data)
-    try:
-        table[precompiles.address(number)](computation)
-    except VMError:
-        return None
-    return computation.output, computation.gas
 
 
 def run_native_and_pure(number: int, data: bytes) -> tuple[bytes, int] | None:
     result = run(NATIVE, number, data)
     assert result == run(PURE, number, data), (number, data.hex())
     return result
-
-
-def word(value: int) -> bytes:
-    return int(value).to_bytes(32, "big")
-
-
-def bn_g1(k: int) -> bytes:
-    from py_ecc.optimized_bn128 import G1, multiply, normalize
-
-    if k % BN_ORDER == 0:
-        return bytes(64)
-    x, y = normalize(multiply(G1, k))
-    return word(x) + word(y)
-
-
-def bn_g2(k: int) -> bytes:
-    from py_ecc.optimized_bn128 import G2, multiply, normalize
-
-    if k % BN_ORDER == 0:
-        return bytes(128)
-    x, y = normalize(multiply(G2, k))
-    return b"".join(word(c) for c in (x.coeffs[1], x.coeffs[0], y.coeffs[1], y.coeffs[0]))
 
 
 @pytest.mark.extended
@@ -139,34 +96,6 @@ def test_bn254_rejects_point_outside_subgroup() -> None:
     assert run_native_and_pure(precompiles.BN254_PAIRING, bn_g1(1) + point) is None
 
 
-def bls_g1(k: int) -> bytes:
-    from py_ecc.optimized_bls12_381 import G1, multiply, normalize
-
-    if k % BLS_ORDER == 0:
-        return bytes(128)
-    return b"".join(int(c).to_bytes(64, "big") for c in normalize(multiply(G1, k)))
-
-
-def bls_g2(k: int) -> bytes:
-    from py_ecc.optimized_bls12_381 import G2, multiply, normalize
-
-    if k % BLS_ORDER == 0:
-        return bytes(256)
-    x, y = normalize(multiply(G2, k))
-    return b"".join(int(c).to_bytes(64, "big") for c in (*x.coeffs, *y.coeffs))
-
-
-def bls_g1_outside_subgroup() -> bytes:
-    """Return a point that is on the curve but not in the subgroup."""
-    p = 0x1A0111EA397FE69A4B1BA7B6434BACD764774B84F38512BF6730D2A0F6B0F6241EABFFFEB153FFFFB9FEFFFFFFFFAAAB
-    x = 4
-    while True:
-        y = pow(x**3 + 4, (p + 1) // 4, p)
-        if y * y % p == (x**3 + 4) % p:
-            return x.to_bytes(64, "big") + y.to_bytes(64, "big")
-        x += 1
-
-
 @pytest.mark.long
 def test_bls12_381_agrees_with_pure_python() -> None:
     a = 12345
@@ -208,15 +137,6 @@ def test_bls12_381_rejects_invalid_points(number: int) -> None:
         bytes(7),
     ):
         run_native_and_pure(number, data)
-
-
-COMMITMENT = "a3c9330a06642467615c00ef352b887068536b670fd7bdae362414d378cf1b3a88fe3eb4264a88612814aecf8fd6acfc"
-KZG_Y = "3a0a770383968dd2465a442b0d317a924bfe49bbd378b6c5274e92b06a7f6786"
-KZG_PROOF = "813ca1804eedcbb52ee9abe2ee54ef5c3e1930fc7bc7d4c1d4613d8b4bd7dd123c7dae53dea1a3fa9b29899e2a5a8b3a"
-
-
-def kzg_input(commitment: bytes, z: bytes, y: bytes, proof: bytes) -> bytes:
-    return b"\1" + hashlib.sha256(commitment).digest()[1:] + z + y + commitment + proof
 
 
 def test_point_evaluation_accepts_a_valid_proof_and_rejects_a_wrong_value() -> None:

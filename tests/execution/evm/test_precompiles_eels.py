@@ -11,7 +11,8 @@ from flashblocks.execution.chain_spec import KARST
 from flashblocks.execution.evm import precompiles
 from flashblocks.execution.evm.modexp import modexp, modexp_gas
 from tests.execution.eels import EelsFork, import_eels
-from tests.execution.evm.test_precompile_vectors import (
+from tests.execution.evm.precompile_calls import run, word
+from tests.execution.evm.precompile_vectors import (
     GAS,
     NATIVE,
     P256_VALID_INPUT,
@@ -20,7 +21,6 @@ from tests.execution.evm.test_precompile_vectors import (
     run_ours,
     valid_inputs,
 )
-from tests.execution.evm.test_precompiles import run, word
 
 import_eels()
 from ethereum.exceptions import EthereumException  # noqa: E402

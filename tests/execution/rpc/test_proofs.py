@@ -12,7 +12,7 @@ from flashblocks.execution.rpc.proofs import account_proof
 from flashblocks.execution.state.code import NO_CODE, Code
 from flashblocks.execution.state.trie import update
 from flashblocks.execution.state.world import Account, WorldState
-from tests.execution.test_stock_py_evm import trie_nodes
+from tests.execution.trie_database import trie_nodes
 
 HOLDER = b"\x01" * 20
 EMPTY = b"\x02" * 20

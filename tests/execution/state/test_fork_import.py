@@ -25,7 +25,7 @@ from flashblocks.execution.state.fork_import import (
 from flashblocks.execution.state.fork_markers import FORK_ADDRESS, FORK_KEY, unfetched_storage
 from flashblocks.execution.state.world import Account, StateDiff, WorldState
 from flashblocks.fork.genesis import SYSTEM_CONTRACTS
-from tests.execution.test_stock_py_evm import trie_nodes
+from tests.execution.trie_database import trie_nodes
 
 CONTRACT, HOLDER, ABSENT = (bytes((n,)) * 20 for n in (1, 2, 3))
 

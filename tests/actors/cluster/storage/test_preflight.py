@@ -1,5 +1,6 @@
 """Preflight checks reject a bad start before anything is launched or written."""
 
+import json
 import os
 import shutil
 from pathlib import Path
@@ -18,7 +19,6 @@ from flashblocks.actors.cluster.storage.preflight import (
 )
 from flashblocks.actors.local.start import start, write_state
 from flashblocks.execution.block.genesis import default_genesis
-from tests.wire.test_files import to_plain_json
 
 GENESIS = default_genesis(timestamp=1_800_000_000)
 
@@ -85,7 +85,7 @@ def test_invalid_options_leave_no_files(options: dict[str, object], text: str, t
 )
 def test_rejected_genesis_leaves_no_files(name: str, value: object, text: str, tmp_path: Path) -> None:
     file = tmp_path / "own.json"
-    file.write_text(to_plain_json({**GENESIS, name: value}))
+    file.write_text(json.dumps({**GENESIS, name: value}))
     with pytest.raises((OptionsError, ChainMismatch), match=text):
         prepare_data_directory(tmp_path / "data", ClusterOptions(), 1_800_000_000, read_custom_genesis(file, None))
     assert not (tmp_path / "data").exists()

@@ -11,14 +11,10 @@ from flashblocks.actors.execution.rpc.call_queue import INTERVAL_S, CallQueue
 from flashblocks.actors.links.jsonrpc.abandoned_reads import REQUEST, RequestState
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
-from tests.virtual_clock import on_virtual_clock
+from tests.virtual_clock import now, on_virtual_clock
 
 SLICE_S = 0.02
 RECOVERY_S = 10
-
-
-def now():
-    return asyncio.get_running_loop().time()
 
 
 class Node:

@@ -4,7 +4,6 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator
 from itertools import count
-from typing import Any
 
 import pytest
 
@@ -13,37 +12,12 @@ from flashblocks.actors.execution.rpc.calls import RpcCalls
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
-from flashblocks.actors.rpc_node.simulate import RpcSimulation
 from flashblocks.wire.jsonrpc import RpcError
-from tests.execution.block_factory import BlockFactory
+from tests.actors.execution.rpc.call_harness import FORGE, CallHarness
 
-FORGE = BlockFactory()
-CONTRACT = "0x" + "77" * 20
-OTHER = "0x" + "78" * 20
 LOOP = "0x5b5f56"
 CALLS_IN_A_LOOP = "0x5b5f5f5f5f5f73" + "78" * 20 + "5af1505f56"
 LOOP_IN_A_CALL = "0x5f5f5f5f5f73" + "78" * 20 + "5af100"
-ALL_GAS = hex(2**64 - 1)
-
-
-class CallHarness:
-    """The call and simulation handlers of an RPC port, without a server."""
-
-    def __init__(self, **limits: Any) -> None:
-        self.executor = CallExecutor()
-        view = ChainView(FORGE.chain())
-        self.limits = CallLimits(**limits)
-        calls = RpcCalls(view, self.executor, self.limits).methods()
-        self.methods = calls | RpcSimulation(view, self.executor, self.limits, block_time_s=2).methods()
-
-    async def run(self, method: str, code: str, callee: str = "0x00") -> Any:
-        """Execute `code` with the largest possible gas limit."""
-        message = {"to": CONTRACT, "gas": ALL_GAS}
-        accounts = {CONTRACT: {"code": code}, OTHER: {"code": callee}}
-        if method == "eth_simulateV1":
-            block = {"stateOverrides": accounts, "calls": [{"to": CONTRACT}], "blockOverrides": {"gasLimit": ALL_GAS}}
-            return await self.methods[method]({"blockStateCalls": [block]})
-        return await self.methods[method](message, "latest", accounts)
 
 
 @pytest.fixture
@@ -93,7 +67,7 @@ sys.path.insert(0, ".")
 CODES = "0x641fffffffe06000f3", "0x637fffffe06000f3"  # RETURN of 128 GiB, and of 2
 from flashblocks.execution.evm import backend
 from flashblocks.wire.jsonrpc import RpcError
-from tests.actors.execution.rpc.test_calls import CallHarness
+from tests.actors.execution.rpc.call_harness import CallHarness
 
 async def main():
     port = CallHarness(call_s_max=60.0)

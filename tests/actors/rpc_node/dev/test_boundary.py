@@ -14,8 +14,8 @@ from flashblocks.op_node import l1
 from flashblocks.op_node.dev_clock import DevClock
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.seal_request import ON_DEMAND_PREFIX
+from tests.actors.rpc_node.dev.mining import flashblock_counts, send_raw
 from tests.actors.rpc_node.dev.simulated_chain import run_on_dev_chain
-from tests.actors.rpc_node.dev.test_mining import flashblock_counts, send_raw
 
 
 @pytest.mark.extended

@@ -9,31 +9,18 @@ from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.chaos.simulation.execution import CLIENTS, GENESIS_TIME_S
 from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.wire.payload_id import ERAS
-from tests.actors.rpc_node.dev.simulated_chain import RECIPIENT, SENDER, run_on_dev_chain
+from tests.actors.rpc_node.dev.mining import (
+    BOTH_BLOCK_TIMES,
+    KEYLESS,
+    flashblock_counts,
+    idle_until_next_block,
+    mined_time,
+    send_raw,
+)
+from tests.actors.rpc_node.dev.simulated_chain import RECIPIENT, run_on_dev_chain
 
 YEAR_S = 365 * 86_400
 RETURN_TIMESTAMP = {"data": "0x425f5260205ff3"}  # init code: TIMESTAMP, MSTORE, RETURN
-KEYLESS = "0x" + "22" * 20
-BOTH_BLOCK_TIMES = pytest.mark.parametrize("subsecond", [False, True], ids=["2s", "200ms"])
-
-
-async def send_raw(call, **fields):
-    signed = await call("eth_signTransaction", {"from": SENDER, "to": RECIPIENT, "value": "0x1", **fields})
-    return await call("eth_sendRawTransaction", signed["raw"])
-
-
-async def mined_time(chain, *params):
-    await chain.call("evm_mine", *params)
-    return (await chain.block())["timestamp"]
-
-
-async def idle_until_next_block(chain):
-    """Return the next block that the clock seals, once the one after it is open."""
-    number = (await chain.block())["number"]
-    while (head := await chain.block())["number"] == number:  # noqa: ASYNC110 – there is no notification
-        await asyncio.sleep(0.05)
-    await asyncio.sleep(0.1)
-    return head
 
 
 @pytest.mark.extended
@@ -60,12 +47,6 @@ def test_automine_seals_one_block_per_transaction_without_waiting_for_a_slot():
         assert sent in (await chain.block("pending"))["transactions"], "that client's next one is published early"
 
     run_on_dev_chain(scenario)
-
-
-def flashblock_counts(chain, blocks):
-    """Return how many flashblocks each of the newest blocks has in the Raft log."""
-    state = chain.component(f"{chain.leader}/conductor").control.core.context.raft_status.replicated_state
-    return [len(block.entries) for block in state.sealed_blocks[-blocks:]]
 
 
 def test_series_of_calls_makes_one_single_flashblock_block_each():

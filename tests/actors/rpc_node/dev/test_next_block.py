@@ -8,8 +8,8 @@ from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.execution.block.genesis_files import read_alloc
 from flashblocks.execution.evm.assembler import assemble
 from flashblocks.wire.hexadecimal import data
+from tests.actors.rpc_node.dev.mining import BOTH_BLOCK_TIMES, KEYLESS, idle_until_next_block, mined_time, send_raw
 from tests.actors.rpc_node.dev.simulated_chain import RECIPIENT, SENDER, run_on_dev_chain, signed
-from tests.actors.rpc_node.dev.test_mining import BOTH_BLOCK_TIMES, KEYLESS, idle_until_next_block, mined_time, send_raw
 
 DAY_S = 86_400
 ONCE_PER_BLOCK = "5f544314600f57435f5560014355005b00"  # if (last != number) { last = number; seen[number] = 1; }

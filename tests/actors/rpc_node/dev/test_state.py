@@ -3,7 +3,6 @@
 import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
-from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import DEFAULT_CHAIN_ID, build_alloc_state
 from flashblocks.execution.block.genesis_files import read_alloc
 from flashblocks.execution.evm.assembler import assemble
@@ -12,19 +11,11 @@ from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.rpc_node.unsupported_methods import ALIASES, DEV_ONLY_METHODS, REJECTIONS, UNSUPPORTED_METHODS
 from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY
 from flashblocks.wire.hexadecimal import data
+from tests.actors.rpc_node.dev.accounts import ACCOUNT, ALLOWANCE, BALANCE_OF, OWNER, WETH, word
 from tests.actors.rpc_node.dev.simulated_chain import SimulatedChain, run_on_dev_chain, signed
 
-ACCOUNT = data(b"\x77" * 20)
-OWNER = data(TEST_ACCOUNTS[5].address)
-WETH = "0x4200000000000000000000000000000000000006"
 WORD_MAX = 2**256 - 1
-BALANCE_OF = {"to": WETH, "data": "0x70a08231" + ACCOUNT[2:].zfill(64)}
-ALLOWANCE = {"to": WETH, "data": "0xdd62ed3e" + ACCOUNT[2:].zfill(64) + OWNER[2:].zfill(64)}
 RETURNS_SLOT_ONE = data(assemble("1 sload push0 mstore 32 push0 return"))
-
-
-def word(value: int) -> str:
-    return data(value.to_bytes(32))
 
 
 async def set_account(chain: SimulatedChain) -> None:

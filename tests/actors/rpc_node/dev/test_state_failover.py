@@ -8,8 +8,8 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.state_edits import StateEdit
 from flashblocks.execution.state.journal import EDITOR_ADDRESS
 from flashblocks.wire.hexadecimal import data
+from tests.actors.rpc_node.dev.accounts import ACCOUNT, ALLOWANCE, BALANCE_OF, OWNER, word
 from tests.actors.rpc_node.dev.simulated_chain import SimulatedChain, run_on_dev_chain, signed
-from tests.actors.rpc_node.dev.test_state import ACCOUNT, ALLOWANCE, BALANCE_OF, OWNER, word
 
 pytestmark = pytest.mark.long
 
