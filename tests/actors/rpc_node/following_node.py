@@ -12,6 +12,8 @@ from tests.actors.op_node.single_sequencer import LOG, SingleSequencer
 from tests.virtual_clock import World
 from tests.waiting import until
 
+OTHER_CLIENT = {"X-Forwarded-For": "10.1.2.3"}
+
 
 async def wait_for_pending(node: RpcNode, number: int, index: int) -> None:
     await until(

@@ -11,9 +11,8 @@ from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 from flashblocks.wire.keccak import keccak256
 from tests.actors.op_node.single_sequencer import following_rpc_node
-from tests.actors.rpc_node.following_node import wait_for_pending
-from tests.actors.rpc_node.senders import DEPLOY_TX, OTHER_CLIENT
-from tests.actors.rpc_node.token import ALICE
+from tests.actors.rpc_node.following_node import OTHER_CLIENT, wait_for_pending
+from tests.actors.rpc_node.token import ALICE, deployment
 
 ADDRESS = data(ALICE.address)
 
@@ -27,7 +26,7 @@ async def node(sequencer):
     """An rpc-node with development methods, whose open block has one of Alice's transactions."""
     async with following_rpc_node(sequencer, stale_after_ms=60_000, op_node_urls=[sequencer.rpc_url]) as started:
         sequencer.start_block()
-        sequencer.publish_flashblock(DEPLOY_TX)
+        sequencer.publish_flashblock(deployment())
         await wait_for_pending(started, 1, 1)
         yield started
 
@@ -49,7 +48,7 @@ async def result(session, path, method, *params):
 
 @pytest.mark.parametrize("receipt_path", ["/", "/public"])
 async def test_latest_is_the_sealed_block_whatever_the_client_has_seen(session, receipt_path):
-    assert await result(session, receipt_path, "eth_getTransactionReceipt", data(keccak256(DEPLOY_TX)))
+    assert await result(session, receipt_path, "eth_getTransactionReceipt", data(keccak256(deployment())))
     assert await result(session, "/public", "eth_blockNumber") == "0x0"
     assert await result(session, "/public", "eth_getTransactionCount", ADDRESS, "latest") == "0x0"
     assert await result(session, "/public", "eth_getTransactionCount", ADDRESS, "pending") == "0x1"

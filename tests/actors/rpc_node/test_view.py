@@ -11,15 +11,12 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.local_chain import LocalChain
-from flashblocks.chaos.clients.erc20 import transfer_calldata
-from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.wire.frames import RewindFrame
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keccak import keccak256
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
-from tests.actors.rpc_node.following_node import wait_for_pending
-from tests.actors.rpc_node.senders import DEPLOY_TX, OTHER_CLIENT, signed
-from tests.actors.rpc_node.token import ALICE
+from tests.actors.rpc_node.following_node import OTHER_CLIENT, wait_for_pending
+from tests.actors.rpc_node.token import ALICE, deployment, token_transfer
 from tests.waiting import WAIT_S_MAX, until
 
 TOKEN = "0x5fbdb2315678afecb367f032d93f642f64180aa3"  # Alice's first contract
@@ -39,7 +36,8 @@ async def client(node: RpcNode) -> AsyncIterator[RpcClient]:
     await started.close()
 
 
-TRANSFER_TX = signed(1, TOKEN, transfer_calldata(TEST_ACCOUNTS[9].address, 10))
+DEPLOY_TX = deployment()
+TRANSFER_TX = token_transfer(1, 10)
 
 
 @pytest.fixture
