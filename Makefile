@@ -12,37 +12,15 @@ TESTS_STAMP := $(VENV)/.installed-for-tests
 COMPILED_STAMP := $(VENV)/.compiled
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 COMPILE_LOCK := $(BIN)/uv pip compile --quiet --system-certs --universal --python-version 3.11 --generate-hashes --custom-compile-command "make lock"
+UV_INSTALL = $(BIN)/uv pip install --quiet --system-certs --python $@/bin/python
 
-# What `make test`, `make test-extended` and `make test-part` run; the markers are explained in pyproject.toml.
-QUICK := not extended and not long and not hosts and not slow and not soak
-EXTENDED := extended and not long and not slow
-LONG := long and not slow and not soak
-INSTALL_TEST := tests/hosts/test_installation.py
-UNIT_AND_COMPONENT := ($(QUICK) or $(EXTENDED)) and not cluster
-
-# Two workers per core, because component tests often wait. Each needs seconds to import the tests.
-# Cluster tests run one at a time: a starting cluster takes every core, and would cause failovers in another.
-PARALLEL = -n $(shell expr 2 \* $$(nproc)) --dist worksteal
-
-# These tests take minutes, so each is named as it starts.
-ONE_BY_ONE := -o verbosity_test_cases=2 -o console_output_style=times
-
-# With FAIL_ON_SKIP=1, as in CI, a skipped test counts as failed.
-SUMMARY = $(BIN)/python -m tests.summary $(if $(FAIL_ON_SKIP),--fail-on-skip)
-
-# The seed of `make stalls`.
-SEED ?= 1
-
-# Tests of the cores, which must pass on every supported Python.
-CORE_TESTS := $(addprefix tests/,wire execution replicated_state conductor op_node rollup_boost builder ingress rpc_node websocket_proxy)
-
-# Tests of everything that uses the websockets library.
-WEBSOCKET_TESTS := $(addprefix tests/,actors/links actors/websocket_proxy actors/rollup_boost actors/builder/test_sockets.py cli/test_audit.py cli/test_stream.py cli/test_libraries.py fuzz)
+# tests/tiers/suites.py says what each tier runs. With FAIL_ON_SKIP=1, as in CI, a skipped test counts as failed.
+RUN_TIER = $(BIN)/python -m tests.tiers.runner $(if $(FAIL_ON_SKIP),--fail-on-skip) $(if $(SEED),--seed $(SEED))
 
 # The Rust crates from which engine.wasm.gz and portable.wasm.gz are built.
 ENGINE := flashblocks/execution/evm/engine
 
-.PHONY: up trace jaeger test test-extended test-install test-part test-all stalls mutants pythons web3-7 setup tools check bench drill docs picture lock engine clean
+.PHONY: up trace jaeger test test-extended test-all mutants setup tools check bench drill docs picture lock engine clean
 
 up: setup  ## start five sequencers on this machine and watch them
 	$(BIN)/flashblocks up
@@ -52,45 +30,29 @@ trace: jaeger  ## start them with Jaeger, kill the leader under load, and print 
 
 test: tools  ## format, lint, types, import contracts; unit and component tests, then cluster tests
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync check $(COMPILED_STAMP)
-	@$(SUMMARY) '$(PARALLEL) -m "$(QUICK) and not cluster"' '--files-with cluster -m "$(QUICK) and cluster"'
+	@$(RUN_TIER) quick $(SUITE)
 
-test-extended: tools  ## costly variants of those tests, and the tests that need root or other programs
-	@$(SUMMARY) '$(PARALLEL) --files-with extended -m "$(EXTENDED) and not cluster"' '--files-with extended -m "$(EXTENDED) and cluster"'
+test-extended: tools  ## the other tests of every commit: one for each promise (as root)
+	@$(RUN_TIER) extended $(SUITE)
 
-test-install: tools  ## install three emulated hosts with cluster.yaml, then update and reboot them (as root)
-	@$(SUMMARY) '$(ONE_BY_ONE) -m "hosts and not soak" $(INSTALL_TEST)'
-
-test-part: tools  ## a tenth of the long tests, the drills and the tests of many hosts (as root); choose it with PART=1 to 10
-	@test -n "$(PART)" || { echo "choose a part from 1 to 10, as in: make test-part PART=1"; exit 2; }
-	@$(SUMMARY) '$(PARALLEL) --part $(PART) -m "$(LONG) and not cluster"' \
-		'$(ONE_BY_ONE) --part $(PART) -m "$(LONG) and cluster"' '$(ONE_BY_ONE) --part $(PART) -m "hosts and not soak" --ignore $(INSTALL_TEST) tests/hosts'
-
-test-all: test test-extended test-install stalls pythons web3-7  ## also event loop stalls, other Pythons, web3.py 7 and all ten parts
-	for part in $$(seq 10); do $(MAKE) --no-print-directory test-part PART=$$part || exit 1; done
-
-stalls: tools  ## the unit and component tests with random event loop stalls; choose others with SEED=2
-	$(BIN)/pytest $(PARALLEL) --stalls $(SEED) -m "$(UNIT_AND_COMPONENT)"
+test-all: tools  ## all remaining tests, with a new seed (as root; hours); resumes an interrupted run; narrow with SUITE=drills
+	@$(RUN_TIER) release $(SUITE)
 
 mutants: tools  ## list the mutants of the high-availability code that no quick test catches (hours); narrow with ONLY='*.rejoin.*'
 	@$(PIP) mutmut==3.10.0
 	PYTHONHASHSEED=0 $(BIN)/python -P tests/mutation.py run --max-children $(shell expr 2 \* $$(nproc)) $(if $(ONLY),'$(ONLY)')
 	@$(BIN)/mutmut results | sed '/: not checked$$/d'
 
-pythons: tools  ## the core tests on every other installed Python from 3.11 to 3.14
-	@PATH="$$(printf '%s:' $$HOME/.pyenv/versions/3.*/bin)$$PATH"; for version in $(filter-out $(shell $(BIN)/python -c "import sys; print('%d.%d' % sys.version_info[:2])"),3.11 3.12 3.13 3.14); do \
-		venv=$(CURDIR)/.venvs/$$version; install="$(BIN)/uv pip install --quiet --system-certs --python $$venv/bin/python"; \
-		$(BIN)/uv venv --quiet --allow-existing --no-python-downloads --python $$version $$venv 2>/dev/null || { echo "Python $$version: not on this machine"; continue; }; \
-		$$install --require-hashes -r requirements-test.lock && $$install --no-deps --no-build-isolation -e . || exit 1; \
-		echo "Python $$version:"; $$venv/bin/pytest -q $(PARALLEL) -m "$(UNIT_AND_COMPONENT)" $(CORE_TESTS) || exit 1; \
-	done
+# The environments in which `make test-all` repeats tests.
+.venvs/python%: tools
+	@$(BIN)/uv venv --quiet --allow-existing --no-python-downloads --python python$* $@
+	@$(UV_INSTALL) --require-hashes -r requirements-test.lock
+	@$(UV_INSTALL) --no-deps --no-build-isolation -e .
 
-web3-7: OTHER := $(CURDIR)/.venvs/web3-7/bin
-web3-7: tools  ## the WebSocket tests and the pytest examples with web3.py 7 and the lowest websockets; .venv has the newest
-	@$(BIN)/uv venv --quiet --allow-existing --python $(BIN)/python $(dir $(OTHER))
-	@$(BIN)/uv pip install --quiet --system-certs --python $(OTHER)/python --require-hashes -r requirements-test.lock
-	@$(BIN)/uv pip install --quiet --system-certs --python $(OTHER)/python --no-build-isolation -e . 'web3<8' websockets==15.0
-	$(OTHER)/pytest -q $(PARALLEL) -m "not cluster and not slow" $(WEBSOCKET_TESTS)
-	$(OTHER)/pytest -q -m cluster tests/cli/test_pytest_plugin.py
+.venvs/web3-7: tools
+	@$(BIN)/uv venv --quiet --allow-existing --python $(BIN)/python $@
+	@$(UV_INSTALL) --require-hashes -r requirements-test.lock
+	@$(UV_INSTALL) --no-build-isolation -e . 'web3<8' websockets==15.0
 
 setup: $(STAMP)  ## install the runtime dependencies into .venv
 
@@ -114,6 +76,7 @@ $(STAMP): requirements.lock pyproject.toml
 $(TESTS_STAMP): requirements-test.lock $(STAMP)
 	@echo "installing the test dependencies: 200 MB, about a minute"
 	@$(BIN)/python scripts/install_packages.py requirements-test.lock
+	@mkdir -p build/test-results # now, so that a tier that runs as root does not own it
 	@touch $(TESTS_STAMP)
 
 check: tools
@@ -124,7 +87,7 @@ check: tools
 
 # Compile the tests and their imports once, in parallel with the type check, instead of once per test worker.
 $(COMPILED_STAMP): $(TESTS_STAMP)
-	@$(BIN)/pytest --collect-only -qq --no-header -m "long and not long" || test $$? = 5
+	@$(BIN)/pytest --collect-only -qq --no-header -m "release and not release" || test $$? = 5
 	@touch $@
 
 bench: tools  ## print the benchmarks as ratios (minutes); run hosts.py, regions.py and long_run.py separately

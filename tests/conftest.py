@@ -4,10 +4,8 @@ import asyncio
 import gc
 import inspect
 import logging
-import os
 import signal
 import sys
-import time
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
@@ -16,26 +14,24 @@ import pytest
 import pytest_asyncio
 from hypothesis import HealthCheck, settings
 
-from flashblocks.actors.cluster.reaper import descendants
 from flashblocks.actors.component import open_files
 from flashblocks.tracing.context import run_name, set_run_name
 from tests.idle_clock import IdleClock
-from tests.rotation import PARTS, select_part
+from tests.process_leaks import no_leaked_processes
+from tests.seeds import SEED
 from tests.stalls import Stalls, injected
 
-# The default profile is deterministic, so that a failure is due to a change and not to chance.
-# HYPOTHESIS_PROFILE=explore draws new examples; turn its findings into regular tests. The too_slow health check is off
-# because it fails on busy machines.
-NO_TIME_LIMITS = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
-settings.register_profile("gate", derandomize=True, **NO_TIME_LIMITS)
-settings.register_profile("explore", derandomize=False, **NO_TIME_LIMITS)
-settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "gate"))
+pytest_plugins = ["tests.tiers.results", "tests.tiers.timeouts"]
+
+# Without a seed the examples are fixed, so that a failure is due to a change and not to chance. The too_slow health
+# check is off because it fails on busy machines.
+settings.register_profile("tests", derandomize=not SEED, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("tests")
 
 # When run with `&`, child processes would inherit the ignored SIGINT.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-LEAK_GRACE_S = 2.0
 TASK_EXIT_LOOP_ITERATIONS = 20  # a cancelled task needs a few event loop iterations to finish
 
 STALLS = pytest.StashKey[Stalls]()
@@ -43,19 +39,19 @@ STALLS = pytest.StashKey[Stalls]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
-        "--stalls", metavar="SEED", help="stall the real event loop for up to 500 ms at random points chosen by SEED"
+        "--stalls", action="store_true", help="stall the real event loop for up to 500 ms at points chosen by TEST_SEED"
     )
     parser.addoption("--files-with", metavar="MARKER", help="import only the test files that mention this marker")
-    parser.addoption(
-        "--part",
-        type=int,
-        choices=range(1, PARTS + 1),
-        help=f"run only this one of {PARTS} parts of the selected tests",
-    )
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    if SEED:
+        config.option.hypothesis_seed = SEED
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """With `--files-with`, spare each worker the seconds that importing all other tests would take."""
+    """With `--files-with`, save the seconds that importing all other tests would take."""
     marker = config.getoption("files_with")
     if marker and collection_path.match("test_*.py") and f"mark.{marker}" not in collection_path.read_text():
         return True
@@ -65,9 +61,9 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
     """With `--stalls`, stall the event loop during the test and its fixtures."""
-    if (seed := item.config.getoption("stalls")) is None:
+    if not item.config.getoption("stalls"):
         return (yield)
-    item.stash[STALLS] = Stalls(f"{seed} {item.nodeid}")
+    item.stash[STALLS] = Stalls(f"{SEED} {item.nodeid}")
     with injected(item.stash[STALLS]):
         return (yield)
 
@@ -77,7 +73,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
     """List the injected stalls in the report of a failure."""
     report = yield
     if report.failed and STALLS in item.stash:
-        report.sections.append((f"--stalls {item.config.getoption('stalls')}", "\n".join(item.stash[STALLS].history)))
+        report.sections.append((f"stalls with TEST_SEED={SEED}", "\n".join(item.stash[STALLS].history)))
     return report
 
 
@@ -117,30 +113,8 @@ def process_setup_is_undone() -> Iterator[None]:
 @pytest.fixture(autouse=True)
 def no_process_is_left_behind() -> Iterator[None]:
     """Fail a test that leaves a child process running."""
-    before = _descendant_pids()
-    yield
-    deadline = time.monotonic() + LEAK_GRACE_S
-    while left := _descendant_pids() - before:
-        if time.monotonic() > deadline:
-            pytest.fail(f"the test left processes behind: {sorted(_describe(pid) for pid in left)}")
-        time.sleep(0.02)
-
-
-def _descendant_pids() -> set[int]:
-    """Return the pids of all descendants of this process."""
-    try:
-        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-    except ChildProcessError:  # no children, which spares most tests a scan of /proc
-        return set()
-    return set(descendants(os.getpid()))
-
-
-def _describe(pid: int) -> str:
-    try:
-        with open(f"/proc/{pid}/cmdline", "rb") as file:
-            return f"{pid} {file.read().replace(bytes(1), b' ').decode(errors='replace')[:120]}"
-    except OSError:
-        return str(pid)
+    with no_leaked_processes():
+        yield
 
 
 @pytest.hookimpl(wrapper=True)
@@ -152,16 +126,6 @@ def pytest_collection() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
-
-
-@pytest.hookimpl(wrapper=True, specname="pytest_collection_modifyitems")
-def pytest_select_part(config: pytest.Config, items: list[pytest.Item]) -> Iterator[None]:
-    """With `--part`, keep that part of the tests that the other options have selected."""
-    yield
-    if (part := config.getoption("part")) is not None:
-        chosen = select_part([item.nodeid for item in items], part)
-        config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in chosen])
-        items[:] = [item for item in items if item.nodeid in chosen]
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -1,4 +1,4 @@
-"""Random stalls of the real event loop (`pytest --stalls SEED`), which expose tests that depend on the machine's speed.
+"""Random stalls of the real event loop (`pytest --stalls`), which expose tests that depend on the machine's speed.
 
 A stall is a blocking sleep before a callback, as if the process had been descheduled. The gaps between stalls are
 counted in callbacks and grow with the test: a short test gets about four stalls in its first hundred callbacks, and a

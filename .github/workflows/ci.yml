@@ -4,7 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
-  # These two test one commit completely. Start one before a release.
+  # These two also run `make test-all`, with a job for each suite.
   schedule:
     - cron: "17 3 * * 1"
   workflow_dispatch:
@@ -18,28 +18,42 @@ concurrency:
 
 jobs:
   test:
-    if: github.event_name == 'push' || github.event_name == 'pull_request'
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # the number of commits chooses the long tests, and some tests run earlier releases
+          fetch-depth: 0 # some tests run earlier releases
       - run: sudo bash .ci/run
 
-  part:
+  suites:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v6
+      - id: list
+        run: |
+          python3 >>"$GITHUB_OUTPUT" <<'END'
+          import json
+          from tests.tiers.suites import SUITES
+          print("names=" + json.dumps([each.name for each in SUITES if each.tier == "release"]))
+          END
+
+  test-all:
+    needs: suites
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
     strategy:
       fail-fast: false
       matrix:
-        part: [1, 2, 3, 4, 5, 6, 7, 8, 9, 10]
+        suite: ${{ fromJSON(needs.suites.outputs.names) }}
     steps:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0
-      - run: sudo bash .ci/run ${{ matrix.part }}
+      - run: sudo bash .ci/run ${{ matrix.suite }}
 
   newest-python:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
@@ -50,7 +64,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.14"
-      - run: make test PYTHON=python3.14 FAIL_ON_SKIP=1 # `make pythons` would pass without that Python
+      - run: make test PYTHON=python3.14 FAIL_ON_SKIP=1 # the suites' Debian has only Python 3.11
 
   engine:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

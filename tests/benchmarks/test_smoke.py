@@ -41,7 +41,7 @@ NEED_ROOT = ("hosts", "regions")
 
 
 @pytest.mark.cluster  # limits parallelism: each benchmark needs the whole machine
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize(("name", "words"), SHORT_RUN_ARGUMENTS.items())
 def test_benchmark_runs_to_completion(name: str, words: str) -> None:
     command = [sys.executable, str(FOLDER / f"{name}.py"), *words.split()]
@@ -50,7 +50,7 @@ def test_benchmark_runs_to_completion(name: str, words: str) -> None:
     assert done.stdout.strip()
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("name", [*SHORT_RUN_ARGUMENTS, *NEED_ROOT])
 def test_benchmark_prints_help(name: str) -> None:
     command = [sys.executable, str(FOLDER / f"{name}.py"), "--help"]

@@ -12,7 +12,7 @@ from tests.system.command_line import flashblocks
 from tests.system.operator_tool import post
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(400)]
 NAME = f"halt-{os.getpid()}"
 
 

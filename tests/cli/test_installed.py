@@ -106,7 +106,10 @@ def project(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Project:
 
 @pytest.fixture(
     scope="module",
-    params=[pytest.param("lowest-direct", marks=pytest.mark.extended), pytest.param("highest", marks=pytest.mark.long)],
+    params=[
+        pytest.param("lowest-direct", marks=pytest.mark.extended),
+        pytest.param("highest", marks=pytest.mark.release),
+    ],
 )
 def resolved_project(request: pytest.FixtureRequest, wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Project:
     """A user's project with the lowest or newest versions that pyproject.toml allows, from the package index."""
@@ -132,7 +135,7 @@ def test_wheel_has_single_top_level_package(wheel: Path) -> None:
         assert sources and sources <= files
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_checkout_without_symlinks_builds_the_same_wheel(wheel: Path, tmp_path: Path) -> None:
     with zipfile.ZipFile(wheel) as whole, zipfile.ZipFile(build_wheel(tmp_path, symlinks=False)) as built:
         assert sorted(built.namelist()) == sorted(whole.namelist())

@@ -22,7 +22,7 @@ def test_the_pytest_example_passes(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(400)
 def test_the_chaos_examples_pass(tmp_path: Path) -> None:
     """The limit on the gap is raised, because no test may depend on the machine's speed."""

@@ -55,7 +55,7 @@ def modules(root: Path, package: str) -> set[Path]:
     return {path.relative_to(root) for path in (root / package).rglob("*.py")}
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(300)
 @pytest.mark.skipif(bool(packages_differing_from_lock()), reason="the environment is not the one of requirements.lock")
 def test_setup_commands_install_package_and_are_idempotent(tmp_path: Path) -> None:

@@ -28,7 +28,7 @@ else process.stdout.write(require("MODULES/solc").compile(require("node:fs").rea
 
 pytestmark = [
     pytest.mark.cluster,
-    pytest.mark.long,
+    pytest.mark.release,
     pytest.mark.timeout(INSTALL_S_MAX + 2 * RUN_S_MAX),
     pytest.mark.skipif(shutil.which("node") is None or shutil.which("npm") is None, reason="Node.js is not installed"),
 ]

@@ -20,14 +20,14 @@ def stack(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RpcStack]:
         yield started
 
 
-@pytest.mark.slow  # the default test run covers the same suite on a full cluster
+@pytest.mark.release  # CI runs the same suite on a full cluster
 def test_viem_and_ethers(suite: Path, stack: RpcStack) -> None:
     results = run_suite(suite, stack, rounds=3)
     assert {name: result["error"] for name, result in results.items() if not result["ok"]} == {}
     assert len(results) == 9
 
 
-@pytest.mark.slow  # the default test run kills real leaders instead, in the client tests under tests/system
+@pytest.mark.release  # CI kills real leaders instead, in the client tests under tests/system
 def test_viem_and_ethers_are_unaffected_by_leader_failure(suite: Path, stack: RpcStack) -> None:
     stack.pause(1.5, every_s=4.0)
     results = run_suite(suite, stack, rounds=8)

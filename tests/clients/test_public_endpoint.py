@@ -15,7 +15,7 @@ EXAMPLES = Path(__file__).parents[2] / "examples" / "unreliable"
 RUN_S_MAX = 120
 TRANSFER_GAS = 21_000
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(300)]
 
 
 def funded_key(chain):

@@ -45,7 +45,7 @@ def test_readme_runs_and_traces_the_failover_that_it_caused(tmp_path: Path) -> N
     assert killed == pytest.approx(traced, abs=0.11)  # a span's Unix times are rounded
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.cluster
 @pytest.mark.timeout(PAGE_S_MAX)
 @pytest.mark.parametrize(

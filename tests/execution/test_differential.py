@@ -22,6 +22,7 @@ from flashblocks.execution.state.trie import update
 from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.wire.engine import PayloadAttributes
 from tests.execution.eels import EelsFork, import_eels
+from tests.seeds import seeds
 
 import_eels()
 from ethereum.exceptions import EthereumException  # noqa: E402
@@ -338,7 +339,7 @@ def assert_engines_agree(fork: EelsFork, seed: int) -> None:
 
 @pytest.mark.parametrize("fork", [PRAGUE, OSAKA], ids=["isthmus", "karst"])
 class TestDifferential:
-    @pytest.mark.long
+    @pytest.mark.release
     def test_fixed_seeds(self, fork: EelsFork) -> None:
         for seed in range(50):
             assert_engines_agree(fork, seed)
@@ -349,10 +350,10 @@ class TestDifferential:
     def test_random_seeds(self, fork: EelsFork, seed: int) -> None:
         assert_engines_agree(fork, seed)
 
-    @pytest.mark.slow
+    @pytest.mark.release
     @pytest.mark.timeout(3600)
     def test_long(self, fork: EelsFork) -> None:
-        for seed in range(10_000, 14_000):
+        for seed in seeds(10_000, 4_000):
             assert_engines_agree(fork, seed)
 
 

@@ -38,7 +38,7 @@ BLOB_TYPE = 3
 BLOB_GAS_DENOMINATOR = {"Cancun": 3_338_477, "Prague": 5_007_716, "Osaka": 5_007_716}
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.release,
     pytest.mark.skipif(FOLDER is None, reason="set ETHEREUM_TESTS to a folder with Ethereum's state tests"),
 ]
 

@@ -18,6 +18,7 @@ from flashblocks.execution.state.world import Account
 from tests.execution.fork_rules import FORKS, switch_to_fork
 from tests.execution.stock_py_evm import StockBlock, build_stock
 from tests.execution.trie_database import trie_nodes
+from tests.seeds import seeds
 
 RECIPIENT = b"\x77" * 20
 COUNTER = b"\x78" * 20
@@ -96,11 +97,11 @@ def test_blocks_match_stock_py_evm(new_chain: Any, fork: str, seed: int) -> None
     compare(new_chain, fork, seed, 60)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("fork", list(FORKS))
 def test_blocks_match_stock_py_evm_long(new_chain: Any, fork: str) -> None:
-    for seed in range(100, 130):
+    for seed in seeds(100, 30):
         compare(new_chain, fork, seed, 150)
 
 

@@ -95,7 +95,7 @@ async def reader_workload(provider: mock.MockProvider, directory, seed: int) -> 
     return [forked.genesis, *answers]
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 40))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(1, 40))])
 @on_virtual_clock
 async def test_readers_get_the_same_answers(seed, tmp_path):
     perfect = mock.MockProvider()
@@ -140,7 +140,7 @@ async def cluster_workload(fork: User, logger: str, lists: list[str], old: dict[
     return [*past, *present]
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("seed", [1])
 async def test_users_of_a_cluster_get_the_same_answers(seed, tmp_path):
     options = {"block_time_s": SINGLE_FLASHBLOCK_BLOCK_TIME_S}

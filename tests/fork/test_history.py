@@ -14,7 +14,7 @@ from tests.fork.rpc_requests import LOGGER_INITCODE, REVERTING_CALL, outcome, re
 UNKNOWN_HASH = "0x" + "ab" * 32
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_past_is_whole_and_future_is_hidden(tmp_path):
     options = {"block_time_s": SINGLE_FLASHBLOCK_BLOCK_TIME_S}
     async with in_process_cluster(tmp_path / "live", int(time.time()), **options) as system:

@@ -179,7 +179,7 @@ async def test_dev_methods_work_on_untouched_accounts(tmp_path: Path):
         )
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("block_time_s", [2, SINGLE_FLASHBLOCK_BLOCK_TIME_S])
 async def test_state_edits_keep_the_unfetched_state_of_an_account(tmp_path: Path, block_time_s: float):
     exchange = live_exchange()
@@ -214,7 +214,7 @@ async def test_state_edits_keep_the_unfetched_state_of_an_account(tmp_path: Path
         assert await tokens(1, pool) == reserve
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_time_methods_work_on_a_fork_and_after_its_restart(tmp_path: Path):
     async def jump_and_send(user: User) -> int:
         """Move the time by two years with both methods, and return the newest timestamp."""

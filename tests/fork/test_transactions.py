@@ -26,7 +26,7 @@ from tests.fork.fake_endpoint import FakeEndpoint
 from tests.fork.forked_chain import forked_cluster
 from tests.fork.rpc_requests import COUNT_LIST, IMPERSONATED, SIGNER, send
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 LIST_ENTRIES = 1_000
 READ_TIME_MS = f"63{keccak256(b'timestampMs()')[:4].hex()}5f5260205f6004601c73{BASE_TIME_PREDEPLOY.hex()}5afa505f51"

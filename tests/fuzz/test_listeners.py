@@ -18,8 +18,9 @@ from flashblocks.actors.links.websocket.stream_client import stream
 from tests.fuzz import attacks
 from tests.fuzz.attacks import Attacker
 from tests.fuzz.target import FuzzTarget, running_group
+from tests.seeds import SEED
 
-SEED = int(os.environ.get("FUZZ_SEED", "13"))
+FIRST_SEED = SEED + 13
 LONG_S = float(os.environ.get("FUZZ_S", "300"))
 RSS_MIB_MAX = 700
 """For the whole group: about 100 MiB when idle, plus the cost of a 32 MiB request at every hop."""
@@ -108,15 +109,15 @@ async def _run_round(victim: FuzzTarget, seed: int, count: int) -> None:
 @pytest.mark.extended
 async def test_every_listener_survives_malformed_input(tmp_path: Path) -> None:
     async with running_group(tmp_path) as victim:
-        await _run_round(victim, SEED, 3)
+        await _run_round(victim, FIRST_SEED, 3)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(LONG_S + 300)
 async def test_every_listener_survives_extended_fuzzing(tmp_path: Path) -> None:
-    """FUZZ_SEED sets the first seed, and FUZZ_S the duration in seconds."""
+    """FUZZ_S sets the duration in seconds."""
     deadline = time.monotonic() + LONG_S
-    seed = SEED
+    seed = FIRST_SEED
     async with running_group(tmp_path) as victim:
         while time.monotonic() < deadline:
             seed += 1

@@ -48,7 +48,7 @@ async def connect_and_abort(port, behave):
     await until(lambda: clients.isdisjoint(open_peers(port)), f"port {port} has closed its connections")
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(300)
 async def test_no_port_retains_partial_requests(tmp_path, monkeypatch):
     # Otherwise glibc raises this threshold, and freed buffers stay resident: more of them, the further the server lags.

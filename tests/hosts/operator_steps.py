@@ -11,11 +11,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 
-from flashblocks.actors.component.version import VERSION
+from flashblocks.actors.component.version import VERSION, Version
 from flashblocks.actors.hosts.ray_watchdog import RUNNING
+from tests.endpoints import make_snapshot
 from tests.hosts.deployment import DATA_DIRECTORY, HEAD, INSTALL_S_MAX, NAME, OPERATOR, SOURCES, UP_S_MAX, Deployment
 from tests.hosts.machine import HOME, VENV, Machine, generate_key
-from tests.installations import create_installation
+from tests.installations import NEXT, create_installation
 from tests.waiting import wait_until
 
 RECOVERY_S_MAX = 300.0
@@ -24,6 +25,13 @@ DAY_S = 24 * 3600
 TOKEN = f"{HOME}/.ray/auth_token"
 KEY = f"{HOME}/.ssh/id_ed25519"
 NEXT_INSTALLATION = f"{HOME}/next"
+LIST_ENVIRONMENTS = """
+import sys, ray
+from flashblocks.actors.hosts import ray_cluster
+with ray_cluster.connect("auto", sys.argv[1]):
+    for actor in ray_cluster.named_actors(sys.argv[1]).values():
+        print(ray.get(actor.__ray_call__.remote(lambda _: sys.prefix)))
+"""
 
 SYNC_S_MAX = 240.0
 
@@ -108,7 +116,7 @@ def work_from_another_machine(deployment: Deployment, operator: str) -> None:
     deployment.copy_sources(operator)
     deployment.machines[operator].run("flashblocks", "ray", "token")
     install_tree(deployment, "other", 3, operator)
-    deployment.run_as_operator("ray", "exec", "cluster.yaml", "flashblocks leader transfer", operator=operator)
+    deployment.run_as_operator("ray", "exec", "cluster.yaml", "flashblocks backup ~/second-backup", operator=operator)
     install_tree(deployment, "first", 3)
 
 
@@ -165,16 +173,24 @@ def kill_ray_agent_on_head(deployment: Deployment) -> None:
 
 
 def roll_out_and_back(deployment: Deployment) -> None:
-    """Move the cluster to another installation, and back to the one that `ray up` maintains."""
-    for name in deployment.workers:
-        if not (directory := deployment.machines[name].file(NEXT_INSTALLATION)).exists():
-            create_installation(directory, "99.0.0", VERSION.protocol)
-    installed = VERSION.release.partition("+")[0]  # `ray up` copies no .git, so the hosts do not know the commit
-    for installation, release in ((NEXT_INSTALLATION, "99.0.0"), (VENV, installed)):
-        words = ("flashblocks", "rollout", "--json", "--python", f"{installation}/bin/python")
-        done = deployment.machines[HEAD].run(*words, timeout_s=ROLLOUT_S_MAX)
-        assert json.loads(done.stdout)["version"]["release"] == release
-        wait_until_whole(deployment)
+    """Move the cluster, with its agents and controller, to another installation and back to that of `ray up`."""
+    head = deployment.machines[HEAD]
+    *others, last = (deployment.machines[name] for name in deployment.workers)
+    for host in others:
+        create_installation(host.file(NEXT_INSTALLATION), NEXT.release, NEXT.protocol)
+    python = f"{NEXT_INSTALLATION}/bin/python"
+    refused = head.run("flashblocks", "rollout", "--python", python, check=False)
+    assert f"on {last.address}: {python} is not an executable file" in refused.stderr
+    create_installation(last.file(NEXT_INSTALLATION), NEXT.release, NEXT.protocol)
+
+    # `ray up` copies no .git, so the hosts do not know the commit.
+    installed = Version(VERSION.release.partition("+")[0], VERSION.protocol)
+    for installation, version, options in ((NEXT_INSTALLATION, NEXT, ("--address", "auto")), (VENV, installed, ())):
+        words = ("flashblocks", "rollout", *options, "--json", "--python", f"{installation}/bin/python")
+        assert json.loads(head.run(*words, timeout_s=ROLLOUT_S_MAX).stdout)["version"]["release"] == version.release
+        assert {each.version for each in make_snapshot(wait_until_whole(deployment)).statuses.values()} == {version}
+        listed = head.run(f"{VENV}/bin/python", "-c", LIST_ENVIRONMENTS, NAME, RAY_AUTH_MODE="token")
+        assert set(listed.stdout.split()) == {installation}
 
 
 async def wait_for_ray(machine: Machine) -> None:

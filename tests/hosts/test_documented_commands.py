@@ -13,7 +13,7 @@ from tests.hosts.operator_steps import read_status, wait_for_ray, wait_until_who
 from tests.system.private_cluster import call
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.hosts, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(3600)]
 
 PAGES = ("tutorials/many-hosts.md", "runbooks/host-failure.md", "runbooks/upgrade-with-a-stop.md")
 COMMAND_S_MAX = 600.0

@@ -18,7 +18,7 @@ from tests.hosts.machine import Machine
 from tests.hosts.machines import Machines
 from tests.hosts.network import REPOSITORY
 
-pytestmark = [pytest.mark.hosts, pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(600)]
 
 NAME = "forked"
 UP_S_MAX = 300.0

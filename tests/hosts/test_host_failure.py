@@ -13,7 +13,7 @@ from tests.hosts.drills import run_drill
 from tests.hosts.host_faults import HostKilled
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.hosts, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.hosts, pytest.mark.extended, pytest.mark.timeout(900)]
 
 
 def test_each_group_has_its_own_host_and_head_runs_no_actors(deployment: Deployment) -> None:

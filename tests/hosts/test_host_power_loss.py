@@ -13,7 +13,7 @@ from tests.clients.first_transaction import first_transactions
 from tests.hosts.deployment import EDGE, HEAD, MEASUREMENTS, SEQUENCERS, Deployment
 from tests.hosts.host_faults import boot_and_join
 
-pytestmark = [pytest.mark.hosts, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(900)]
 
 RECOVERY_S_MAX = 300.0
 RESPONSE_S_MAX = 2.0

@@ -1,4 +1,4 @@
-"""The scenario of every CI run: cluster.yaml installs three hosts for real, and the chain survives their upkeep."""
+"""cluster.yaml installs three hosts for real, and the chain survives their upkeep."""
 
 import http.server
 import shutil
@@ -35,6 +35,7 @@ from tests.waiting import wait_until
 pytestmark = [pytest.mark.hosts, pytest.mark.timeout(1800)]
 
 SEQUENCER = SEQUENCERS[0]
+SECOND_OPERATOR = "operator-2"
 SETTING = "builder.max_gas_per_txn=5000000"
 API_KEY = "key-of-the-collector"
 RAY_LOGS = "/tmp/ray/session_latest/logs"
@@ -64,10 +65,11 @@ FAILING_COMMANDS = [
 @pytest.fixture(scope="module")
 def site() -> Iterator[Deployment]:
     options = ("--groups", "1", "--round-trip", "30", "--set", SETTING)
-    with deployed(*options, sequencers=[SEQUENCER], others=[], installs=True) as found:
+    with deployed(*options, sequencers=[SEQUENCER], others=[SECOND_OPERATOR], installs=True) as found:
         yield found
 
 
+@pytest.mark.extended
 def test_actors_run_from_the_installation_of_ray_up(site: Deployment) -> None:
     assert first_transactions(site.endpoints["rpc"]["http"], count=3)["transfers"] == 3
     for name in (SEQUENCER, EDGE):
@@ -77,6 +79,7 @@ def test_actors_run_from_the_installation_of_ray_up(site: Deployment) -> None:
     assert "stream" in stream
 
 
+@pytest.mark.extended
 def test_refused_commands_change_nothing(site: Deployment) -> None:
     def files() -> dict:
         directories = [
@@ -96,6 +99,7 @@ def test_refused_commands_change_nothing(site: Deployment) -> None:
             assert files() == before, words
 
 
+@pytest.mark.extended
 def test_hosts_get_exactly_each_tree_with_the_released_file_and_then_with_ours(
     site: Deployment, tmp_path: Path
 ) -> None:
@@ -105,6 +109,7 @@ def test_hosts_get_exactly_each_tree_with_the_released_file_and_then_with_ours(
     steps.install_tree(site, "older", 30)
 
 
+@pytest.mark.release
 def test_failing_setup_command_shuts_down_no_worker(site: Deployment) -> None:
     config = site.machines[OPERATOR].file(f"{SOURCES}/cluster.yaml")
     text = config.read_text()
@@ -127,14 +132,22 @@ def test_failing_setup_command_shuts_down_no_worker(site: Deployment) -> None:
     steps.change_ssh_key(site)
 
 
+@pytest.mark.release
+def test_second_operator_updates_the_hosts(site: Deployment) -> None:
+    steps.work_from_another_machine(site, SECOND_OPERATOR)
+
+
+@pytest.mark.release
 def test_ray_returns_after_its_agent_on_the_head_dies(site: Deployment) -> None:
     steps.kill_ray_agent_on_head(site)
 
 
+@pytest.mark.extended
 def test_rebooted_head_finds_the_cluster_and_up_kills_nothing(site: Deployment) -> None:
     steps.reboot_head(site)
 
 
+@pytest.mark.release
 def test_next_start_has_the_stored_options_and_the_collectors_headers(site: Deployment) -> None:
     senders = set()
 
@@ -173,8 +186,7 @@ def test_next_start_has_the_stored_options_and_the_collectors_headers(site: Depl
         assert site.machines[name].run("grep", "-rl", API_KEY, "/tmp/ray", check=False).stdout == ""
 
 
-@pytest.mark.slow
-@pytest.mark.soak  # too long for every CI run
+@pytest.mark.release
 def test_upgrade_with_a_stop_goes_back_to_a_release_and_forward_again(site: Deployment, tmp_path: Path) -> None:
     released = check_out_release("0.4.0", tmp_path)
     shutil.copy(REPOSITORY / "cluster-setup.sh", released)  # as the runbook says

@@ -9,7 +9,7 @@ from tests.hosts.deployment import MEASUREMENTS, SEQUENCERS
 from tests.hosts.machines import Machines
 from tests.hosts.raft_on_hosts import HostedCluster
 
-pytestmark = [pytest.mark.hosts, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(180)]
 
 NEXT_COMMIT_S_MAX = 30.0
 KILLS = 3
@@ -21,15 +21,7 @@ def five_hosts() -> Iterator[Machines]:
         yield machines
 
 
-@pytest.mark.parametrize(
-    ("delay_s", "loss"),
-    [
-        pytest.param(0.0, 0.0, marks=pytest.mark.slow),
-        pytest.param(0.005, 0.0, marks=pytest.mark.slow),
-        pytest.param(0.05, 0.0, marks=pytest.mark.slow),
-        (0.05, 0.01),
-    ],
-)
+@pytest.mark.parametrize(("delay_s", "loss"), [(0.0, 0.0), (0.005, 0.0), (0.05, 0.0), (0.05, 0.01)])
 async def test_elects_leader_under_latency_and_loss(five_hosts: Machines, delay_s: float, loss: float) -> None:
     five_hosts.network.heal()
     five_hosts.network.slow_everywhere(delay_s, loss)

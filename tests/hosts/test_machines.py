@@ -15,7 +15,7 @@ from tests.hosts.machine import SSH_PORT, MachineError
 from tests.hosts.machines import Machines
 from tests.hosts.network import REPOSITORY
 
-pytestmark = [pytest.mark.hosts, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(120)]
 
 PORT = 5999
 LISTEN_S = 2.0

@@ -6,7 +6,7 @@ import pytest
 
 from tests.hosts.deployment import EDGE, HEAD, NAME, Deployment
 
-pytestmark = [pytest.mark.hosts, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(900)]
 
 DRILLS_S_MAX = 600.0
 

@@ -9,7 +9,7 @@ from tests.hosts.deployment import Deployment
 from tests.hosts.drills import run_drill
 from tests.hosts.host_faults import HeadKilled, HeadPartitioned
 
-pytestmark = [pytest.mark.hosts, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(900)]
 
 # Too short for the head to declare hosts dead, even if each of its health checks fails at once.
 PARTITION_S = (HEALTH_CHECK_FAILURES - 3) * HEALTH_CHECK_PERIOD_MS / 1000

@@ -10,7 +10,7 @@ from tests.fork.in_process_cluster import eventually
 from tests.hosts.deployment import HEAD, NAME, UP_S_MAX, Deployment
 from tests.hosts.machine import HOME
 
-pytestmark = [pytest.mark.hosts, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(900)]
 
 BACKUP = f"{HOME}/backup"
 RESTORED = f"{HOME}/restored"

@@ -7,7 +7,7 @@ import pytest
 from tests.clients.first_transaction import first_transactions
 from tests.hosts.deployment import HEAD, NAME, Deployment, run_files
 
-pytestmark = [pytest.mark.hosts, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(900)]
 
 SCALE_S_MAX = 400.0
 

@@ -1,4 +1,4 @@
-"""An operator's second day: updates, reboots and rollouts in a seeded order, under load, lose no preconfirmation."""
+"""An operator's second day: an update, reboots and rollouts in a seeded order, under load, lose no preconfirmation."""
 
 import random
 import shutil
@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 
 from flashblocks.chaos.chain import Chain
+from flashblocks.chaos.checking.evaluation import UNAFFECTED_SILENCE_S_MAX, window_silence_ms
+from flashblocks.chaos.history import WindowClosed, WindowOpened
 from flashblocks.chaos.target import DrillTarget
 from flashblocks.wire.durable import write_file
 from tests.clients.first_transaction import first_transactions
@@ -27,21 +29,20 @@ from tests.hosts.deployment import (
     Deployment,
     deployed,
 )
+from tests.seeds import SEED
 
-pytestmark = [pytest.mark.hosts, pytest.mark.slow, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(3600)]
 
-SECOND_OPERATOR = "operator-2"
 EDGES = (EDGE, "edge-2")
 TPS = 3.0
 COPY_PERIOD_S = 0.2
-SEEDS = (1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in (2, 3)))
 
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Deployment]:
-    """Three groups and two edge hosts, installed by cluster.yaml. The seeds follow each other on one chain."""
+    """Three groups and two edge hosts, installed by cluster.yaml."""
     options = ("--groups", "3")
-    with deployed(*options, sequencers=SEQUENCERS[:3], edges=EDGES, others=[SECOND_OPERATOR], installs=True) as found:
+    with deployed(*options, sequencers=SEQUENCERS[:3], edges=EDGES, others=[], installs=True) as found:
         yield found
 
 
@@ -81,31 +82,29 @@ def reboot_leaders_host(site: Deployment, chain: Chain) -> None:
     steps.boot(site, machine)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_second_day_loses_no_preconfirmation(site: Deployment, seed: int, tmp_path: Path) -> None:
+def test_second_day_loses_no_preconfirmation(site: Deployment, tmp_path: Path) -> None:
     endpoints = tmp_path / "endpoints.json"
     target = DrillTarget(endpoints, site.machines[EDGE].file(f"{DATA_DIRECTORY}/jwt.hex"))
     assert steps.wait_until_whole(site)["warnings"] == []
     with followed_endpoints(site, endpoints), closing(Chain(NAME, site.endpoints, target)) as chain:
         day = [
             ("ray up from a newer tree", partial(steps.install_tree, site, "newer", 0)),
-            ("ray up from an older tree", partial(steps.install_tree, site, "older", 30)),
-            ("up again", partial(steps.repeat_up, site)),
             ("reboot of the head", partial(steps.reboot_head, site)),
             *((f"reboot of {name}", partial(reboot_edge_host, site, name)) for name in EDGES),
             ("reboot of the leader's host", partial(reboot_leaders_host, site, chain)),
-            ("a second operator's machine", partial(steps.work_from_another_machine, site, SECOND_OPERATOR)),
-            ("a new SSH key", partial(steps.change_ssh_key, site)),
             ("rollout and back", partial(steps.roll_out_and_back, site)),
         ]
-        random.Random(seed).shuffle(day)
+        windows = {}
+        random.Random(SEED).shuffle(day)
         with chain.checked(TPS) as report:
             for title, step in day:
-                started_at = time.monotonic()
+                started_at = time.time()
                 step()
+                windows[title] = WindowOpened(started_at), WindowClosed(time.time())
                 steps.wait_until_whole(site)
                 chain.wait_until_healthy(steps.RECOVERY_S_MAX)
-                print(f"seed {seed}: {title}, {time.monotonic() - started_at:.0f} s", flush=True)
-    MEASUREMENTS.append(f"second day, seed {seed}: {report}")
+                print(f"{title}, {time.time() - started_at:.0f} s", flush=True)
+    MEASUREMENTS.append(f"second day: {report}")
     assert report.passed, report
+    assert window_silence_ms([*windows["rollout and back"], *report.history]) <= UNAFFECTED_SILENCE_S_MAX * 1000
     assert steps.read_status(site.machines[HEAD])[0] == 0

@@ -9,7 +9,7 @@ import pytest
 from flashblocks.actors.cluster.storage.stored_secrets import SECRET_NAMES, read_secrets, write_secrets
 from tests.hosts.deployment import DATA_DIRECTORY, HEAD, NAME, RUN_DIRECTORY, SEQUENCERS, Deployment
 
-pytestmark = [pytest.mark.hosts, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(900)]
 
 CONTROLLER_S_MAX = 300.0
 RESTART_CONTROLLER = """

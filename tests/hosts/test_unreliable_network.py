@@ -8,7 +8,7 @@ from tests.hosts.deployment import Deployment
 from tests.hosts.drills import run_drill
 from tests.hosts.host_faults import ActorsKilled, DegradedNetwork, Partitioned
 
-pytestmark = [pytest.mark.hosts, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(900)]
 
 SHORT_S = 5.0  # too short for Ray to detect
 LONG_S = 75.0  # Ray declares the host dead and kills its actors when it returns; see docs/runbooks/host-failure.md

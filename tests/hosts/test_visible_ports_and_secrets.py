@@ -20,7 +20,7 @@ from tests.hosts.deployment import (
 from tests.hosts.machine import SSH_PORT, Machine
 from tests.hosts.sockets import exposed_sockets
 
-pytestmark = [pytest.mark.hosts, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.hosts, pytest.mark.extended, pytest.mark.timeout(900)]
 
 SECRETS = {"jwt.hex", "raft-password"}
 LOG_SUFFIXES = (".jsonl", ".log", ".out", ".err")

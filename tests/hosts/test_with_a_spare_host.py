@@ -13,7 +13,7 @@ from tests.hosts.machine import HOME, SSH_PORT, Machine
 from tests.hosts.operator_steps import SYNC_S_MAX, wait_for_ray
 from tests.hosts.sockets import exposed_sockets
 
-pytestmark = [pytest.mark.hosts, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(900)]
 
 REPLACED_S_MAX = 500.0
 

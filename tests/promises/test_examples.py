@@ -7,23 +7,21 @@ import pytest
 
 from tests.cli.example_projects import run_example
 from tests.docs.example_runner import PAGE_S_MAX, is_exempt, run_examples
-from tests.docs.pages import MANUAL, Example, examples
+from tests.docs.pages import MANUAL, ROOT, Example, examples
 from tests.installations import RELEASES, check_out_release
 from tests.promises import preparations
 
-PAGES = {
-    "0.2.0": [
-        "README.md",
-        *(f"docs/{name}.md" for name in ("developers", "drills", "many-hosts", "operators", "own-binaries")),
-        *(f"docs/{name}.md" for name in ("ray", "simulation", "tracing")),
-    ],
-    "0.3.0": ["README.md", "docs/how-to/read-traces.md", "docs/tutorials/chaos-test.md"],
-    "0.3.0+8f4c52ad": ["README.md", "docs/how-to/read-traces.md", "docs/tutorials/chaos-test.md"],
-    "0.4.0": ["README.md"],
-    "0.4.0+4249cf53": ["README.md"],
-    "0.5.0": [],
-}
-"""The pages that are run. `tests/docs` runs the others, for as long as today's manual has the same examples."""
+PAGES = [
+    ("0.2.0", "README.md"),
+    *(("0.2.0", f"docs/{name}.md") for name in ("developers", "drills", "operators", "simulation", "tracing")),
+    ("0.3.0", "docs/how-to/read-traces.md"),
+    ("0.3.0", "docs/tutorials/chaos-test.md"),
+    ("0.3.0+8f4c52ad", "README.md"),
+]
+"""The pages whose examples differ from those of every earlier release, and from today's, which `tests/docs` runs."""
+PROJECTS = [("0.2.0", "chaos")]
+"""The same for the pytest projects in `examples/`. `tests/cli/test_pytest_plugin.py` runs today's."""
+PROJECT_NAMES = ("pytest", "chaos")
 
 FILLED_IN = {
     "--fork https://…": '--fork "$RPC_URL"',
@@ -55,6 +53,14 @@ def runnable(page: Path) -> list[Example]:
     return [each for each in examples(page) if not is_exempt(each) and not each.key.startswith(NOT_RUN)]
 
 
+def commands(page: Path) -> list[str]:
+    return [each.text if each.is_python else each.key for each in runnable(page)]
+
+
+def sources(project: Path) -> dict[str, bytes]:
+    return {each.name: each.read_bytes() for each in project.iterdir() if each.is_file()}
+
+
 def fill_in(example: Example) -> Example:
     text = example.text
     for placeholder, value in FILLED_IN.items():
@@ -78,18 +84,25 @@ def test_preparations_are_those_of_the_release(tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("release", RELEASES)
-def test_every_page_of_a_release_is_run_here_or_unchanged(release: str, tmp_path: Path) -> None:
-    source = check_out_release(release, tmp_path, "README.md", "docs")
-    current = [[], *map(runnable, MANUAL)]
-    changed = {str(page.relative_to(source)) for page in source.rglob("*.md") if runnable(page) not in current}
-    assert changed <= set(PAGES[release]), "add the pages to PAGES"
+def test_every_distinct_example_of_a_release_is_run_once(tmp_path: Path) -> None:
+    seen = [[], *map(commands, MANUAL), *(sources(ROOT / "examples" / name) for name in PROJECT_NAMES)]
+    distinct = set()
+    for release in RELEASES:
+        source = check_out_release(release, tmp_path / release, "README.md", "docs", "examples")
+        pages = [source / "README.md", *sorted(source.glob("docs/**/*.md"))]
+        contents = {str(page.relative_to(source)): commands(page) for page in pages}
+        contents |= {name: sources(source / "examples" / name) for name in PROJECT_NAMES}
+        for name, content in contents.items():
+            if content not in seen:
+                seen.append(content)
+                distinct.add((release, name))
+    assert {*PAGES, *PROJECTS} == distinct, "update PAGES and PROJECTS"
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.cluster
 @pytest.mark.timeout(PAGE_S_MAX)
-@pytest.mark.parametrize(("release", "page"), [(release, page) for release in PAGES for page in PAGES[release]])
+@pytest.mark.parametrize(("release", "page"), PAGES)
 def test_released_page_runs(release: str, page: str, tmp_path: Path) -> None:
     path = check_out_release(release, tmp_path / "source", page) / page
     (home := tmp_path / "home").mkdir()
@@ -97,11 +110,10 @@ def test_released_page_runs(release: str, page: str, tmp_path: Path) -> None:
     assert run_examples(path.name, printed, home, preparations.RELEASED_PREPARATIONS)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.cluster
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.parametrize("name", ["pytest", "chaos"])
+@pytest.mark.parametrize(("release", "name"), PROJECTS)
 def test_released_pytest_example_passes(release: str, name: str, tmp_path: Path) -> None:
     source = check_out_release(release, tmp_path / "source", "examples")
     assert " passed" in run_example(source / "examples" / name, tmp_path, GAP_MS_MAX="60000")

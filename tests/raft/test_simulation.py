@@ -7,8 +7,8 @@ removed, demoted, re-added and promoted. Every step checks one leader per term, 
 has synced what it acknowledges, and that a voter has every committed entry that it ever had. At the end,
 all nodes must agree and have everything that was acknowledged.
 
-`pytest -m slow` runs hundreds of additional seeds. PySyncObj iterates over sets of names, so set PYTHONHASHSEED=0 to
-replay a seed exactly.
+PySyncObj iterates over sets of names, so a seed replays exactly only with the same PYTHONHASHSEED. The make targets
+set it to TEST_SEED.
 """
 
 import shutil
@@ -37,6 +37,7 @@ from tests.raft.simulated_members import (
     simulate,
 )
 from tests.raft.simulation_steps import is_ready_leader, partition, submit, wait_for_claimed_leader, wait_for_leader
+from tests.seeds import seeds
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.extended) for n in range(1, 12))])
@@ -288,11 +289,11 @@ def test_full_restart_with_one_wiped_disk_loses_nothing(tmp_path, monkeypatch):
         assert last_indices(world) == {2}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("block", range(20))
 def test_hundreds_of_schedules(block, tmp_path, monkeypatch):
-    for seed in range(1000 + block * 20, 1020 + block * 20):
+    for seed in seeds(1000 + block * 20, 20):
         (tmp_path / str(seed)).mkdir()
         with monkeypatch.context() as context:
             simulate(tmp_path / str(seed), seed, context)
@@ -356,7 +357,7 @@ MUTANTS = (
 )
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("mutate", MUTANTS)
 def test_simulation_detects_mutated_consensus(mutate, tmp_path, monkeypatch):

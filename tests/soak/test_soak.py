@@ -9,9 +9,9 @@ from flashblocks.chaos.drill_cluster import drill_cluster
 from flashblocks.chaos.runner import DrillOptions
 from flashblocks.chaos.soak import COUNT_DEFAULT, format_soak_result, soak
 from flashblocks.chaos.soak_resources import ResourceGrowth
+from tests.seeds import SEED
 
 FAULTS = int(os.environ.get("FLASHBLOCKS_SOAK_FAULTS", COUNT_DEFAULT))
-SEED = int(os.environ.get("FLASHBLOCKS_SOAK_SEED", "1"))
 FAULT_S_MAX = 60
 START_S = 300
 # The most that a process grew in a run of 100 faults was 29 MiB with an EVM, 11 as a conductor, and otherwise 6.
@@ -38,14 +38,15 @@ def test_growth_beyond_the_allowance_is_a_leak(name, mib, descriptors, expected)
     assert is_leaking(ResourceGrowth(name, 1, 500, 0, mib, mib, 0, descriptors, descriptors)) == expected
 
 
-@pytest.mark.soak
+@pytest.mark.cluster
+@pytest.mark.release
 @pytest.mark.timeout(START_S + FAULTS * FAULT_S_MAX)
 def test_random_faults_violate_no_guarantee_and_leak_no_resources(monkeypatch):
     root = Path(f"/tmp/fb-soak-{os.getpid()}")  # a short path, because Ray's socket paths are limited to 107 bytes
     monkeypatch.setenv("FLASHBLOCKS_RUN_ROOT", str(root))
     root.mkdir(mode=0o700)
     with drill_cluster(None, print) as chain:
-        soak_result, _ = soak(chain, DrillOptions(count=FAULTS, seed=SEED, tps=10.0), print)
+        soak_result, _ = soak(chain, DrillOptions(count=FAULTS, seed=SEED + 1, tps=10.0), print)
     print(format_soak_result(soak_result))
     assert soak_result.result.violations == []
     assert soak_result.result.kills == FAULTS

@@ -4,8 +4,12 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+
+from flashblocks.actors.cluster.run_directory import run_root
 
 NAME = f"sys-{os.getpid()}"
 COMMAND_S_MAX = 240.0
@@ -38,3 +42,16 @@ class Cluster:
     def json(self, *arguments: str) -> Any:
         """Run a command with `--json` and parse its output."""
         return json.loads(self.run(*arguments, "--json").stdout)
+
+
+@contextmanager
+def running_cluster() -> Iterator[Cluster]:
+    """Run a five-group cluster, and verify afterwards that it left no files behind."""
+    root = run_root()
+    try:
+        up = flashblocks("up", "--name", NAME, "--detach", "--json", root=root)
+        yield Cluster(root, json.loads(up.stdout))
+    finally:
+        flashblocks("down", "--name", NAME, root=root, check=False)
+        left = [str(path) for path in (root / NAME).rglob("*")]
+        assert not (root / NAME).exists(), f"down left files behind: {left}"

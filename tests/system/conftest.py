@@ -1,14 +1,12 @@
 """A shared cluster for the system tests, started with the real command on real Ray."""
 
-import json
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.cluster.run_directory import run_root
-from tests.system.command_line import NAME, Cluster, flashblocks
+from tests.system.command_line import Cluster, running_cluster
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -30,12 +28,6 @@ def private_run_root() -> Iterator[Path]:
 
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[Cluster]:
-    """Yield a five-group cluster for the session, and verify afterwards that it left no files behind."""
-    root = run_root()
-    try:
-        up = flashblocks("up", "--name", NAME, "--detach", "--json", root=root)
-        yield Cluster(root, json.loads(up.stdout))
-    finally:
-        flashblocks("down", "--name", NAME, root=root, check=False)
-        left = [str(path) for path in (root / NAME).rglob("*")]
-        assert not (root / NAME).exists(), f"down left files behind: {left}"
+    """Yield a five-group cluster for the session."""
+    with running_cluster() as started:
+        yield started

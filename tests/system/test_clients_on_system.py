@@ -17,7 +17,7 @@ from tests.system.command_line import Cluster
 
 __all__ = ["suite"]  # a fixture
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.cluster, pytest.mark.extended, pytest.mark.timeout(300)]
 
 READY_S_MAX = 40.0
 BETWEEN_KILLS_S = 3.0

@@ -15,7 +15,7 @@ import pytest
 from flashblocks.actors.cluster.reaper import descendants
 from tests.system.namespaces import MACHINE_ADDRESS, Namespace, machine_and_neighbour
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(300)]
 
 DOCKERFILE = (Path(__file__).parents[2] / "Dockerfile").read_text()
 ACCOUNT = "0x" + "12" * 20

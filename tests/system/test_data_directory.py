@@ -39,7 +39,7 @@ def test_directory_keeps_its_voters_and_kind_and_status_explains_a_stall(tmp_pat
         assert (exit_status, status["blocker"]["component"]) == (3, "sequencer-1/conductor")
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_failed_first_start_leaves_nothing_in_the_way(tmp_path):
     options = ("--groups", 2, "--chain-id", 7, "--fallback-el", "/bin/false", "--detach", "--no-page")
     with ThreadPoolExecutor() as threads:
@@ -56,7 +56,7 @@ def test_failed_first_start_leaves_nothing_in_the_way(tmp_path):
         assert [len(bytes.fromhex(each["extraData"][2:])) for each in blocks] == [9, 17]
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounting a file system needs root")
 def test_cluster_outlasts_a_full_disk_that_also_holds_its_run_directory(monkeypatch):
     disk = Path(f"/tmp/fbd{os.getpid()}")  # short, because Ray's socket paths are limited to 107 bytes

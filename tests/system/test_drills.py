@@ -1,4 +1,4 @@
-"""Drills on a real cluster: a short selection, and with `pytest -m slow` the catalogue on one cluster."""
+"""Drills on a real cluster: several in one command with a report, and a sequence of operations."""
 
 import json
 import os
@@ -13,11 +13,10 @@ from tests.system.command_line import Cluster, flashblocks
 
 SHORT_DRILLS = ["hang-op-node", "failing-transactions"]
 NETWORK_DRILL = "leader-deaf"
-ALL_S_MAX = 1500
 
 
 @pytest.mark.cluster
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(300)
 def test_short_drills_pass_and_write_report(cluster: Cluster, tmp_path: Path) -> None:
     cuts = [NETWORK_DRILL] if os.geteuid() == 0 and shutil.which("nft") else []
@@ -36,26 +35,8 @@ def test_short_drills_pass_and_write_report(cluster: Cluster, tmp_path: Path) ->
     assert "<svg" in (tmp_path / "report.html").read_text()
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(ALL_S_MAX)
-def test_the_whole_catalogue_passes(tmp_path: Path, private_run_root: Path) -> None:
-    run = flashblocks(
-        "drill",
-        "run",
-        "all",
-        "--json",
-        "--report",
-        str(tmp_path),
-        root=private_run_root,
-        check=False,
-        timeout_s=ALL_S_MAX,
-    )
-    assert run.returncode == 0, run.stdout + run.stderr
-    assert {one["verdict"] for one in json.loads(run.stdout)} == {"pass"}
-
-
 @pytest.mark.cluster
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(1200)
 def test_sequence_with_every_kind_of_operation_passes(tmp_path: Path) -> None:
     arguments = ("drill", "run", "operations", "--seed", "4102", "--count", "10", "--json", "--report", str(tmp_path))

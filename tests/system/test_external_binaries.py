@@ -13,7 +13,7 @@ NAME = "mixed"
 
 
 @pytest.mark.cluster
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(300)
 def test_mixed_fleet_loses_no_preconfirmation_on_failover(tmp_path: Path) -> None:
     op_node = shutil.which("op-node")
@@ -34,7 +34,7 @@ def test_mixed_fleet_loses_no_preconfirmation_on_failover(tmp_path: Path) -> Non
 
 
 @pytest.mark.cluster
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("groups", ["", "0,2="], ids=["all groups", "mixed"])
 def test_upstream_rollup_boost_loses_no_preconfirmation_on_failover(groups: str) -> None:

@@ -10,7 +10,7 @@ from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from tests.system.command_line import FLASHBLOCKS, flashblocks
 from tests.system.namespaces import loopback_only, machine_and_neighbour
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.release]
 
 RPC_STREAM_AND_INGRESS = {8545, 8550, 8080}
 

@@ -77,7 +77,7 @@ async def test_a_transaction_is_looked_up_by_its_hash_with_the_keyboard_alone(cl
         assert tab.errors == []
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_drill_is_run_and_replayed_from_the_page(cluster: Cluster) -> None:
     async with browser() as tab:
         await tab.open(cluster.endpoints["page"])
@@ -92,7 +92,7 @@ async def test_drill_is_run_and_replayed_from_the_page(cluster: Cluster) -> None
         assert tab.errors == []
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_restarted_component_recovers(cluster: Cluster) -> None:
     async with browser() as tab:
         await tab.open(cluster.endpoints["page"])

@@ -117,7 +117,7 @@ def test_trap_in_revm_falls_back_and_a_crash_is_still_reported(tmp_path, monkeyp
         assert "Segmentation fault" in crash["report"]
 
 
-@pytest.mark.long  # its run directory does not show the ports that parallel tests have reserved
+@pytest.mark.release  # its run directory does not show the ports that parallel tests have reserved
 def test_cluster_runs_with_noexec_temporary_and_run_directories(monkeypatch):
     # pytest's directory is too long for Ray's sockets.
     with tempfile.TemporaryDirectory(dir="/tmp") as parent, tmpfs(Path(parent, "n"), "noexec,mode=700") as directory:

@@ -29,7 +29,7 @@ from tests.system.command_line import flashblocks
 from tests.system.namespaces import loopback_only, machine_and_neighbour
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(300)]
 
 ROOT = Path(__file__).parents[2]
 PUBLIC_RPC = "http://127.0.0.1:8000"

@@ -23,17 +23,29 @@ from flashblocks.client import stream
 from flashblocks.wire.frames import SUBPROTOCOL, FlashblockFrame, decode_frame
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
 from tests.endpoints import make_snapshot
-from tests.installations import add_distribution, create_installation, create_released_installation, edit_source
+from tests.installations import (
+    NEXT,
+    PREVIOUS_RELEASE,
+    RELEASES,
+    add_distribution,
+    create_installation,
+    create_released_installation,
+    edit_source,
+    site_packages,
+)
 from tests.promises.survey import missing_keys
 from tests.system.command_line import FLASHBLOCKS, flashblocks
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 
 NAME = f"roll-{os.getpid()}"
-NEXT = Version("99.0.0", VersionRange(PROTOCOL.highest, PROTOCOL.highest + 1))
 DISTANT = VersionRange(PROTOCOL.highest + 1, PROTOCOL.highest + 2)
-BUILDER_START = '        """Bind the three ports."""\n'
+BROKEN_BUILDER = """
+async def start(self):
+    raise RuntimeError("a bug")
+Builder.start = start
+"""
 RECEIPTS_FIELD = "list(metadata.receipts.items()),\n"
 RELEASED_SUBSCRIBER = """
 import asyncio, sys
@@ -71,6 +83,7 @@ async def subscribe(urls: list[str], seen: list[tuple[int, int, float]]) -> None
             seen.append((flashblock.number, flashblock.index, time.monotonic()))
 
 
+@pytest.mark.release
 def test_upgrade_and_rollback_lose_nothing(chain: Chain, tmp_path: Path) -> None:
     python = create_installation(tmp_path / "next", NEXT.release, NEXT.protocol)
     seen: list[tuple[int, int, float]] = []
@@ -107,17 +120,14 @@ def test_upgrade_and_rollback_lose_nothing(chain: Chain, tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize(
-    ("release", "protocol"),
+    "release",
     [
-        ("0.2.0", VersionRange(1, 1)),
-        ("0.3.0", VersionRange(1, 2)),
-        ("0.3.0+8f4c52ad", VersionRange(1, 2)),
-        ("0.4.0", VersionRange(1, 3)),
-        ("0.4.0+4249cf53", VersionRange(1, 3)),
-        ("0.5.0", VersionRange(1, 3)),
+        pytest.param(each, marks=pytest.mark.extended if each == PREVIOUS_RELEASE else pytest.mark.release)
+        for each in RELEASES
     ],
 )
-def test_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(release, protocol, tmp_path: Path) -> None:
+def test_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(release: str, tmp_path: Path) -> None:
+    protocol = RELEASES[release].protocol
     released = create_released_installation(release, tmp_path / "released")
     python = create_installation(tmp_path / "next", NEXT.release, PROTOCOL)
     edit_source(python, "wire/flashblock.py", RECEIPTS_FIELD, f'{RECEIPTS_FIELD}"new field",\n')
@@ -148,6 +158,7 @@ def test_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(release
     assert all(after in ((before[0], before[1] + 1), (before[0] + 1, 0)) for before, after in pairwise(seen))
 
 
+@pytest.mark.release
 def test_mixed_cluster_survives_a_rewind_after_each_step_of_a_rollout(tmp_path: Path) -> None:
     mixtures = set()
 
@@ -160,6 +171,7 @@ def test_mixed_cluster_survives_a_rewind_after_each_step_of_a_rollout(tmp_path: 
     assert len(mixtures) >= 4, "the groups, the proxies and the ingress were each of mixed versions"
 
 
+@pytest.mark.release
 def test_mixed_cluster_fails_over_in_both_directions_during_a_rollout(tmp_path: Path) -> None:
     leaders_upgraded = set()
 
@@ -245,6 +257,7 @@ def upgrade_with_interruption(python: Path) -> None:
     assert moved in json.loads(second.stdout)["skipped"]
 
 
+@pytest.mark.release
 def test_unusable_installation_leaves_the_chain_running(chain: Chain, tmp_path: Path) -> None:
     python = create_installation(tmp_path / "bad", NEXT.release, DISTANT)
     refused = run("rollout", "--python", python, check=False)
@@ -252,7 +265,8 @@ def test_unusable_installation_leaves_the_chain_running(chain: Chain, tmp_path: 
     assert f"(protocol {DISTANT}), which is incompatible with {VERSION}" in refused.stderr
 
     edit_source(python, "wire/protocol.py", repr_of(DISTANT), repr_of(NEXT.protocol))
-    edit_source(python, "actors/builder/actor.py", BUILDER_START, '        raise RuntimeError("a bug")\n')
+    with open(site_packages(python) / "flashblocks/actors/builder/actor.py", "a") as module:
+        module.write(BROKEN_BUILDER)
     stopped = run("rollout", "--python", python, "--timeout", "20", "--json", check=False)
     print(stopped.stderr)
     assert stopped.returncode == 1

@@ -17,7 +17,7 @@ from flashblocks.wire.jsonrpc import request_object
 from tests.system.command_line import flashblocks
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(400)]
 
 NAME = f"slow-{os.getpid()}"
 

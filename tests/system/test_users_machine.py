@@ -85,7 +85,7 @@ def test_interrupted_detached_start_exits_130_and_leaves_no_cluster():
         assert "no cluster named" in run("status", check=False).stderr
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_up_says_on_its_last_screen_that_the_rpc_has_moved(private_root):
     with loopback_only() as machine:
         hold = machine.command(sys.executable, "-c", HOLD_RPC_PORT)
@@ -105,7 +105,7 @@ def test_up_says_on_its_last_screen_that_the_rpc_has_moved(private_root):
     assert max(map(len, status.splitlines())) <= 80
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounting needs root")
 def test_full_memory_kills_nothing_and_restarts_are_reported_by_cause(tmp_path):
     meminfo = re.sub(r"(Mem(?:Free|Available)):.*", r"\1: 1000 kB", Path("/proc/meminfo").read_text())
@@ -128,7 +128,7 @@ def test_full_memory_kills_nothing_and_restarts_are_reported_by_cause(tmp_path):
         assert restarts == ["proxy-0: restarted once after the kernel killed it for lack of memory"]
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("kind", ["fast start", "dashboard", "head of many hosts"])
 def test_no_process_contacts_an_outside_address(kind, private_root, tmp_path, monkeypatch):
     if not shutil.which("nft"):
@@ -175,7 +175,7 @@ def test_ray_starts_on_a_host_however_long_its_agents_take(private_root, tmp_pat
     assert "Ray is running" in printed
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_chain_runs_without_its_logs_and_up_fails_with_its_supervisor(private_root, tmp_path):
     (tmp_path / "logs").touch()
     (tmp_path / "sequencer-0/builder").mkdir(parents=True)

@@ -72,7 +72,7 @@ def test_load_is_preconfirmed_and_sealed(cluster: Cluster) -> None:
     assert report["sent"] == report["preconfirmed"] == report["sealed"] == 60
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_an_injected_deposit_is_minted(cluster: Cluster) -> None:
     op_node = Web3(Web3.HTTPProvider(cluster.endpoints["groups"][1]["actors"]["op-node"]["rpc"]))
     rpc = Web3(Web3.HTTPProvider(cluster.endpoints["rpc"]["http"]))
@@ -86,7 +86,7 @@ def test_an_injected_deposit_is_minted(cluster: Cluster) -> None:
         time.sleep(0.2)
 
 
-@pytest.mark.parametrize("actor", [ACTORS[0], *(pytest.param(each, marks=pytest.mark.long) for each in ACTORS[1:])])
+@pytest.mark.parametrize("actor", [ACTORS[0], *(pytest.param(each, marks=pytest.mark.release) for each in ACTORS[1:])])
 def test_nothing_seen_is_lost_when_an_actor_of_the_leader_is_killed(cluster: Cluster, actor: str) -> None:
     result = cluster.json("drill", "kill-leader", "--actor", actor, "--count", "1", "--tps", "10", "--seed", "7")
     assert result["verdict"] == "pass", result

@@ -9,7 +9,7 @@ import pytest
 from flashblocks.actors.component.fault_points import CLOCK, FAULT_POINTS_VARIABLE
 from tests.system.private_cluster import call, cluster, run, wait_for_status
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(600)]
 
 
 def set_clock(directory, processes, error_s):

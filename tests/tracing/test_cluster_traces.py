@@ -25,7 +25,7 @@ from flashblocks.tracing.reader import Span, orphan_spans, outline, root_span
 from tests.promises.survey import missing_keys
 from tests.tracing import jaeger
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.cluster, pytest.mark.extended, pytest.mark.timeout(400)]
 
 NAME = "traces"
 COMMAND_S_MAX = 240.0

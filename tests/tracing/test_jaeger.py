@@ -26,7 +26,7 @@ from tests.tracing import jaeger
 from tests.tracing.tracer_harness import hex_id, record_failover
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.release,
     pytest.mark.skipif(jaeger.find_binary() is None, reason=jaeger.SKIP_REASON),
     pytest.mark.timeout(240),
 ]

@@ -39,7 +39,7 @@ from tests.tracing.jaeger import get_json
 from tests.tracing.tracer_harness import hex_id, record_failover
 from tests.waiting import until, wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(240)]
 
 BLOCK_SPANS = 228
 TRACES_KEPT = 30

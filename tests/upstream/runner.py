@@ -17,7 +17,7 @@ from tests.virtual_clock import World
 
 DOUBLES = "doubles"
 REAL = "real"
-MARKS = {DOUBLES: (), REAL: (pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(1200))}
+MARKS = {DOUBLES: (), REAL: (pytest.mark.release, pytest.mark.cluster, pytest.mark.timeout(1200))}
 BUILDERS = {"op-geth": "built-in", "op-reth": "op-rbuilder"}
 
 

@@ -12,7 +12,7 @@ from web3.exceptions import Web3RPCError, Web3ValueError
 
 pytestmark = [
     pytest.mark.cluster,
-    pytest.mark.long,
+    pytest.mark.release,
     pytest.mark.filterwarnings("ignore:coroutine 'AsyncEth.* was never awaited"),  # in the tests of batches
 ]
 

@@ -40,7 +40,7 @@ def stream_progress_check(listener: StreamObserver) -> Callable[[], bool]:
     return lambda: len(listener.order) > published + 5
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.timeout(120)
 async def test_leader_with_full_disk_steps_down_and_rejoins_when_space_is_freed(tmp_path: Path) -> None:
     with small_disk(tmp_path / "sequencer-0"):

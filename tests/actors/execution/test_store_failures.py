@@ -93,7 +93,7 @@ def copy_over(source, target):
     shutil.copytree(source, target)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_sigkill_at_every_disk_call_of_commits_and_pruning_loses_no_block(tmp_path: Path):
     client = Client(tmp_path / "client", archive=True, keep_blocks=10)
     client.storage.store.segment_size_bytes_max = 2_000
@@ -127,7 +127,7 @@ def test_sigkill_at_every_disk_call_of_commits_and_pruning_loses_no_block(tmp_pa
     assert code == 0 and nth > 60 and not (tmp_path / "client" / DAMAGED_DIRECTORY).exists()
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("work", ["migration", "repair"])
 def test_sigkill_at_every_disk_call_of_an_opening_loses_no_block(tmp_path: Path, work):
     client = Client(tmp_path / "client", archive=True)
@@ -160,7 +160,7 @@ def small_disk(tmp_path: Path, monkeypatch):
         yield tmp_path / "sequencer-0"
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_full_disk_rejects_checkpoints_and_blocks_until_there_is_space(small_disk: Path):
     client = Client(small_disk, archive=True)
     client.extend(1)
@@ -177,7 +177,7 @@ def test_full_disk_rejects_checkpoints_and_blocks_until_there_is_space(small_dis
     client.check_and_continue()
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_migration_on_a_full_disk_says_so_and_resumes(small_disk: Path):
     client = Client(small_disk, archive=True)
     client.extend(20)
@@ -334,7 +334,7 @@ DAMAGE = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("kind", DAMAGE)
 @pytest.mark.parametrize("files", ["*.mdb", "*.log"])
 @pytest.mark.parametrize("keep_blocks", [0, 10])

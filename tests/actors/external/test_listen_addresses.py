@@ -49,7 +49,7 @@ async def test_helper_detects_a_public_listener() -> None:
         await program.wait()
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_external_geth_listens_on_loopback_only(tmp_path: Path) -> None:
     path = shutil.which("op-geth")
     if path is None:

@@ -84,7 +84,7 @@ class ClientProcess:
         return int(Path(f"/proc/{self.process.pid}/status").read_text().split("VmHWM:")[1].split()[0]) // 1024
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(1800)
 async def test_memory_does_not_grow_with_the_length_of_the_chain(tmp_path):
     head = write_empty_blocks(tmp_path)

@@ -96,7 +96,7 @@ async def test_restart_after_kill_resumes_at_the_same_head(tmp_path: Path) -> No
         await driver.close()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("seed", range(3))
 async def test_kill_at_any_time_loses_no_block_reported_valid(tmp_path: Path, seed: int) -> None:

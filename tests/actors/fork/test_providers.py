@@ -116,7 +116,7 @@ def limited(window, whole, *limit):
                 whole,
                 calls_per_s,
                 batch,
-                marks=pytest.mark.long,
+                marks=pytest.mark.release,
                 id=f"all-{window.__name__}-{whole}-{calls_per_s}-{batch}",
             )
             for window in (FixedWindow, SlidingWindow, TokenBucket)
@@ -163,8 +163,8 @@ async def test_start_without_limits_takes_few_round_trips(tmp_path):
     ("window", "whole"),
     [
         (FixedWindow, False),
-        pytest.param(SlidingWindow, True, marks=pytest.mark.long),
-        pytest.param(TokenBucket, False, marks=pytest.mark.long),
+        pytest.param(SlidingWindow, True, marks=pytest.mark.release),
+        pytest.param(TokenBucket, False, marks=pytest.mark.release),
     ],
 )
 @on_virtual_clock

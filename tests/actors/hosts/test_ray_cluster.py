@@ -21,7 +21,7 @@ from flashblocks.actors.hosts.signalling import connect_to_hosts, send_signal
 from tests.actors.local import ray_user
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(500)]
+pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(500)]
 
 HEAD = "127.0.0.1"
 SEQUENCER = "127.0.0.2"
@@ -152,7 +152,6 @@ def test_actor_returns_after_ray_kill(endpoints: dict[str, Any], actor: str) -> 
     wait_until(lambda: run_cli("status", "--name", NAME, check=False).returncode == 0)
 
 
-@pytest.mark.slow  # takes a minute; tests/hosts covers replacement on separate hosts
 def test_replace_host_moves_group_to_spare_host(endpoints: dict[str, Any]) -> None:
     refused = run_cli("replace-host", "--name", NAME, SEQUENCER, SPARE, check=False)
     assert refused.returncode == 1  # the only group is running

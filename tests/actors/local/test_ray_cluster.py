@@ -166,7 +166,7 @@ def test_cluster_starts_restarts_actors_and_stops() -> None:
     assert_nothing_is_left(directory, marker)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_two_clusters_coexist_and_a_name_can_be_used_again() -> None:
     one = start_tiny_cluster("one", 1)
     two = start_tiny_cluster("two", 1)
@@ -183,7 +183,7 @@ def test_two_clusters_coexist_and_a_name_can_be_used_again() -> None:
     two.stop()
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_env_lets_ray_kill_an_actor_repeatedly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RAY_AUTH_TOKEN", "of-another-cluster")
     started = start_tiny_cluster("env")
@@ -193,7 +193,7 @@ def test_env_lets_ray_kill_an_actor_repeatedly(monkeypatch: pytest.MonkeyPatch) 
     started.stop()
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_falls_back_to_unmodified_ray_if_a_patch_does_not_apply(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -209,7 +209,7 @@ def test_falls_back_to_unmodified_ray_if_a_patch_does_not_apply(
     started.stop()
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_components_close_cleanly_on_stop(tmp_path: Path) -> None:
     started = start_tiny_cluster("closes", 1)
     wait_ready(started)
@@ -225,7 +225,7 @@ def kill_ray(supervisor: int, process: str, number: int = signal.SIGKILL) -> Non
     os.kill(pid, number)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_cluster_survives_gcs_loss_and_stops_cleanly() -> None:
     started = start_tiny_cluster("headless", 1)
     directory = started.directory
@@ -252,7 +252,7 @@ def assert_restarts_after_kill(directory: RunDirectory) -> None:
     wait_until(lambda: query_pid(entry) == entries(directory)[0]["pid"] != entry["pid"])
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("process", ["raylet", "gcs_server"])
 def test_cluster_outlasts_a_stall_of_ray(process: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for setting in ("initial_delay", "period", "timeout"):  # Ray's default limit is then reached before the warning
@@ -273,7 +273,7 @@ def test_cluster_outlasts_a_stall_of_ray(process: str, monkeypatch: pytest.Monke
     assert not reaper.marked_processes(marker)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_cluster_stays_manageable_after_its_files_are_deleted(run_root: Path) -> None:
     started = start_tiny_cluster("cleaned", 1)
     directory = started.directory
@@ -301,7 +301,7 @@ def test_cluster_stays_manageable_after_its_files_are_deleted(run_root: Path) ->
     assert not directory.path.exists()
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("victim", ["supervisor", "reaper", "raylet"])
 def test_nothing_is_left_after_infrastructure_process_is_killed(victim: str) -> None:
     started = start_tiny_cluster("killed", 1)
@@ -329,7 +329,7 @@ time.sleep(600)
 """
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("moment", ["while starting", "when ready"])
 def test_cluster_stops_when_launching_process_dies(moment: str) -> None:
     with subprocess.Popen([sys.executable, "-c", STARTER], stdout=subprocess.PIPE) as starter:
@@ -343,7 +343,7 @@ def test_cluster_stops_when_launching_process_dies(moment: str) -> None:
     assert_nothing_is_left(directory, marker)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_detached_cluster_outlives_launcher_and_crash_is_cleaned_up() -> None:
     script = STARTER.replace("time.sleep(600)", "started.detach()")
     subprocess.run([sys.executable, "-c", script], check=True, stdout=subprocess.DEVNULL)

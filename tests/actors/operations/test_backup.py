@@ -138,7 +138,7 @@ async def test_backup_is_private_and_only_an_intact_one_is_restored(stores, tmp_
     assert contents(target) == restored and contents(backup) == intact
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("options", [{}, {"archive": True, "forked": True}, {"keep_blocks": 10, "archive": True}])
 async def test_backup_is_consistent_while_the_store_is_written_and_pruned(stores, tmp_path: Path, options):
     cluster = stores(blocks=40, **options)
@@ -186,7 +186,7 @@ async def test_follower_that_is_downloading_old_blocks_is_not_preferred(stores, 
     assert (await back_up(cluster, tmp_path / "backup"))["source"] == "sequencer-0/fallback-el"
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_damaged_follower_is_skipped(stores, tmp_path: Path):
     cluster = stores(groups=2)
     with (cluster.models[1].directory / "blocks-00000000.log").open("r+b") as file:
@@ -201,7 +201,7 @@ async def test_damaged_follower_is_skipped(stores, tmp_path: Path):
     assert not (tmp_path / "second").exists()
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("stage", ["copying", "verifying"])
 async def test_interrupted_backup_leaves_nothing_and_can_be_repeated(stores, tmp_path: Path, stage):
     cluster = stores()

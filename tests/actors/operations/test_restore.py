@@ -19,7 +19,7 @@ from tests.fork.forked_chain import RECIPIENT, User, forked_cluster
 from tests.fork.in_process_cluster import InProcessCluster, eventually, in_process_cluster
 from tests.waiting import WAIT_S_MAX
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 FAST = {"block_time_s": 0.2}
 

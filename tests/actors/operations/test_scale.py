@@ -66,7 +66,7 @@ def transfer_to(name: str) -> None:
 
 
 @pytest.mark.cluster
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(600)
 def test_cluster_grows_keeps_its_size_across_a_restart_and_shrinks(tmp_path: Path):
     up = ("up", "--groups", "1", "--proxies", "1", "--no-page", "--detach", "--data-dir", str(tmp_path))

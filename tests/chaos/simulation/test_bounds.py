@@ -51,7 +51,7 @@ def silence_s(run, since, until):
     return max(other - max(one, since) for one, other in pauses)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize(("kind", "component", "lasts_s"), BOUNDS, ids=str)
 def test_stream_resumes_within_bound(kind, component, lasts_s):
     bound_s = BOUNDS[kind, component, lasts_s]

@@ -1,4 +1,4 @@
-"""Run the product through seeded random fault schedules, which are the same on every run."""
+"""Run the product through seeded random fault schedules."""
 
 import os
 import subprocess
@@ -14,11 +14,11 @@ from flashblocks.chaos.history import FaultInjected, FlashblockSeen, GapAnnounce
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cli import Selection, run_seed
 from flashblocks.chaos.simulation.cluster import GENESIS_TIME_S, ClusterShape, SimulationOptions, simulate
+from tests.seeds import seeds
 
-QUICK_SEEDS = (0, 2, 4)  # a plain chain, a pruned one and a development chain
-LONG_SEEDS = 120
+FIXED_SEEDS = 16  # with plain, pruned and development chains
+NEW_SEEDS = 120
 SEEDS_PER_TEST = 8
-MANY_SEEDS = 2000
 
 encode = msgspec.json.Encoder().encode
 NEVER = 1 << 40
@@ -28,20 +28,15 @@ def failures(outcomes):
     return {outcome.seed: outcome.crash or outcome.rules for outcome in outcomes if not outcome.passed}
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("seed", QUICK_SEEDS)
-def test_guarantees_hold_under_a_random_schedule(seed):
-    assert Selection().create_cluster(seed).run().report.violations == ()
-
-
 def test_guarantees_hold_among_upstreams_programs():
     """It costs more than most tests of `make test`, but no other runs the conductor in that stack under faults."""
     run = Selection().create_cluster(3).run()
     assert run.options.upstream and run.report.violations == ()
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("first", range(0, LONG_SEEDS, SEEDS_PER_TEST))
+@pytest.mark.extended
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("first", range(0, FIXED_SEEDS, SEEDS_PER_TEST))
 def test_guarantees_hold_under_random_schedules(first):
     outcomes = [run_seed(seed, Selection()) for seed in range(first, first + SEEDS_PER_TEST)]
     assert not failures(outcomes)
@@ -49,14 +44,14 @@ def test_guarantees_hold_under_random_schedules(first):
     assert [each.seed for each in outcomes if each.flashblocks <= 10] == [], "the stream must continue in every run"
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("first", range(10_000, 10_000 + MANY_SEEDS, 200))
-def test_thousands_of_schedules(first):
-    assert not failures(run_seed(seed, Selection()) for seed in range(first, first + 200))
+@pytest.mark.release
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("first", range(FIXED_SEEDS, FIXED_SEEDS + NEW_SEEDS, SEEDS_PER_TEST))
+def test_guarantees_hold_under_new_schedules(first):
+    assert not failures(run_seed(seed, Selection()) for seed in seeds(first, SEEDS_PER_TEST))
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("kind", faults.KINDS)
 def test_survives_each_fault_kind(kind):
     run = Selection(kinds=(kind,)).create_cluster(0).run()

@@ -12,7 +12,7 @@ DOWN_S = 10.0
 BLOCKS_PER_S = 5
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_gap_does_not_pass_through_op_node(monkeypatch):
     monkeypatch.setattr(clusters, "UPSTREAM_OP_NODE_SHARES", (0.0,))
     numbers_by_process = []

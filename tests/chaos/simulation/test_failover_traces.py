@@ -40,7 +40,7 @@ CAUSES = {
 }
 QUICK = ((faults.CRASH, "builder"), (faults.HANG, "conductor"), (faults.HANG, "fallback-el"))
 CASES = [
-    pytest.param(*fault, seed, marks=() if seed == 0 and fault in QUICK else pytest.mark.long)
+    pytest.param(*fault, seed, marks=() if seed == 0 and fault in QUICK else pytest.mark.release)
     for fault in CAUSES
     for seed in range(6)
 ]

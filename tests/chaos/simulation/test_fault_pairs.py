@@ -7,6 +7,7 @@ import pytest
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.schedule import GROUP
 from tests.chaos.simulation.scenario import Scenario
+from tests.seeds import SEED
 
 OUTAGE_S_MAX = 2.0
 FAULTS = {
@@ -40,7 +41,7 @@ def test_one_fault(name):
     assert outage_s(name) <= OUTAGE_S_MAX
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize(("seed", "first", "second"), [(n, *pair) for n, pair in enumerate(combinations(FAULTS, 2))])
 def test_pair_of_faults(seed, first, second):
-    assert outage_s(first, second, seed=seed) <= OUTAGE_S_MAX
+    assert outage_s(first, second, seed=SEED + seed) <= OUTAGE_S_MAX

@@ -54,7 +54,7 @@ def test_new_leader_whose_op_node_hangs_during_a_push_is_replaced(hangs_after_s,
         assert s.until(lambda: not raft.is_leader, 2.0)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_leader_whose_rollup_boost_dies_while_upstreams_op_node_follows_a_rewind_is_replaced():
     options = SimulationOptions(
         shape=SHAPES[0],
@@ -91,7 +91,7 @@ def test_leader_hands_over_again_to_a_peer_that_has_recovered():
         assert s.longest_silence(since) < 0.5
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_stuck_leader_of_two_groups_hands_over_when_its_op_node_dies():
     assert run_seed(97_000_456, Selection()).rules == ()
 

@@ -11,7 +11,7 @@ from flashblocks.chaos.simulation.mutants import MUTANTS
 
 SEEDS_MAX = 100
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.release, pytest.mark.timeout(1200)]
 
 
 @pytest.mark.parametrize("name", MUTANTS)

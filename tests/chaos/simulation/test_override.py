@@ -203,7 +203,7 @@ def test_blocks_are_adopted_although_the_clock_is_wrong_by_then(error_s):
         assert_chain_continues(s, others[0], 8.0)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize(("error_s", "rewinds"), [(12, []), (40, [REFUSED_REASON])])
 def test_blocks_from_the_future_are_awaited_briefly_and_then_withdrawn(error_s, rewinds):
     with Scenario() as s:

@@ -16,7 +16,7 @@ from flashblocks.execution.chain import persistence, sync_pivot
 NO_FORK = 10**6
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize(("seed", "upstream_share"), [(1, 0.0), (2, 1.0)])
 def test_group_and_rpc_node_sync_while_the_chain_grows(seed, upstream_share, monkeypatch):
     monkeypatch.setattr(clusters, "UPSTREAM_OP_NODE_SHARES", (upstream_share,))

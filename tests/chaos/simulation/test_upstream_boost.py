@@ -19,7 +19,7 @@ pytestmark = pytest.mark.extended
 
 NEVER = 1 << 40
 FLEETS = {"upstream": ("flashblocks",), "no hashes": ("subblocks",), "mixed": ("flashblocks", None, "subblocks")}
-long = pytest.mark.long
+release = pytest.mark.release
 
 
 def simulate(*schedule, fleet="upstream", groups=3, seed=0, parts=None, expected=()):
@@ -39,7 +39,7 @@ def rewinds(run):
 @pytest.mark.parametrize(
     ("fleet", "component", "seed"),
     [
-        pytest.param(fleet, component, seed, marks=() if (fleet, seed) == ("upstream", 0) else long)
+        pytest.param(fleet, component, seed, marks=() if (fleet, seed) == ("upstream", 0) else release)
         for fleet in FLEETS
         for component in ("conductor", "rollup-boost", "builder")
         for seed in range(4)
@@ -66,8 +66,8 @@ def test_published_transactions_are_sealed_instead_of_a_payload_that_lacks_them(
     assert any(each.transactions for each in published) and not rewinds(run)
 
 
-@pytest.mark.parametrize("fleet", ["upstream", pytest.param("mixed", marks=long)])
-@pytest.mark.parametrize("is_leader_killed", [False, pytest.param(True, marks=long)])
+@pytest.mark.parametrize("fleet", ["upstream", pytest.param("mixed", marks=release)])
+@pytest.mark.parametrize("is_leader_killed", [False, pytest.param(True, marks=release)])
 def test_flashblock_that_cannot_be_executed_is_withdrawn(fleet, is_leader_killed):
     receive = UpstreamRollupBoost._on_frame
     spoiled = []

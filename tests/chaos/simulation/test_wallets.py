@@ -65,7 +65,7 @@ def test_no_nonce_is_offered_twice_while_the_ingress_restarts():
     assert {event.transaction for event in accepted} <= sealed
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_restarted_components_start_from_their_stored_chain():
     cluster = cluster_with(FaultPlan(3.5, faults.KILL_ALL, LEADER, "", 0.1, 0.0), crash(3.5, "rpc-1", 0.1))
     slots = cluster.network.slots
@@ -87,13 +87,13 @@ def override_rpc_method(monkeypatch, name, wrap):
     monkeypatch.setattr(RpcNode, "start", start_with_defect)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_catches_a_pending_nonce_that_ignores_accepted_transactions(monkeypatch):
     override_rpc_method(monkeypatch, "eth_getTransactionCount", lambda read: lambda address, _: read(address, "latest"))
     assert rules_of(cluster_with().run()) == {NONCE_REUSED}
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_catches_a_pending_nonce_that_counts_transactions_dropped_by_a_rewind(monkeypatch):
     def violated_rules():  # the defect shows only if a transaction is waiting at the moment of the rewind
         rewinds = (FaultPlan(at, faults.REWIND, LEADER, "", 0.1, 0.0) for at in (2.3, 2.5, 2.7, 2.9, 3.1))
@@ -104,7 +104,7 @@ def test_catches_a_pending_nonce_that_counts_transactions_dropped_by_a_rewind(mo
     assert NONCE_SKIPPED in violated_rules()
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_catches_a_transaction_that_is_acknowledged_and_discarded(monkeypatch):
     async def discard(raw):
         return data(keccak256(to_bytes(raw)))
@@ -113,7 +113,7 @@ def test_catches_a_transaction_that_is_acknowledged_and_discarded(monkeypatch):
     assert VANISHED_TRANSACTION in rules_of(cluster_with().run())
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_catches_an_rpc_node_that_does_not_return_to_the_head():
     cluster = cluster_with()
     cluster.clock.run(2.0)

@@ -80,7 +80,7 @@ window.WebSocket = class extends WebSocket {
 """
 
 
-@pytest.mark.long
+@pytest.mark.release
 async def test_page_notices_a_silent_server_and_reconnects(tmp_path: Path) -> None:
     path = tmp_path / "endpoints.json"
     path.write_bytes(orjson.dumps(ENDPOINTS | {"stream": []}))

@@ -73,7 +73,7 @@ def download_history(client, peer, chunks_max=None):
         total += len(chunk)
 
 
-SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 12))]
+SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(1, 12))]
 
 
 @pytest.mark.extended
@@ -142,7 +142,7 @@ def test_download_resumes_and_skips_what_is_unchanged(models):
     assert 0 < sync(client, peer).nodes < whole.nodes / 2
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("seed", range(12))
 def test_abandoned_download_does_not_harm_later_checkpoints(models, seed):
     peer = models(seed=seed)
@@ -155,7 +155,7 @@ def test_abandoned_download_does_not_harm_later_checkpoints(models, seed):
         client.check(number)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_failure_at_any_write_loses_nothing(models, monkeypatch):
     peer = models()
     peer.extend(24)

@@ -31,7 +31,7 @@ MODES = {
 
 @pytest.mark.extended
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 4))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(1, 4))])
 def test_random_histories_match_the_in_memory_trie(tmp_path: Path, mode, seed):
     model = Model(tmp_path, seed, **MODES[mode])
     rng = model.rng
@@ -200,7 +200,7 @@ while True:
 """
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_sigkill_during_background_checkpoints_and_pruning_loses_no_block(tmp_path: Path):
     reported = 0
     for seed in range(12):

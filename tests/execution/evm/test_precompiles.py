@@ -58,7 +58,7 @@ def test_bn254_addition_and_multiplication() -> None:
         assert run_native_and_pure(precompiles.BN254_MULTIPLY, bad + word(1)) is None
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.usefixtures("each_platform")
 def test_bn254_pairing() -> None:
     rng = random.Random(5)
@@ -96,7 +96,7 @@ def test_bn254_rejects_point_outside_subgroup() -> None:
     assert run_native_and_pure(precompiles.BN254_PAIRING, bn_g1(1) + point) is None
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_bls12_381_agrees_with_pure_python() -> None:
     a = 12345
     b = BLS_ORDER - 7
@@ -146,7 +146,7 @@ def test_point_evaluation_accepts_a_valid_proof_and_rejects_a_wrong_value() -> N
     assert run(NATIVE, precompiles.POINT_EVALUATION, kzg_input(commitment, word(5), word(1), proof)) is None
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_point_evaluation_agrees_with_ckzg(monkeypatch: pytest.MonkeyPatch) -> None:
     from eth.precompiles import point_evaluation
 

@@ -21,6 +21,7 @@ from tests.execution.evm.precompile_vectors import (
     run_ours,
     valid_inputs,
 )
+from tests.seeds import seeds
 
 import_eels()
 from ethereum.exceptions import EthereumException  # noqa: E402
@@ -61,17 +62,17 @@ def compare(number: int, seed: int, mutations: int) -> None:
             assert run_ours(number, each) == run_eels(number, each), (number, each.hex())
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("number", range(0x01, 0x12))
 def test_eels_agrees(number: int) -> None:
     compare(number, number, 1 if number in SLOW_IN_PYTHON else 6)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("number", range(0x01, 0x12))
 def test_eels_agrees_long(number: int) -> None:
-    for seed in range(100, 110 if number in SLOW_IN_PYTHON else 160):
+    for seed in seeds(100, 10 if number in SLOW_IN_PYTHON else 60):
         compare(number, seed, 8)
 
 
@@ -119,10 +120,10 @@ def test_osaka_agrees_with_eels() -> None:
         compare_osaka(seed)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(3600)
 def test_osaka_agrees_with_eels_long() -> None:
-    for seed in range(1_000, 50_000):
+    for seed in seeds(1_000, 49_000):
         compare_osaka(seed)
 
 

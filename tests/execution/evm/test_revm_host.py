@@ -216,7 +216,7 @@ def test_dropped_instance_is_unmapped_at_once(
     assert fallbacks == ([backend.Fallback.FAULT] if ending == "trap" else [])
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(900)
 def test_memory_returns_after_a_thousand_large_calls(chain: Any, fallbacks: list[backend.Fallback]) -> None:
     def resident_bytes() -> int:
@@ -257,7 +257,7 @@ def test_malformed_delegation_is_invalid_code(chain: Any, fallbacks: list[backen
     assert fallbacks == []
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(1800)
 def test_committed_wasm_is_reproducible_from_crate(tmp_path: Path) -> None:
     if not has_rust_toolchain():

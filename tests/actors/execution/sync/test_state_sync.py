@@ -18,7 +18,7 @@ from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.execution.block.genesis import default_genesis
 from flashblocks.execution.block.payloads import envelope_from_block
 from flashblocks.execution.chain import checkpoints, history_download, state_download, sync_pivot
-from flashblocks.execution.chain.persistence import ChainPersistence
+from flashblocks.execution.chain.persistence import CHECKPOINT_EVERY_BLOCKS, ChainPersistence
 from flashblocks.execution.chain.store import ChainStore, StoredBlock, StoreFull
 from flashblocks.execution.chain.sync_pivot import PivotOffer
 from flashblocks.execution.chain.verification import verify_store
@@ -32,7 +32,7 @@ from tests.waiting import until
 
 BLOCKS = 40
 DEPTH_BLOCKS = 4
-long = pytest.mark.long
+release = pytest.mark.release
 
 
 @pytest.fixture(autouse=True)
@@ -169,7 +169,7 @@ async def test_empty_client_syncs_across_its_own_and_its_peers_death(world, tmp_
 
 @pytest.mark.parametrize(
     ("settings", "own_blocks"),
-    [({"keep_blocks": 10}, 28), pytest.param({}, 0, marks=long), pytest.param({"archive": True}, 3, marks=long)],
+    [({"keep_blocks": 10}, 28), pytest.param({}, 0, marks=release), pytest.param({"archive": True}, 3, marks=release)],
 )
 @on_virtual_clock
 async def test_client_joins_pruned_peers(world, tmp_path, source, settings, own_blocks):
@@ -186,6 +186,18 @@ async def test_client_joins_pruned_peers(world, tmp_path, source, settings, own_
     with pytest.raises(RpcRejected) as rejected:
         await clients.driver("new").rpc.call("eth_getBlockByNumber", hex(earliest - 1), False)
     assert rejected.value.code == PRUNED_HISTORY
+
+
+@pytest.mark.parametrize("small_limits", [None], ids=["default limits"])
+@on_virtual_clock
+async def test_client_that_lacks_more_than_512_blocks_downloads_the_state(world, tmp_path, source):
+    forge, blocks = source[0], list(source[1])
+    while len(blocks) <= 512:
+        blocks.append(forge.seal(blocks[-1].header, blocks[-1].state, []))
+    clients = Clients(world, tmp_path, (forge, blocks), names=("a", "new"))
+    await clients.start("a", len(blocks), every=CHECKPOINT_EVERY_BLOCKS)
+    await clients.start("new")
+    assert (await clients.follow())["state_sync_block"]
 
 
 @on_virtual_clock
@@ -283,7 +295,7 @@ async def test_synced_client_rewinds_below_its_pivot_once_it_has_the_history(wor
     assert (await driver.build_block()).payload.block_number == 4
 
 
-@long
+@release
 @pytest.mark.parametrize("setting", ["archive", "rewindable"])
 @on_virtual_clock
 async def test_archive_executes_every_block(world, tmp_path, source, setting):
@@ -298,7 +310,7 @@ async def test_archive_executes_every_block(world, tmp_path, source, setting):
     assert (await following)["state_sync_block"] is None
 
 
-@long
+@release
 @pytest.mark.parametrize(("every", "own_blocks"), [(1_000, 0), (5, 25)])
 @on_virtual_clock
 async def test_client_executes_every_block_if_near_or_without_offer(world, tmp_path, source, every, own_blocks):
@@ -308,7 +320,7 @@ async def test_client_executes_every_block_if_near_or_without_offer(world, tmp_p
     assert (await clients.follow())["state_sync_block"] is None
 
 
-@long
+@release
 @on_virtual_clock
 async def test_chain_that_begins_at_a_later_block_syncs(world, tmp_path):
     clients = Clients(world, tmp_path, build_source({**default_genesis(), "number": hex(1_000)}), ("a", "new"))
@@ -350,7 +362,7 @@ def alter_transactions(response):
     return pack([msgspec.structs.replace(first, block=Block(block.header, block.transactions[::-1]).rlp()), *rest])
 
 
-@long
+@release
 @pytest.mark.parametrize(
     ("method", "alter"),
     [
@@ -378,7 +390,7 @@ async def test_corrupt_response_is_rejected_and_another_peer_is_used(world, tmp_
     assert all(chain.by_number(each.header.number).receipts == tuple(each.receipts) for each in clients.blocks)
 
 
-@long
+@release
 @on_virtual_clock
 async def test_sync_continues_after_a_full_disk(world, tmp_path, source, monkeypatch):
     clients = Clients(world, tmp_path, source, ("a", "new"))
@@ -395,7 +407,7 @@ async def test_sync_continues_after_a_full_disk(world, tmp_path, source, monkeyp
     assert (await clients.follow())["health"] == "ok"
 
 
-@long
+@release
 @on_virtual_clock
 async def test_sequencing_peer_serves_in_short_slices(world, tmp_path, source, monkeypatch):
     monkeypatch.setattr(sync_server, "SLICE_NODES", 1)

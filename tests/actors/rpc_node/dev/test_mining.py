@@ -108,7 +108,7 @@ def test_send_or_mine_at_a_requested_time_makes_one_block():
     run_on_dev_chain(scenario)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("victim", ["group", "op-node", "rollup-boost", "builder", "fallback-el", "every op-node"])
 def test_send_has_the_requested_time_whenever_a_part_of_the_leader_dies(victim):
     async def scenario(chain):
@@ -185,7 +185,7 @@ def test_send_after_a_revert_makes_a_single_flashblock_block():
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("delay_ms", [1, *(pytest.param(ms, marks=pytest.mark.long) for ms in range(2, 40, 2))])
+@pytest.mark.parametrize("delay_ms", [1, *(pytest.param(ms, marks=pytest.mark.release) for ms in range(2, 40, 2))])
 def test_send_after_a_revert_happens_once_if_the_leader_dies(delay_ms):
     async def scenario(chain):
         await asyncio.sleep(1)  # the first leader may hand over while its peers start
@@ -202,7 +202,7 @@ def test_send_after_a_revert_happens_once_if_the_leader_dies(delay_ms):
     run_on_dev_chain(scenario, groups=3)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_send_makes_one_block_whenever_the_pause_after_the_previous_one_ends():
     async def scenario(chain):
         await asyncio.sleep(1)  # the first leader may hand over while its peers start
@@ -215,7 +215,7 @@ def test_send_makes_one_block_whenever_the_pause_after_the_previous_one_ends():
     run_on_dev_chain(scenario, groups=3)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_reverts_to_one_block_outlast_the_eras():
     async def scenario(chain):
         await chain.call("evm_mine")
@@ -229,7 +229,7 @@ def test_reverts_to_one_block_outlast_the_eras():
     run_on_dev_chain(scenario)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_revert_rewinds_only_if_something_has_changed():
     async def scenario(chain):
         async def rewinds(change):
@@ -252,7 +252,7 @@ def test_revert_rewinds_only_if_something_has_changed():
     run_on_dev_chain(scenario)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_mining_takes_counts_intervals_timestamps_and_what_was_accepted():
     async def scenario(chain):
         start = await chain.block()
@@ -323,7 +323,7 @@ def test_time_is_exact_and_a_revert_restores_it():
     run_on_dev_chain(scenario)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_subsecond_blocks_have_automine_mining_and_time():
     async def scenario(chain):
         await chain.call("evm_revert", await chain.call("evm_snapshot"))  # requests must name the new era
@@ -363,7 +363,7 @@ def test_filters_report_each_transaction_once_and_retract_it_after_a_revert(subs
     run_on_dev_chain(scenario, subsecond=subsecond)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_send_is_rejected_if_the_clock_has_passed_the_requested_time():
     async def scenario(chain):
         await chain.call("evm_setNextBlockTimestamp", (await chain.block())["timestamp"] + 3)
@@ -376,7 +376,7 @@ def test_send_is_rejected_if_the_clock_has_passed_the_requested_time():
     run_on_dev_chain(scenario)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @BOTH_BLOCK_TIMES
 @pytest.mark.parametrize("shift", ["ahead", "behind"])
 def test_shifted_clock_keeps_the_cadence_the_leader_and_l1(shift, subsecond):
@@ -406,7 +406,7 @@ def test_shifted_clock_keeps_the_cadence_the_leader_and_l1(shift, subsecond):
     run_on_dev_chain(scenario, groups=3, subsecond=subsecond)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @BOTH_BLOCK_TIMES
 def test_leader_that_answers_but_builds_nothing_is_replaced_after_a_jump_of_years(subsecond):
     async def scenario(chain):
@@ -421,7 +421,7 @@ def test_leader_that_answers_but_builds_nothing_is_replaced_after_a_jump_of_year
     run_on_dev_chain(scenario, groups=3, subsecond=subsecond)
 
 
-@pytest.mark.long
+@pytest.mark.release
 def test_stalled_chain_is_reported_after_a_jump_of_years():
     async def scenario(chain):
         await mined_time(chain, GENESIS_TIME_S + 4 * YEAR_S)
@@ -476,7 +476,7 @@ async def revert_once(chain, head):
     return 0, 0
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("blocks", ["2s", "200ms", "on demand"])
 @pytest.mark.parametrize(
     "method", [automine_once, mine_once, increase_time_once, set_timestamp_once, send_at_timestamp_once, revert_once]
@@ -499,7 +499,7 @@ def test_method_takes_effect_once_if_the_leader_is_killed_before_during_or_after
     run_on_dev_chain(scenario, groups=3, subsecond=blocks == "200ms")
 
 
-@pytest.mark.long
+@pytest.mark.release
 @BOTH_BLOCK_TIMES
 def test_clock_continues_from_the_head_after_a_restart_of_everything(subsecond):
     async def scenario(chain):

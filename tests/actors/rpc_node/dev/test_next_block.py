@@ -71,7 +71,7 @@ def test_pending_block_and_calls_have_the_number_time_and_fee_of_the_next_send(i
     run_on_dev_chain(scenario)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @BOTH_BLOCK_TIMES
 def test_impersonated_send_has_the_requested_time_whenever_the_next_block_opens(subsecond):
     async def scenario(chain):

@@ -10,7 +10,7 @@ from tests.actors.rpc_node.dev.simulated_chain import SimulatedChain, run_on_dev
 OWNER = data(TEST_ACCOUNTS[5].address)
 EMPTY = {"pending": "0x0", "queued": "0x0"}
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 
 async def show_accepted_transactions(chain: SimulatedChain) -> None:

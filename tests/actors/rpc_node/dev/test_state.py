@@ -155,7 +155,7 @@ def test_sets_code_storage_and_balance() -> None:
     run_on_dev_chain(set_account)
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("subsecond", [False, True])
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_state_methods(scenario, subsecond: bool) -> None:

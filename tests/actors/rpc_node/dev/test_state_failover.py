@@ -11,7 +11,7 @@ from flashblocks.wire.hexadecimal import data
 from tests.actors.rpc_node.dev.accounts import ACCOUNT, ALLOWANCE, BALANCE_OF, OWNER, word
 from tests.actors.rpc_node.dev.simulated_chain import SimulatedChain, run_on_dev_chain, signed
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.release
 
 WETH = BALANCE_OF["to"]
 CALLS = {
