@@ -15,9 +15,9 @@ The simulator's rules make these allowances:
   conductor has no L1 client, and learns of the reorg only from that reset.
 - "nonce reused" does not apply if no copy of the transaction can be reached: no reachable pool has it, and the ingress
   is down, or has restarted together with a builder.
-- "dropped transaction mined" exempts a transaction that waited at the snapshot, or until a rewind at most 0.5 s
-  earlier, if no rewind followed that revert: a revert queues it again. It also exempts one whose send got no response,
-  which may arrive after the rewind.
+- "dropped transaction mined" exempts a transaction that waited at the snapshot, or until a rewind that the rpc-node had
+  yet to receive, if no rewind followed that revert: a revert queues it again. It also exempts one whose send got no
+  response, which may arrive after the rewind.
 - "vanished transaction" exempts a development chain's transaction from before the last rewind, or whose nonce another
   took. A revert drops it without a notice.
 - "unfit voter" allows a member on a discarded branch within 0.5 s of the rewind. Its last report is that old, and it

@@ -43,8 +43,6 @@ READ_S: Final = 0.25
 CALL_S_MAX: Final = 1.0
 REVERT_STEP_S_MAX: Final = 2.0
 REVERT_S_MAX: Final = 4.0
-REWIND_DELAY_S_MAX: Final = 0.5
-"""How long after a rewind a snapshot may still find the dropped transactions in the ingress or a pool."""
 RECEIPT_SHARE: Final = 0.2
 """Share of the transactions whose receipt the wallet requests before it sends the next one."""
 NONCE_TOO_LOW: Final = "nonce too low"
@@ -311,10 +309,7 @@ class Wallets:
     def _sealed_or_dropped(self, node: RpcClient) -> set[str]:
         """Return the transactions that are in the node's chain, or that a rewind which it has received has dropped."""
         component = self._network.slots[_name_of(node)].component
-        known_until = min(
-            self._commit_log.last_rewind_at(self._rewind_epoch(node)), self._platform.monotonic() - REWIND_DELAY_S_MAX
-        )
-        rewound_at = max((each.at for each in self._commit_log.rewinds if each.at <= known_until), default=0.0)
+        rewound_at = self._commit_log.last_rewind_at(self._rewind_epoch(node))
         dropped = {each.hash for each in self._sent.values() if each.last_queued_at(math.inf) < rewound_at}
         return dropped if component is None else dropped | self._pools.transactions_of(component.driver.chain)
 

@@ -1,6 +1,7 @@
 """The cluster's queues as `evm_snapshot` records and `evm_revert` restores them: transactions, bundles and deposits.
 
 A component that is down is skipped. Pools restart empty, and an op-node asks its peers which deposits were dropped.
+An ingress or a pool that has missed a rewind is not read either, because it still has what that rewind dropped.
 """
 
 from __future__ import annotations
@@ -22,11 +23,13 @@ from flashblocks.rpc_node.evm_snapshots import QueueContents
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.transactions import UNKNOWN_ERA
 
 RESPONSE_S_MAX = 3.0
 NEW_ERA_S_MAX = 10.0
 DROP_S_MAX = 15.0
 POLL_INTERVAL_S = 0.05
+OUTBOX_QUERIES = (("flashblocks_status", ()), ("admin_queuedTransactions", ()))
 DEPOSIT_QUERIES = (("flashblocks_depositIds", ()), ("flashblocks_forcedDeposits", ()))
 
 
@@ -35,6 +38,7 @@ class ClusterQueues:
 
     def __init__(self, node: NodeParts) -> None:
         connect = partial(node.platform.rpc_client, jwt_secret=node.secret, timeout_s=RESPONSE_S_MAX)
+        self._driver = node.driver
         self._sender = node.sender
         self._sent = node.sent
         self.ingresses = ClientList(node.settings.ingress_urls, connect)
@@ -60,6 +64,7 @@ class ClusterQueues:
         accepted, pools, (deposit_ids, forced) = await asyncio.gather(
             self.transactions(), call_all(self._pools, "admin_exportTxpool"), self._deposits()
         )
+        pools = {url: pool for url, pool in pools.items() if self._is_current(pool)}
         pooled = [to_bytes(raw) for pool in pools.values() for raw in pool["transactions"]]
         contents = QueueContents(
             transactions=tuple(dict.fromkeys([*accepted, *pooled])),
@@ -71,8 +76,10 @@ class ClusterQueues:
     async def transactions(self) -> list[bytes]:
         """Return the unsealed transactions that this node or an ingress has accepted."""
         local = [tx.raw for tx_hash in self._sent.hashes() if (tx := self._sent.get(tx_hash)) is not None]
-        outboxes = await call_all(self.ingresses, "admin_queuedTransactions")
-        return list(dict.fromkeys([*local, *(to_bytes(raw) for raws in outboxes.values() for raw in raws)]))
+        outcomes = (await ask_all(self.ingresses, partial(call_batch, calls=OUTBOX_QUERIES))).values()
+        results = [[each and each[0] for each in batch] for batch in outcomes if isinstance(batch, list)]
+        outboxes = [raws for status, raws in results if raws and self._is_current(status or {})]
+        return list(dict.fromkeys([*local, *(to_bytes(raw) for raws in outboxes for raw in raws)]))
 
     async def drop(self, method: str, *params: Any) -> None:
         """Call an `admin_` drop method on every ingress and pool. Raise RpcError if one may keep the transactions."""
@@ -106,6 +113,15 @@ class ClusterQueues:
         await asyncio.gather(
             *(_send_bundles(each, contents.bundles[each.url], old_eras[each.url]) for each in builders)
         )
+
+    def _is_current(self, report: Mapping[str, Any]) -> bool:
+        """Return whether a pool's export or an ingress's status is from this node's era, or either era is unknown.
+
+        Eras wrap around within seconds of a test suite's reverts, so one that seems later may be earlier.
+        """
+        era = self._driver.forwarded_era()
+        # An ingress has the last rewind's era, and a pool the last block's. They differ after the Raft log was wiped.
+        return era == UNKNOWN_ERA or report.get("era", UNKNOWN_ERA) in (UNKNOWN_ERA, era, self._driver.era)
 
     def _on_update(self, update: ChainUpdate) -> None:
         """Empty this node's queue at any rewind, as the ingresses and pools do. Another node may have asked for it."""

@@ -6,8 +6,10 @@ import pytest
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.replicated_state.commands import ChainRewound
-from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.hexadecimal import data, to_bytes
+from flashblocks.wire.payload_id import ERAS
 from tests.actors.rpc_node.dev.simulated_chain import run_on_dev_chain, signed
+from tests.chaos.simulation.scenario import require
 
 LAG_S = 0.3
 
@@ -114,3 +116,44 @@ def test_revert_frees_the_nonces_that_another_rpc_node_has_accepted(is_reply_lat
         assert await other.call("eth_getTransactionByHash", tx_hash) is None
 
     run_on_dev_chain(scenario, groups=1)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("lagging", "reverts"), [("pool", 1), ("pool", ERAS // 2 + 1), ("ingress", 1)])
+def test_snapshot_omits_the_queue_of_a_component_that_has_missed_a_revert(lagging, reverts):
+    async def scenario(chain):
+        await asyncio.sleep(1)  # the first leader may hand over while its peers start
+        await chain.call("anvil_reset")  # leaves era 0, which is earlier than any other
+        snapshot = await chain.call("evm_snapshot")
+        follower = next(group for group in chain.cluster.groups if group != chain.leader)
+        live = chain.component(f"{follower}/builder").client.live
+        ingress = chain.component("ingress-0")
+        raw = signed(5, 0)
+        await live.submit(to_bytes(raw))
+        dropped = await chain.call("eth_sendRawTransaction", raw)
+        # A revert first clears the queues, except for the preconfirmed transactions.
+        while not any(tx.raw == to_bytes(raw) for tx in live._pending_transactions()):  # noqa: ASYNC110 – no event
+            await asyncio.sleep(0.001)
+        missed = []
+        if lagging == "pool":
+            chain.cluster.network.slots[f"{follower}/rollup-boost"].pause()
+        else:
+            ingress._chain._on_rewind_frame = missed.append
+            ingress._chain._on_head = lambda head: None
+        for _ in range(reverts):
+            assert await chain.call("evm_revert", snapshot)
+            snapshot = await chain.call("evm_snapshot")
+            await chain.call("evm_mine")
+        find = live.pool.get if lagging == "pool" else ingress.get_queued
+        require(find(to_bytes(dropped)), "the component still has the dropped transaction")
+        listed = await chain.call("txpool_status")
+        if missed:
+            del ingress._chain._on_rewind_frame, ingress._chain._on_head
+            ingress._chain._on_rewind_frame(missed[0])
+
+        assert await chain.call("evm_revert", snapshot)
+        await chain.call("evm_mine")
+        assert await chain.call("eth_getTransactionReceipt", dropped) is None
+        assert listed == {"pending": "0x0", "queued": "0x0"}
+
+    run_on_dev_chain(scenario, groups=3)
