@@ -157,3 +157,30 @@ def test_snapshot_omits_the_queue_of_a_component_that_has_missed_a_revert(laggin
         assert listed == {"pending": "0x0", "queued": "0x0"}
 
     run_on_dev_chain(scenario, groups=3)
+
+
+@pytest.mark.extended
+@pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="direct forwarding to a pool carries no era")
+def test_snapshot_omits_a_restarted_pool_that_has_missed_a_revert_without_an_ingress():
+    async def scenario(chain):
+        await asyncio.sleep(1)  # the first leader may hand over while its peers start
+        slots = chain.cluster.network.slots
+        follower = next(group for group in chain.cluster.groups if group != chain.leader)
+        snapshot = await chain.call("evm_snapshot")
+        slots[f"{follower}/rollup-boost"].pause()
+        chain.kill(slots["ingress-0"], 0, 100)
+        chain.kill(slots[f"{follower}/builder"], 0, 0.1)
+        await asyncio.sleep(0.5)
+        dropped = await chain.call("eth_sendRawTransaction", signed(5, 0))
+        await chain.call("evm_mine")
+        assert chain.component(f"{follower}/builder").client.live.pool.get(to_bytes(dropped))
+        for _ in range(2):
+            assert await chain.call("evm_revert", snapshot)
+            snapshot = await chain.call("evm_snapshot")
+            await chain.call("evm_mine")
+        receipts.append(await chain.call("eth_getTransactionReceipt", dropped))
+
+    receipts = []
+    run_on_dev_chain(scenario, groups=3)
+    if receipts != [None]:
+        pytest.fail("the dropped transaction was mined")
