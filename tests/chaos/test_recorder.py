@@ -2,7 +2,6 @@
 
 import asyncio
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -12,6 +11,7 @@ from flashblocks.chaos.checking.failover_causes import measured_failovers
 from flashblocks.chaos.history import TransactionAcknowledged
 from flashblocks.chaos.recorder import LEADER_RETAINED_S, Recorder, StreamProgress, wait_for_backlog
 from tests.chaos.histories import seen
+from tests.stubs import responding
 from tests.waiting import until
 
 
@@ -31,7 +31,7 @@ def test_stream_progress_tracks_newest_flashblock_and_epoch():
 
 
 async def test_flashblock_in_flight_at_a_fault_does_not_show_that_the_leader_still_serves():
-    recorder = Recorder(AsyncMock(), header=None)
+    recorder = Recorder(SimpleNamespace(active_leader=responding("sequencer-0")), header=None)
     recorder.history.append(seen(1.05, 1, 0, "frames", 1))
     waiting = asyncio.create_task(recorder.wait_for_next_flashblock(since=1.0, epoch_before=1))
     await asyncio.sleep(0)

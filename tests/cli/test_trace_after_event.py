@@ -5,7 +5,6 @@ import json
 import tempfile
 import time
 from pathlib import Path
-from unittest.mock import AsyncMock
 
 import pytest
 import pytest_asyncio
@@ -14,7 +13,7 @@ import structlog
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, claim_name
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.actors.local.start import write_state
-from flashblocks.cli import last_failover, trace
+from flashblocks.cli import conductor_status, last_failover, trace
 from flashblocks.cli.main import main
 from flashblocks.tracing import names
 from flashblocks.tracing.conductor_spans import BlockTrace
@@ -25,6 +24,7 @@ from flashblocks.tracing.tracer import create_tracer
 from flashblocks.tracing.transaction_spans import SendTrace
 from tests.endpoints import write_endpoints
 from tests.promises.survey import missing_keys
+from tests.stubs import responding
 from tests.tracing.tracer_harness import record_failover
 from tests.waiting import WAIT_S_MAX, until
 
@@ -80,6 +80,8 @@ async def conductor(tmp_path, monkeypatch):
         return poll(read_and_count, *arguments)
 
     monkeypatch.setattr(trace, "_poll", poll_and_count)
+    for module in (conductor_status, trace):
+        monkeypatch.setattr(module, "POLL_S", 0.01)
     monkeypatch.setattr(trace, "EXPORT_S_MAX", WAIT_S_MAX)
     monkeypatch.setattr(last_failover, "FAILOVER_S_MAX", WAIT_S_MAX)
     with tempfile.TemporaryDirectory(prefix="fb-") as root:
@@ -203,7 +205,7 @@ async def test_incident_waits_for_a_failover_in_progress(conductor):
 @pytest.mark.parametrize(("took_ms", "pause_ms"), [(145.0, 500.0), (0.0, None)], ids=["moved", "already led"])
 async def test_transfer_reports_the_pause_of_its_own_failover(conductor, capsys, monkeypatch, took_ms, pause_ms):
     leader = {"group": GROUP, "epoch": 4, "active": True, "took_ms": took_ms}
-    monkeypatch.setattr("flashblocks.actors.operations.transfer.transfer", AsyncMock(return_value=dict(leader)))
+    monkeypatch.setattr("flashblocks.actors.operations.transfer.transfer", responding(dict(leader)))
     record_failover(conductor.failover, 4, 10.0)
     assert await start("leader", "transfer", "--json") == 0
     assert json.loads(capsys.readouterr().out) == leader | {"failover_pause_ms": pause_ms}

@@ -1,6 +1,5 @@
 import asyncio
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 import structlog
@@ -8,6 +7,7 @@ import structlog
 from flashblocks.actors.component.switches import Switches, SwitchNotSaved, SwitchStore
 from flashblocks.wire.files import FileError
 from tests.power_loss import power_loss_at_exit
+from tests.stubs import raising
 
 
 class Example(Switches, frozen=True):
@@ -53,7 +53,7 @@ def test_a_damaged_file_is_reported_with_its_path_and_a_remedy(tmp_path: Path, c
 async def test_a_failed_write_is_reported_keeps_the_old_file_and_can_be_repeated(tmp_path: Path, monkeypatch) -> None:
     store = open_store(tmp_path)
     await store.update(limits=(1, 2))
-    monkeypatch.setattr("os.fsync", Mock(side_effect=OSError(28, "No space left on device")))
+    monkeypatch.setattr("os.fsync", raising(OSError(28, "No space left on device")))
     with pytest.raises(SwitchNotSaved, match="in effect, but a restart would undo it"):
         await store.update(paused=True)
     assert (store.current.paused, open_store(tmp_path).current) == (True, Example(limits=(1, 2)))
@@ -73,7 +73,7 @@ async def test_setting_and_clearing_a_switch_both_survive_a_power_loss(tmp_path:
 async def test_clearing_a_switch_can_be_repeated_after_a_failure(tmp_path: Path, monkeypatch) -> None:
     store = open_store(tmp_path)
     await store.update(paused=True)
-    monkeypatch.setattr(Path, "unlink", Mock(side_effect=OSError(5, "Input/output error")))
+    monkeypatch.setattr(Path, "unlink", raising(OSError(5, "Input/output error")))
     with pytest.raises(SwitchNotSaved):
         await store.update(paused=False)
     monkeypatch.undo()

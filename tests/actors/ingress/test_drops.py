@@ -1,7 +1,6 @@
 """When the ingress drops an accepted transaction, it notifies the rpc-nodes and every pool, and stores the reason."""
 
 import asyncio
-from unittest.mock import Mock
 
 import pytest
 
@@ -13,6 +12,7 @@ from flashblocks.execution.pool.validation import DROPPED_PREFIX
 from flashblocks.ingress.outbox import RESEND_AFTER_S
 from flashblocks.wire.hexadecimal import data
 from tests.actors.ingress.ingress_harness import DELIVERY_S, IngressHarness, hash_of, transfer
+from tests.stubs import raising
 from tests.virtual_clock import on_virtual_clock
 
 EXPIRED = "not included within 2 s"
@@ -121,7 +121,7 @@ async def test_sealed_chain_decides_when_the_pools_call_a_nonce_used(
     await harness.send(0)
     await harness.empty_pools()
     for pool in harness.pools:
-        pool.component.pool.add = Mock(side_effect=InvalidTransaction("nonce too low"))
+        pool.component.pool.add = raising(InvalidTransaction("nonce too low"))
     harness.serve("eth_getTransactionCount", next_nonce)
     harness.serve("eth_getTransactionReceipt", receipt)
     await asyncio.sleep(RESEND_AFTER_S + 1)
@@ -143,7 +143,7 @@ async def test_one_pools_report_of_an_unincludable_transaction_is_passed_on_at_o
 async def test_senders_get_the_only_responding_pools_rejection_at_the_deadline(world, tmp_path):
     harness = await IngressHarness.start(world, tmp_path)
     harness.pools[0].kill()
-    harness.pools[1].component.pool.add = Mock(side_effect=InvalidTransaction("invalid"))
+    harness.pools[1].component.pool.add = raising(InvalidTransaction("invalid"))
     async with asyncio.timeout(FIRST_RESPONSE_S_MAX + 0.5):
         assert await harness.forward(0, 1) == ["invalid", "invalid"]
     assert await harness.queued() == []

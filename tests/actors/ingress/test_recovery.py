@@ -3,7 +3,6 @@
 import asyncio
 import os
 from contextlib import closing
-from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -20,6 +19,7 @@ from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE
 from tests.actors.ingress.ingress_harness import DELIVERY_S, IngressHarness, hash_of, transfer
 from tests.actors.ingress.simulated import CONNECT_S, announce_builder, client_of, spawn_ingress, spawn_pools, url_of
 from tests.power_loss import power_loss_at_exit
+from tests.stubs import raising
 from tests.virtual_clock import on_virtual_clock
 
 
@@ -30,7 +30,7 @@ async def test_queued_and_sealed_transactions_survive_a_power_loss(world, tmp_pa
     with power_loss_at_exit(tmp_path):
         with monkeypatch.context() as patch:
             if a_sync_fails:
-                patch.setattr(os, "fsync", Mock(side_effect=OSError(5, "Input/output error")))
+                patch.setattr(os, "fsync", raising(OSError(5, "Input/output error")))
             await harness.send(0, 1, 2, 3)
             await harness.seal(0, 1)
         await asyncio.sleep(2 * SYNC_INTERVAL_S)
@@ -233,7 +233,7 @@ async def test_clients_on_a_discarded_block_neither_seal_a_transaction_nor_use_u
     for pool in harness.pools:
         pool.component.blocks = discarded
         pool.component.server.methods["eth_getTransactionCount"] = next_nonce
-        pool.component.pool.add = Mock(side_effect=InvalidTransaction("nonce too low"))
+        pool.component.pool.add = raising(InvalidTransaction("nonce too low"))
     harness.serve("eth_getTransactionReceipt", {"blockNumber": "0x2"})
     await harness.rewind(1)
     await asyncio.sleep(2 * BLOCK_POLL_S)

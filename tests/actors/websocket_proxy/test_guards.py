@@ -1,7 +1,6 @@
 """What the proxy does with bad input and its own bugs, and what its public port does not reveal."""
 
 import asyncio
-from unittest.mock import Mock
 
 import pytest
 from websockets.asyncio.client import connect
@@ -10,6 +9,7 @@ from websockets.exceptions import InvalidStatus
 from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.wire.external_stream import ExternalStreamDecoder
 from tests.actors.websocket_proxy.upstreams import ProxyHarness, flashblock_frame
+from tests.stubs import raising
 
 
 async def test_public_port_reveals_neither_the_story_nor_the_address_of_any_upstream():
@@ -35,7 +35,7 @@ async def test_malformed_message_is_counted_and_an_empty_ping_is_not():
 async def test_bug_in_a_tick_crashes_the_proxy(monkeypatch):
     async with ProxyHarness() as cluster:
         with monkeypatch.context() as patch:
-            patch.setattr(cluster.proxy, "_handle_event", Mock(side_effect=ZeroDivisionError))
+            patch.setattr(cluster.proxy, "_handle_event", raising(ZeroDivisionError))
             cluster.proxy._tick()
         with pytest.raises(ZeroDivisionError):
             await asyncio.wait_for(cluster.proxy.run(), 1)

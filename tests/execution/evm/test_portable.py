@@ -3,7 +3,6 @@
 import random
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +13,7 @@ from flashblocks.execution.evm import portable, precompiles, wasm
 from flashblocks.execution.rpc import calls
 from tests.execution.evm.precompile_calls import BN_ORDER, bn_g1, bn_g2, word
 from tests.execution.evm.precompile_vectors import mutated, run_ours, valid_inputs
+from tests.stubs import raising
 
 pytestmark = pytest.mark.extended
 
@@ -41,7 +41,7 @@ def test_results_and_errors_match_the_wheels(request: pytest.FixtureRequest, mon
 
     expected = run_all()
     request.getfixturevalue("without_x86_wheels")
-    monkeypatch.setattr(precompiles, "_run_in_py_evm", Mock(side_effect=AssertionError("Python code ran")))
+    monkeypatch.setattr(precompiles, "_run_in_py_evm", raising(AssertionError("Python code ran")))
     assert run_all() == expected
 
 
@@ -56,13 +56,14 @@ def test_threads_do_not_share_an_instance() -> None:
 @pytest.mark.usefixtures("without_x86_wheels")
 def test_python_runs_and_charges_once_if_no_instance_fits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(portable, "_idle_instances", [])
-    monkeypatch.setattr(portable, "on_failure", Mock())
-    monkeypatch.setattr(wasm, "Instance", Mock(side_effect=MemoryError))
+    reported: list[Exception] = []
+    monkeypatch.setattr(portable, "on_failure", reported.append)
+    monkeypatch.setattr(wasm, "Instance", raising(MemoryError))
     assert run_ours(precompiles.BN254_ADD, bn_g1(2) + bn_g1(3)) == (bn_g1(5), 150)
     assert run_ours(precompiles.BN254_ADD, word(1) + word(1)) is None
     assert run_ours(precompiles.BN254_MULTIPLY, bn_g1(2) + word(3)) == (bn_g1(6), 6_000)
     assert run_ours(precompiles.BN254_PAIRING, b"") == (word(1), 45_000)
-    assert portable.on_failure.call_count == 4
+    assert [type(each) for each in reported] == [MemoryError] * 4
 
 
 @pytest.mark.usefixtures("without_x86_wheels")
