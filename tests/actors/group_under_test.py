@@ -109,6 +109,7 @@ class Group:
             execution_url=self.boost.url,
             block_time_s=c.block_time_s,
             flashblock_time_ms=c.flashblock_time_ms,
+            **c.conductor_settings,
         )
 
     @property
@@ -189,6 +190,7 @@ class VirtualGroup(Group):
     def __init__(self, index: int, cluster: Cluster, world: World) -> None:
         super().__init__(index, cluster)
         self._world = world
+        self.clock_skew_s = [world.time() - world.clock.now]
         disk = DataDirectory(cluster.directory / self.name)
         self._conductor_slot = world.network.add(self.host("conductor"), LOCALHOST, self._new_conductor, disk)
         self._op_node_slot = world.network.add(self.host("op-node"), LOCALHOST, self._new_op_node)
@@ -197,7 +199,7 @@ class VirtualGroup(Group):
         return f"{self.name}/{component}"
 
     def _platform_of(self, process: Process) -> Platform:
-        return create_platform(self._world.network, process, [self._world.time() - self._world.clock.now])
+        return create_platform(self._world.network, process, self.clock_skew_s)
 
     def _new_conductor(self, process: Process, disk: DataDirectory) -> Conductor:
         create_raft = partial(SimulatedRaftNode, self._world.network, process)
@@ -241,10 +243,12 @@ class Cluster:
         flashblock_time_ms: int = 100,
         platform: Platform = REAL_PLATFORM,
         world: World | None = None,
+        conductor_settings: dict[str, Any] | None = None,
     ) -> None:
         self.platform = platform if world is None else world.platform
         self.directory = directory
         self.start_block = ""
+        self.conductor_settings = conductor_settings or {}
         self.block_time_s = block_time_s
         self.flashblock_time_ms = flashblock_time_ms
         self.genesis_time = int(self.platform.schedule_time())

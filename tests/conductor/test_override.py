@@ -1,12 +1,14 @@
 """A leader override through the core: what it has published is committed when a quorum returns, or is withdrawn."""
 
 from collections import deque
-from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
 from flashblocks.actors.conductor.override import OverrideExecutor
+from flashblocks.actors.conductor.trace import ConductorTrace
+from flashblocks.chaos.simulation.kernel import NULL_LOGGER
+from flashblocks.chaos.simulation.platform import NO_STAGES
 from flashblocks.conductor import actions, events
 from flashblocks.conductor.proposals import NOT_LEADER, append_command
 from flashblocks.conductor.publishing import frames_from
@@ -20,7 +22,7 @@ from tests.conductor.core_harness import OTHER, CoreHarness
 
 
 class OverrideHarness(CoreHarness):
-    """A follower at block 2 of epoch 3 that executes its core's actions. It is also the executor's state selector.
+    """A follower at block 2 of epoch 3 that executes its core's actions. It is also the executor's selector and Raft.
 
     `chain` is the quorum's state, `log` holds this node's uncommitted entries, and `refusals` the outcomes of the next
     flashblocks that are proposed to the quorum.
@@ -29,17 +31,20 @@ class OverrideHarness(CoreHarness):
     def __init__(self):
         self.standalone = None
         self.override_active = self.is_sequencing = False
-        self.raft = Mock()
+        self.raft = self
         self.log = []
         self.refusals = []
         self.history = []
         self._requests = deque()
-        self._executor = OverrideExecutor(self, self.dispatch, Mock(), Mock())
+        trace = ConductorTrace(self, NO_STAGES, NODE, "", 2.0, lambda: self.now, NULL_LOGGER)
+        self._executor = OverrideExecutor(self, self.dispatch, trace, NULL_LOGGER)
         super().__init__(blocks=2)
 
     @property
     def committed(self):
         return self.chain.state_machine.state
+
+    replicated_state = committed
 
     @property
     def raft_status(self):

@@ -1,299 +1,236 @@
-"""The control loop carries out the core's requests, and reports their results and Raft's changes as they are."""
+"""What the control loop does to its op-node, its execution client and the leadership when a neighbour misbehaves."""
 
 import asyncio
-import math
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from flashblocks.actors.conductor.control import ControlLoop
-from flashblocks.actors.conductor.op_node_client import RewindOutcome
-from flashblocks.actors.conductor.override import ACTIVATION_WAIT_S_MAX
-from flashblocks.actors.conductor.settings import Settings
-from flashblocks.actors.conductor.state_selector import StateSelector
-from flashblocks.conductor import actions, events
+from flashblocks.actors.conductor import op_node_client
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import OLDEST_STATE_METHOD
+from flashblocks.chaos.simulation.raft_node import is_for_event_loop
+from flashblocks.conductor import op_node_sync
+from flashblocks.conductor.orphaned_origins import ORPHANED_ORIGIN_REASON
 from flashblocks.conductor.outages import OUTAGE_S_MIN
-from flashblocks.conductor.sealing_strategies import UpstreamStrategy
-from flashblocks.raft.leader_loss import NO_HEARTBEAT, QUORUM_LOST
-from flashblocks.replicated_state.commands import ChainRewound, EpochClaimed
-from flashblocks.replicated_state.standalone import StandaloneStateMachine
-from flashblocks.wire.engine import envelope_to_bytes
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.jsonrpc import RpcError
-from tests.conductor.chain_builder import GENESIS, NODE, ChainBuilder, flashblock
-from tests.virtual_clock import on_virtual_clock
-
-OTHER_HASH = b"\x99" * 32
-
-
-class Harness:
-    """A control loop at block 3. The test takes the place of its core, whose inputs are collected in `events`."""
-
-    def __init__(self):
-        self.chain = ChainBuilder()
-        self.chain.add_blocks(3)
-        self.state = self.chain.state_machine.state
-        self.raft = Mock(replicated_state=self.state, is_leader=False, stall_s=0.0, node_id=NODE)
-        self.selector = StateSelector(self.raft, Mock(), Mock(), (0, GENESIS))
-        self.op_node, self.repair, self.blocks, self.check = (AsyncMock() for _ in range(4))
-        unused = ("engine_calls", "stream", "rollup_boost", "execution", "trace", "metrics", "log")
-        settings = Settings(
-            name=NODE, data_dir="", raft_peers={NODE: ""}, raft_password_path="", op_node_url="", rollup_boost_ws_url=""
-        )
-        self.loop = ControlLoop(
-            settings,
-            self.selector,
-            self.op_node,
-            self.repair,
-            own_blocks=self.blocks,
-            rewind_check=self.check,
-            random=float,
-            **dict.fromkeys(unused, Mock()),
-        )
-        self.loop.core = Mock(step=self._step, control=self.loop.core.control)
-        self.events = []
-        self._requests = []
-
-    def _step(self, event, raft_status, now):
-        self.events.append(event)
-        return [self._requests.pop()] if self._requests else []
-
-    async def execute(self, request):
-        """Return the events that follow the request within a second."""
-        self._requests.append(request)
-        self.loop.dispatch(events.TickEvent())
-        self.events.clear()
-        await asyncio.sleep(1)
-        return self.events
-
-
-@pytest.mark.parametrize(
-    ("is_upstream", "replayed", "is_cancelled"), [(True, False, True), (True, True, False), (False, False, False)]
+from flashblocks.wire.frames import FlashblockFrame, RewindFrame
+from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+from tests.actors.conductor.running_groups import (
+    OTHER_HASH,
+    call,
+    imitate_upstream_op_node,
+    op_node_methods,
+    report_safe_head,
+    rewind,
+    start_groups,
+    status,
+    subscribe,
 )
+from tests.actors.group_under_test import GENESIS_HASH
+from tests.actors.rollup_boost.scripted_boost import ScriptedBoost
+from tests.stubs import raising, responding
+from tests.virtual_clock import LOCALHOST, on_virtual_clock
+from tests.waiting import until
+
+
+async def hang(*params):
+    await asyncio.Event().wait()
+
+
+def counted_stops(group):
+    """Return how many stops have succeeded and failed, according to the metrics."""
+    read = group.conductor.component.server.registry.get_sample_value
+    return [read("op_conductor_sequencer_stops_count", {"success": each}) or 0 for each in ("true", "false")]
+
+
 @on_virtual_clock
-async def test_second_rewind_stops_moving_upstreams_client_to_the_first_target(
-    world, is_upstream, replayed, is_cancelled
+async def test_second_rewind_stops_moving_upstreams_client_to_the_first_target(world, tmp_path):
+    (group,) = await start_groups(world, tmp_path, blocks=2)
+    await call(group, "conductor_pause")
+    await group.op_node_rpc().call("admin_stopSequencer")
+    imitate_upstream_op_node(group)
+    for number in (1, 0):
+        await rewind(group, number)
+        await asyncio.sleep(0.25)
+        for _ in range(20):
+            assert group.boost.numbers[group.boost.head] == number
+            await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize("is_rejected", [False, True], ids=["no response", "rejected"])
+@on_virtual_clock
+async def test_op_node_goes_back_to_an_older_target_only_if_it_rejects_the_newest(
+    world, tmp_path, monkeypatch, is_rejected
 ):
-    harness = Harness()
-    harness.op_node.is_upstream = is_upstream
-    moves = []
+    monkeypatch.setattr(op_node_client, "PUSH_S_MAX", 0.1)
+    (group,) = await start_groups(world, tmp_path)
+    await rewind(group, 0)
+    await until(lambda: group.head == 2, "two blocks")
+    await call(group, "conductor_pause")
+    await group.op_node_rpc().call("admin_stopSequencer")
+    discarded = group.boost.head
+    go_back = op_node_methods(group)["flashblocks_goBack"]
+    fail = raising(RpcError(SERVER_ERROR, "unknown block")) if is_rejected else hang
 
-    async def rewind_slowly(number, *_):
-        moves.append(number)
-        await asyncio.sleep(2)
-        moves.append(number)
-        return RewindOutcome.DONE
+    async def go_back_only_to_genesis(number, block_hash):
+        return await (go_back if number == "0x0" else fail)(number, block_hash)
 
-    harness.op_node.rewind.return_value = RewindOutcome.UNSUPPORTED
-    (harness.repair if is_upstream else harness.op_node).rewind = rewind_slowly
-    harness.loop.on_state_change(ChainRewound(2, NODE, 2, harness.state.hash_at(2), "first"), False)
-    await harness.execute(actions.RewindOpNodeAction(2, harness.state.hash_at(2)))
-    harness.loop.on_state_change(ChainRewound(3, NODE, 1, harness.state.hash_at(1), "second"), replayed)
-    await asyncio.sleep(2)
-    assert moves == ([2] if is_cancelled else [2, 2])
-
-
-@pytest.mark.parametrize(
-    ("outcome", "ok", "timed_out"),
-    [(RewindOutcome.DONE, True, False), (RewindOutcome.REJECTED, False, False), (RewindOutcome.TIMED_OUT, False, True)],
-)
-@on_virtual_clock
-async def test_rewind_without_a_response_is_neither_done_nor_rejected(world, outcome, ok, timed_out):
-    harness = Harness()
-    harness.op_node.rewind.return_value = outcome
-    request = actions.RewindOpNodeAction(0, GENESIS)
-    assert await harness.execute(request) == [events.RewindOpNodeResultEvent(request, ok, timed_out)]
-
-
-@pytest.mark.parametrize(
-    ("second", "is_allowed", "is_found"),
-    [(OTHER_HASH, True, True), (OTHER_HASH, False, False), (None, True, False)],
-    ids=["found", "refused by the quorum", "unknown block"],
-)
-@on_virtual_clock
-async def test_reorg_is_followed_only_from_the_newest_common_block(world, second, is_allowed, is_found):
-    harness = Harness()
-    harness.repair.execution_hash_at.side_effect = {0: GENESIS, 1: harness.state.hash_at(1), 2: second}.get
-    harness.check.may_follow_reorg.return_value = is_allowed
-    request = actions.FindCommonAncestorAction(3)
-    ancestor = (1, harness.state.hash_at(1)) if is_found else ()
-    assert await harness.execute(request) == [events.CommonAncestorResultEvent(request, *ancestor)]
-
-
-@pytest.mark.parametrize("caught_up", [False, True])
-@on_virtual_clock
-async def test_op_node_is_not_rewound_to_match_a_log_that_is_behind(world, caught_up):
-    harness = Harness()
-    harness.raft.caught_up = caught_up
-    harness.repair.find_rewind_target.return_value = (0, GENESIS)
-    (result,) = await harness.execute(actions.FindRewindTargetAction(9, OTHER_HASH))
-    assert result.block_hash == (GENESIS if caught_up else None)
+    op_node_methods(group)["flashblocks_goBack"] = go_back_only_to_genesis
+    await rewind(group, 1)
+    await asyncio.sleep(0.5)
+    assert (discarded not in group.boost.chain()) is is_rejected
 
 
 @on_virtual_clock
-async def test_adoption_reads_the_clients_block_and_a_repair_prefers_the_committed_one(world):
-    harness = Harness()
-    client = ChainBuilder()
-    client.add_blocks(4, flashblocks=1)
-    harness.blocks.fetch.side_effect = client.envelopes.get
-    for number, payload in ((4, envelope_to_bytes(client.envelopes[4])), (5, None)):
-        request = actions.FetchBlockAction(number)
-        assert await harness.execute(request) == [events.BlockFetchedEvent(request, payload)]
-    request = actions.BackfillOpNodeAction(5)
-    assert await harness.execute(request) == [events.BackfillFinishedEvent(request)]
-    _, read_block = harness.repair.backfill.call_args.args
-    assert [await read_block(3), await read_block(4)] == [harness.chain.envelopes[3], client.envelopes[4]]
+async def test_reorg_is_followed_from_the_newest_common_block_once_that_is_known_and_has_a_state(world, tmp_path):
+    (group,) = await start_groups(world, tmp_path, blocks=3, reorg_recovery_enabled=True)
+    rewinds = await subscribe(world, group, RewindFrame)
+
+    async def get_block(tag, full):
+        return second if tag == "0x2" else await group.boost.get_block(tag, full)
+
+    group.boost.server.methods["eth_getBlockByNumber"] = get_block
+    report_safe_head(group, 3, OTHER_HASH)
+    other = {"hash": data(OTHER_HASH), "parentHash": data(OTHER_HASH)}
+    for block, oldest_state, expected in (None, "0x1", []), (other, "0x2", []), (other, "0x1", [1]):
+        second = block
+        group.boost.server.methods[OLDEST_STATE_METHOD] = responding(oldest_state)
+        await asyncio.sleep(0.5)
+        assert [each.number for each in rewinds[:1]] == expected
 
 
-@pytest.mark.parametrize("is_active", [False, True])
 @on_virtual_clock
-async def test_only_an_active_override_continues_from_the_op_nodes_head(world, is_active):
-    harness = Harness()
-    harness.selector.standalone = StandaloneStateMachine(harness.state, [], NODE)
-    harness.selector.override_active = is_active
-    request = actions.AdoptBlocksAction(1, 9, OTHER_HASH)
-    assert await harness.execute(request) == [events.AdoptBlocksResultEvent(request, is_active)]
-    assert harness.selector.standalone.state.head_number == (9 if is_active else 3)
-
-
-@pytest.mark.parametrize("is_readable", [False, True])
-@on_virtual_clock
-async def test_override_waits_for_a_leader_without_a_quorum_to_step_down_and_needs_the_log(world, is_readable):
-    harness = Harness()
-    harness.raft.members.return_value = [Mock(voter=True, connected=each) for each in (True, True, False, False)]
-    harness.raft.state_and_unapplied_commands = AsyncMock(
-        side_effect=[(harness.state, []) if is_readable else TimeoutError]
-    )
-    assert await harness.execute(actions.OpenStandaloneAction()) == []
-    harness.raft.leader.return_value = None
-    harness.raft.is_transferring = True
+async def test_op_node_is_not_rewound_to_match_a_log_that_is_behind(world, tmp_path, monkeypatch):
+    monkeypatch.setattr(op_node_sync, "STALL_S_MAX", 0.1)
+    leader, behind = await start_groups(world, tmp_path, 2)
+    await rewind(leader, 0)
+    await asyncio.sleep(0.2)
+    await leader.stop()
+    await behind.op_node_rpc().call("admin_postUnsafePayload", leader.boost.current.fallback().to_json())
     await asyncio.sleep(1)
-    assert harness.events == [], "its transfer may still succeed"
-    harness.raft.is_transferring = False
-    await asyncio.sleep(1)
-    assert [(each.ok, each.error is None) for each in harness.events] == [(is_readable, is_readable)]
+    assert (status(behind)["rewind_count"], status(behind)["sealed"], behind.head) == (1, 0, 1)
 
 
 @pytest.mark.parametrize(
-    ("loss", "switch", "leaderless_ticks", "after_outage"),
-    [
-        (NO_HEARTBEAT, None, 0, False),
-        (NO_HEARTBEAT, "paused", 0, True),
-        (QUORUM_LOST, "stopped", 0, True),
-        (None, "paused", 0, False),
-        (None, None, 3, True),
-    ],
+    ("switch", "fault", "is_withheld"),
+    [("pause", "pause", True), ("stop", "pause", True), ("pause", "kill", False)],
+    ids=["paused, hung leader", "stopped, hung leader", "paused, dead leader"],
 )
 @on_virtual_clock
-async def test_election_says_whether_a_peer_may_have_been_overridden(
-    world, loss, switch, leaderless_ticks, after_outage
+async def test_paused_successor_withholds_its_claim_only_if_the_leader_may_be_overridden(
+    world, tmp_path, switch, fault, is_withheld
 ):
-    harness = Harness()
-    if switch:
-        setattr(harness.loop.core.control, switch, True)
-    for tick in range(5 + leaderless_ticks):
-        await asyncio.sleep(OUTAGE_S_MIN / 2)
-        harness.raft.leader.return_value = "other" if tick < 5 else None
-        harness.loop.dispatch(events.TickEvent())
-        harness.loop.on_raft_change(EpochClaimed(1, "other"), replayed=tick >= 5)
-    harness.loop.on_leader_loss(loss)
-    harness.loop.on_leadership(True, term=2)
-    assert harness.events[-1] == events.LeadershipChangedEvent(True, after_outage)
+    leader, *followers = await start_groups(world, tmp_path, 3)
+    await asyncio.sleep(OUTAGE_S_MIN + 0.3)  # the start counts as an outage
+    for group in followers:
+        await call(group, f"conductor_{switch}")
+    getattr(leader.conductor, fault)()
+    await asyncio.sleep(1.5)
+    assert [status(each)["owner"] == leader.name for each in followers] == [is_withheld] * 2
 
 
-@pytest.mark.parametrize("is_rewind", [False, True], ids=["payload", "rewind"])
 @on_virtual_clock
-async def test_caller_gets_the_error_of_a_request_that_was_not_committed(world, is_rewind):
-    harness = Harness()
-    payload = harness.chain.envelopes[3].to_json()
-    call = asyncio.create_task(
-        harness.loop.rewind(0, GENESIS, "why") if is_rewind else harness.loop.commit_unsafe_payload(payload)
+async def test_paused_successor_withholds_its_claim_after_a_time_without_a_leader(world, tmp_path):
+    leader, successor, voter = await start_groups(world, tmp_path, 3)
+    await voter.kill_conductor()  # its log falls behind, so that it cannot win
+    await asyncio.sleep(OUTAGE_S_MIN + 0.3)
+    await call(successor, "conductor_pause")
+    await leader.kill_conductor()
+    await asyncio.sleep(OUTAGE_S_MIN + 0.3)
+    await voter.start_conductor()
+    assert "it is paused" in await until(lambda: status(successor)["stays_because"], "it is elected", wait_s_max=3)
+    assert status(successor)["owner"] == leader.name
+
+
+@on_virtual_clock
+async def test_sequencer_counts_as_stopped_only_if_it_says_so_or_is_down(world, tmp_path):
+    (group,) = await start_groups(world, tmp_path)
+    stop = op_node_methods(group)["admin_stopSequencer"]
+    for method, expected in (raising(RpcError(SERVER_ERROR, "busy")), [0, 1]), (stop, [1, 1]):
+        op_node_methods(group)["admin_stopSequencer"] = method
+        await call(group, "conductor_stop")
+        assert counted_stops(group) == expected
+    await group.kill_op_node()
+    await asyncio.sleep(0.01)
+    await call(group, "conductor_stop")
+    assert counted_stops(group) == [2, 1]
+
+
+@on_virtual_clock
+async def test_leader_that_is_elected_again_abandons_the_stop_of_its_sequencer(world, tmp_path):
+    first, second = await start_groups(world, tmp_path, 2)
+    op_node_methods(first)["admin_stopSequencer"] = hang
+    for old, new in (first, second), (second, first):
+        await call(old, "conductor_transferLeaderToServer", new.name, new.settings.raft_peers[new.name])
+        await asyncio.sleep(0.1)
+    await asyncio.sleep(op_node_client.STOP_S_MAX)
+    assert first.is_leader and counted_stops(first) == [0, 0]
+
+
+@on_virtual_clock
+async def test_leader_whose_event_loop_is_blocked_gives_way(world, tmp_path):
+    leader, follower = await start_groups(world, tmp_path, 2)
+    leader.conductor.pause(is_for_event_loop)
+    await until(lambda: follower.is_sequencing, "the follower takes over", wait_s_max=5)
+
+
+@on_virtual_clock
+async def test_bug_in_a_tick_crashes_the_conductor(world, tmp_path, monkeypatch):
+    (group,) = await start_groups(world, tmp_path)
+    group.conductor.process.is_expected = lambda error: isinstance(error, ZeroDivisionError)
+    monkeypatch.setattr(
+        "flashblocks.actors.conductor.diagnosis.Diagnosis.probe_if_stalling", raising(ZeroDivisionError)
     )
-    await asyncio.sleep(1)
-    complete = actions.CompleteOperatorRequestAction if is_rewind else actions.CompleteCommitRequestAction
-    await harness.execute(complete(harness.events[-1].token, "no quorum"))
-    with pytest.raises(RpcError, match="no quorum"):
-        await call
-
-
-@pytest.mark.parametrize(("is_up", "stops", "ok"), [(True, True, True), (True, False, False), (False, False, True)])
-@on_virtual_clock
-async def test_sequencer_counts_as_stopped_only_if_it_says_so_or_is_down(world, is_up, stops, ok):
-    harness = Harness()
-    harness.loop.core.observed.op_node_up = is_up
-    harness.op_node.stop.return_value = stops
-    request = actions.StopSequencerAction()
-    assert await harness.execute(request) == [events.StopSequencerResultEvent(request, ok)]
-
-
-@pytest.mark.parametrize(("connected", "wait_s"), [(2, 0.0), (1, ACTIVATION_WAIT_S_MAX)])
-@on_virtual_clock
-async def test_override_has_no_effect_if_the_leader_does_not_step_down(world, connected, wait_s):
-    harness = Harness()
-    harness.raft.members.return_value = [Mock(voter=True, connected=each < connected) for each in range(3)]
-    request = actions.OpenStandaloneAction()
-    await harness.execute(request)
-    await asyncio.sleep(wait_s)
-    assert harness.events == [events.StandaloneOpenedEvent(request, False)] and harness.selector.standalone is None
+    await until(lambda: group.conductor.exits, "the process exits", wait_s_max=2)
 
 
 @on_virtual_clock
-async def test_raft_thread_hears_of_each_step_but_only_while_the_ticker_runs(world):
-    harness = Harness()
-    harness.loop.core.configure_mock(tick_due_at=asyncio.get_running_loop().time() + 60, step_timeout_s=1.5)
-    harness.loop._diagnosis = Mock(probe_due_at=math.inf)
-    ticker = asyncio.create_task(harness.loop.run_ticker())
-    harness.loop.dispatch(events.TickEvent())
-    await asyncio.sleep(1)
-    harness.loop.dispatch(events.TickEvent())
-    ticker.cancel()
-    harness.raft.keep_alive.assert_called_once_with(1.5)
+async def test_follower_reports_no_failover_in_progress_after_a_failed_transfer(world, tmp_path):
+    leader, target, other = await start_groups(world, tmp_path, 3)
+    await target.kill_conductor()
+    with pytest.raises(RpcRejected, match="transfer timeout"):
+        await call(leader, "conductor_transferLeaderToServer", target.name, target.settings.raft_peers[target.name])
+    await asyncio.sleep(0.1)
+    assert (await call(other, "flashblocks_readiness"))["gap"] is None
 
 
 @on_virtual_clock
-async def test_bug_in_a_tick_crashes_the_conductor(world):
-    harness = Harness()
-    harness.loop.core.configure_mock(tick_due_at=0.0, step=Mock(side_effect=ZeroDivisionError))
-    ticker = asyncio.create_task(harness.loop.run_ticker())
-    fail = harness.loop.tasks.fail = Mock()
-    await asyncio.sleep(1)
-    ticker.cancel()
-    assert isinstance(fail.call_args.args[0], ZeroDivisionError)
+async def test_upstreams_flashblocks_are_published_despite_other_messages_and_its_mode_is_reported(world, tmp_path):
+    mode = {"execution_mode": "enabled"}
+    debug = await world.start(world.platform.rpc_server(LOCALHOST, 0, {"debug_getExecutionMode": responding(mode)}))
+    (group,) = await start_groups(world, tmp_path, rollup_boost_debug_url=debug.url)
+    boost = group.boost
+    await until(lambda: boost.committed_frames, "a block is open")
+    boost.builder = boost.stream.speaks_frames = False
+    boost.stream.peers[0].break_now()
+    await asyncio.sleep(0.1)
+    await until(lambda: group.head == 1 and boost.current.number == 2, "the next block begins")
+    published = await subscribe(world, group, FlashblockFrame)
+    for message in ("", "not a flashblock", encode_json(boost.current.next_flashblock()).decode()):
+        boost.stream.peers[0].to_client(message)
+    await asyncio.sleep(0.1)
+    assert [each.key for each in published] == [(2, 0)]
+    mode["execution_mode"] = "dry_run"
+    await until(lambda: "its execution mode is dry_run" in str(status(group)["problems"]), "it is named", wait_s_max=2)
 
 
 @on_virtual_clock
-async def test_cancelled_stop_does_not_continue(world):
-    harness = Harness()
-    harness.op_node.stop = lambda: asyncio.sleep(1.5, True)
-    await harness.execute(actions.StopSequencerAction())
-    assert await harness.execute(actions.CancelStopSequencerAction()) == []
-
-
-@pytest.mark.parametrize("still_leads", [False, True])
-@on_virtual_clock
-async def test_announcement_of_a_transfer_is_withdrawn_if_the_leader_stays(world, still_leads):
-    harness = Harness()
-    harness.raft.configure_mock(is_leader=still_leads, transfer_leadership=AsyncMock(), members=list)
-    request = actions.TransferLeadershipAction("other", 0.5, before_claim=True)
-    assert await harness.execute(request) == [events.TransferResultEvent(request, not still_leads)]
-    assert (harness.raft.announce.call_args.args == (None,)) is still_leads
+async def test_chain_is_rewound_if_upstreams_op_node_leaves_a_block_that_its_client_keeps(world, tmp_path):
+    (group,) = await start_groups(world, tmp_path)
+    rewinds = await subscribe(world, group, RewindFrame)
+    imitate_upstream_op_node(group)
+    at_genesis = await group.op_node_rpc().call("optimism_syncStatus")
+    at_genesis["unsafe_l2"]["l1origin"]["hash"] = data(OTHER_HASH)
+    await asyncio.sleep(1.3)
+    group.boost.server.methods["eth_blockNumber"] = responding("0x1")
+    op_node_methods(group)["optimism_syncStatus"] = responding(at_genesis)
+    await until(lambda: rewinds, "a rewind", wait_s_max=3)
+    assert (rewinds[0].number, rewinds[0].reason) == (0, ORPHANED_ORIGIN_REASON)
 
 
 @on_virtual_clock
-async def test_only_the_flashblocks_of_upstreams_stream_are_submitted(world):
-    harness = Harness()
-    for message in ("", "not a flashblock", encode_json(flashblock(4, 0, harness.state.head_hash))):
-        harness.loop.on_rollup_boost_json(message)
-    assert [each.frame.key for each in harness.events] == [(4, 0)]
-
-
-@on_virtual_clock
-async def test_core_learns_upstreams_execution_mode_and_engine_head(world):
-    harness = Harness()
-    harness.loop.core.sealer.strategy = UpstreamStrategy(Mock(), Mock())
-    client = harness.loop._rollup_boost = AsyncMock(is_upstream=True)
-    client.execution_mode.return_value = "dry_run"
-    client.engine_head_number.return_value = 2
-    assert events.ExecutionModeEvent("dry_run") in await harness.execute(actions.QueryRollupBoostAction())
-    request = actions.QueryEngineHeadAction()
-    assert await harness.execute(request) == [events.EngineHeadEvent(request, 2)]
+async def test_builder_gets_a_committed_block_that_the_execution_client_does_not_serve(world, tmp_path):
+    builder = await world.start(ScriptedBoost(GENESIS_HASH, 0, platform=world.platform))
+    builder.server.methods["eth_blockNumber"] = responding("0x0")
+    (group,) = await start_groups(world, tmp_path, blocks=1, builder_url=builder.url)
+    await until(lambda: builder.head == group.boost.head, "the builder catches up", wait_s_max=2)

@@ -1,21 +1,22 @@
 """Tests of `conductor_overrideLeader`: the stream continues without a quorum, which later commits it."""
 
+import asyncio
+from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest import mock
-from unittest.mock import Mock
 
 import pytest
 
-from flashblocks.actors.conductor.override import OverrideExecutor
-from flashblocks.conductor.actions import OverrideTransition, SelectStateAction
-from flashblocks.conductor.events import OverrideEndedEvent, OverrideStartedEvent
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.chaos.simulation.raft_node import is_for_event_loop
 from flashblocks.replicated_state.commands import EpochClaimed
+from tests.actors.conductor.running_groups import call, start_groups, status
 from tests.actors.group_under_test import Cluster, Group, StreamObserver, cluster
-from tests.conductor.chain_builder import NODE, ChainBuilder
 from tests.idle_clock import IdleClock
 from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
+
+three_groups = partial(cluster, groups=3, flashblock_time_ms=250)
 
 
 async def call_once(rpc: Any, method: str, *params: Any) -> Any:
@@ -37,7 +38,7 @@ async def lose_quorum(deployment: Cluster) -> Group:
     await wait_until_in_sync(deployment)
     raft = leader.conductor.component.raft
     await until(
-        lambda: raft.replicated_state.open_block is not None and raft.replicated_state.open_block.last_index >= 3,
+        lambda: raft.replicated_state.open_block is not None and raft.replicated_state.open_block.last_index >= 1,
         "an open block",
     )
     for group in deployment.groups:
@@ -53,7 +54,7 @@ async def restart_conductors(deployment: Cluster) -> None:
             await group.start_conductor()
 
 
-async def wait_for_stream_progress(listener: StreamObserver, frames: int = 25) -> None:
+async def wait_for_stream_progress(listener: StreamObserver, frames: int = 9) -> None:
     seen = len(listener.order)
     await until(lambda: len(listener.order) >= seen + frames, "the stream continues")
 
@@ -71,7 +72,7 @@ async def assert_converged(deployment: Cluster, listener: StreamObserver) -> Non
 
 @on_virtual_clock
 async def test_stream_continues_standalone_and_quorum_later_commits_it(world: World, tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3, world=world) as deployment, StreamObserver(deployment) as listener:
+    async with three_groups(tmp_path, world=world) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         block = standalone.conductor.component.raft.replicated_state.open_block
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
@@ -90,14 +91,14 @@ async def test_stream_continues_standalone_and_quorum_later_commits_it(world: Wo
             "the standalone group leads with a quorum",
         )
         await call_once(standalone.rpc(), "conductor_overrideLeader", False)
-        await wait_for_stream_progress(listener, 5)
+        await wait_for_stream_progress(listener, 2)
         await assert_converged(deployment, listener)
 
 
 @on_virtual_clock
 async def test_upstream_manual_recovery_runbook_works(world: World, tmp_path: Path) -> None:
     """Follow the runbook: pause, both overrides, admin_startSequencer; then the reverse, with a new op-node."""
-    async with cluster(tmp_path, 3, world=world) as deployment, StreamObserver(deployment) as listener:
+    async with three_groups(tmp_path, world=world) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         await call_once(standalone.rpc(), "conductor_pause")
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
@@ -118,7 +119,10 @@ async def test_upstream_manual_recovery_runbook_works(world: World, tmp_path: Pa
 
 @pytest.mark.extended
 async def test_override_ended_before_quorum_returns_keeps_its_blocks(idle_clock: IdleClock, tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3, platform=idle_clock.platform) as deployment, StreamObserver(deployment) as listener:
+    async with (
+        three_groups(tmp_path, platform=idle_clock.platform) as deployment,
+        StreamObserver(deployment) as listener,
+    ):
         standalone = await lose_quorum(deployment)
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         await wait_for_stream_progress(listener)
@@ -132,7 +136,7 @@ async def test_override_ended_before_quorum_returns_keeps_its_blocks(idle_clock:
 
 @on_virtual_clock
 async def test_override_with_quorum_only_changes_rpc_responses(world: World, tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3, world=world) as deployment, StreamObserver(deployment) as listener:
+    async with three_groups(tmp_path, world=world) as deployment, StreamObserver(deployment) as listener:
         leader = await until(lambda: deployment.leader, "a leader")
         await wait_until_in_sync(deployment)
         follower = next(group for group in deployment.groups if group is not leader)
@@ -140,7 +144,7 @@ async def test_override_with_quorum_only_changes_rpc_responses(world: World, tmp
             await call_once(group.rpc(), "conductor_overrideLeader", True)
             assert await call_once(group.rpc(), "conductor_leaderOverridden") is True
             assert not group.conductor.component.state_selector.override_active
-        await wait_for_stream_progress(listener, 12)
+        await wait_for_stream_progress(listener, 5)
         assert not follower.is_sequencing
         for group in (leader, follower):
             await call_once(group.rpc(), "conductor_overrideLeader", False)
@@ -150,7 +154,7 @@ async def test_override_with_quorum_only_changes_rpc_responses(world: World, tmp
 @on_virtual_clock
 async def test_standalone_blocks_that_quorum_cannot_adopt_are_replaced(world: World, tmp_path: Path) -> None:
     """The standalone conductor dies with its state, leaving its execution client on a chain of its own."""
-    async with cluster(tmp_path, 3, world=world) as deployment, StreamObserver(deployment) as listener:
+    async with three_groups(tmp_path, world=world) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         first = standalone.conductor.component.raft.replicated_state.head_number + 1
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
@@ -172,7 +176,7 @@ async def test_standalone_blocks_that_quorum_cannot_adopt_are_replaced(world: Wo
 
 @on_virtual_clock
 async def test_override_works_again_after_conductor_restart(world: World, tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3, world=world) as deployment, StreamObserver(deployment) as listener:
+    async with three_groups(tmp_path, world=world) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         await wait_for_stream_progress(listener)
@@ -180,16 +184,18 @@ async def test_override_works_again_after_conductor_restart(world: World, tmp_pa
         await standalone.start_conductor()
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
         first_head = standalone.head
-        await until(lambda: standalone.head > first_head + 2, "the chain continues from the op-node's head")
+        await until(
+            lambda: standalone.head > first_head + 2, "the chain continues from the op-node's head", wait_s_max=6
+        )
         assert listener.violations == []
 
 
 @on_virtual_clock
 async def test_claim_by_another_leader_ends_override_immediately(world: World, tmp_path: Path) -> None:
-    async with cluster(tmp_path, 3, world=world) as deployment, StreamObserver(deployment) as listener:
+    async with three_groups(tmp_path, world=world) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         await call_once(standalone.rpc(), "conductor_overrideLeader", True)
-        await wait_for_stream_progress(listener, 5)
+        await wait_for_stream_progress(listener, 2)
         control = standalone.conductor.component.control
         state_selector = standalone.conductor.component.state_selector
         control.on_raft_change(EpochClaimed(state_selector.replicated_state.epoch + 1, "sequencer-9"), False)
@@ -199,24 +205,35 @@ async def test_claim_by_another_leader_ends_override_immediately(world: World, t
         await until(lambda: not standalone.is_sequencing, "the sequencer is stopped")
 
 
-@pytest.mark.parametrize(
-    ("was_active", "transition", "reported", "keeps_state"),
-    [
-        (False, OverrideTransition.STARTED, [OverrideStartedEvent()], True),
-        (True, OverrideTransition.SUSPENDED, [OverrideEndedEvent(True)], True),
-        (True, OverrideTransition.REJOINED, [OverrideEndedEvent(False)], False),
-        (True, OverrideTransition.OUTVOTED, [OverrideEndedEvent(False)], False),
-        (False, OverrideTransition.OUTVOTED, [], False),
-    ],
-)
-def test_step_is_reported_before_its_change_and_a_quorum_ends_the_standalone_state(
-    was_active, transition, reported, keeps_state
+@on_virtual_clock
+async def test_override_waits_for_the_leader_to_step_down_and_its_transfer_to_fail(
+    world: World, tmp_path: Path
 ) -> None:
-    steps = Mock()
-    standalone = Mock(state=ChainBuilder().state_machine.state, base_number=0)
-    selector = Mock(standalone=standalone, override_active=was_active, notify=steps.notify)
-    change = EpochClaimed(2, NODE)
-    OverrideExecutor(selector, steps.dispatch, Mock(), Mock()).select_state(SelectStateAction(transition, change))
-    assert steps.mock_calls == [*map(mock.call.dispatch, reported), mock.call.notify(change, False)]
-    assert selector.override_active is (transition is OverrideTransition.STARTED)
-    assert selector.standalone is (standalone if keeps_state else None)
+    leader, follower = await start_groups(world, tmp_path, 2)
+    follower.conductor.pause()
+    transfer = leader.conductor.process.spawn(leader.conductor.component.control.transfer(follower.name))
+    await asyncio.sleep(0.01)
+    await follower.kill_conductor()
+    await asyncio.sleep(0.01)
+    await call(leader, "conductor_overrideLeader", True)
+    assert transfer.done() and status(leader)["role"] == "overridden"
+
+
+@on_virtual_clock
+async def test_override_has_no_effect_if_the_leader_does_not_step_down(world: World, tmp_path: Path) -> None:
+    leader, follower = await start_groups(world, tmp_path, 2)
+    await follower.stop()
+    await asyncio.sleep(0.01)
+    leader.conductor.pause(lambda event: not is_for_event_loop(event))
+    await call(leader, "conductor_overrideLeader", True)
+    assert status(leader)["role"] != "overridden"
+
+
+@on_virtual_clock
+async def test_override_fails_if_the_raft_thread_hangs(world: World, tmp_path: Path) -> None:
+    leader, follower = await start_groups(world, tmp_path, 2)
+    await leader.stop()
+    await until(lambda: status(follower)["leader"] is None, "the loss is noticed")
+    follower.conductor.pause(lambda event: not is_for_event_loop(event))
+    with pytest.raises(RpcRejected, match="the Raft log cannot be read"):
+        await call(follower, "conductor_overrideLeader", True)

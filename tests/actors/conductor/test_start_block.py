@@ -1,57 +1,59 @@
 """The conductor's parts on a log that starts after block 0. Whole stacks are in tests/upstream/test_start_block.py."""
 
-from unittest.mock import AsyncMock, Mock
-
 import pytest
+import structlog
 from msgspec.structs import replace
 
 from flashblocks.actors.conductor import start_block
 from flashblocks.actors.conductor.builder_watch import BuilderWatch
 from flashblocks.actors.conductor.problems import LASTING_S, describe_group
-from flashblocks.conductor.health import UnhealthyReason
-from flashblocks.replicated_state.state_machine import Claim, SealWithPayload, StateMachine
+from flashblocks.replicated_state.state_machine import Claim, StateMachine
 from flashblocks.wire.hexadecimal import data, to_int
 from tests.actors.group_under_test import Group, cluster
+from tests.conductor.chain_builder import NODE
+from tests.conductor.core_harness import CoreHarness
+from tests.stubs import responding
+from tests.virtual_clock import LOCALHOST, on_virtual_clock
 from tests.waiting import until
 
-FIRST = 1000
+FIRST = 100
 
 
 def hash_of(number):
     return number.to_bytes(32)
 
 
-def core_with_blocks(count):
-    machine = StateMachine(FIRST, hash_of(FIRST))
-    machine.apply(Claim(1, "a"))
-    for number in range(FIRST + 1, FIRST + count + 1):
-        hashes = {"parent_hash": hash_of(number - 1), "block_hash": hash_of(number)}
-        machine.apply(SealWithPayload(epoch=1, node="a", number=number, payload=b"block", **hashes))
-    core = Mock()
-    core.context.raft_status.replicated_state = machine.state
-    return core
+def harness_with_blocks(count):
+    harness = CoreHarness(blocks=0)
+    harness.chain.state_machine = StateMachine(FIRST, hash_of(FIRST))
+    harness.chain.state_machine.apply(Claim(harness.chain.epoch, NODE))
+    harness.chain.add_blocks(count)
+    return harness
 
 
-async def test_search_on_a_builder_with_a_discarded_chain_ends_at_the_genesis_block():
-    def respond(method, number=None, full=False):
-        if method == "eth_blockNumber":
-            return hex(FIRST + 5)
-        return {"hash": data(hash_of(FIRST if to_int(number) == FIRST else 1))} if to_int(number) >= FIRST else None
+@on_virtual_clock
+async def test_builder_with_a_discarded_chain_catches_up_from_the_genesis_block(world):
+    async def get_block(tag, full):
+        number = to_int(tag)
+        return {"hash": data(hash_of(FIRST if number == FIRST else 1))} if number >= FIRST else None
 
-    platform = Mock()
-    platform.rpc_client.return_value.call = AsyncMock(side_effect=respond)
-    watch = BuilderWatch("", None, Mock(core=core_with_blocks(6)), platform, Mock())
-    assert await watch._common_ancestor(FIRST + 6) == FIRST
+    methods = {"eth_blockNumber": responding(hex(FIRST + 5)), "eth_getBlockByNumber": get_block}
+    builder = await world.start(world.platform.rpc_server(LOCALHOST, 0, methods))
+    control = harness_with_blocks(6)
+    control.run(0.5)
+    control.read_block = responding(None)
+    watch = BuilderWatch(builder.url, None, control, world.platform, structlog.get_logger())
+    world.process.spawn(watch.run())
+    assert f"block {FIRST + 1} cannot be read" in await until(lambda: watch.problem, "the builder is checked")
 
 
 @pytest.mark.parametrize(("safe_number", "cause"), [(FIRST - 5, "it is catching up"), (FIRST + 1, "derived other")])
 def test_safe_head_is_blamed_for_a_lag_only_if_it_differs_from_a_known_block(safe_number, cause):
-    core = core_with_blocks(6)
-    core.control.health.unhealthy_reason = UnhealthyReason.LAGGING
-    core.observed.op_node_resetting = False
-    core.op_node_head = FIRST + 2, hash_of(FIRST + 2)
-    core.derived_head = safe_number, hash_of(1)
-    (problem,) = describe_group(core, LASTING_S, "", None)
+    harness = harness_with_blocks(6)
+    harness.op_node_head = FIRST + 2, harness.chain.state_machine.state.hash_at(FIRST + 2)
+    harness.op_node_fields = {"safe_number": safe_number, "safe_hash": hash_of(1), "is_upstream": True}
+    harness.run(3)
+    (problem,) = describe_group(harness.core, LASTING_S, "", None)
     assert cause in problem
 
 

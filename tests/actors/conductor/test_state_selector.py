@@ -1,97 +1,92 @@
 """Reads and proposals reach the standalone state only during an override, and Raft only past the clock's check."""
 
-from unittest.mock import AsyncMock, Mock
+import asyncio
 
-import pytest
-from msgspec.structs import replace
-
-from flashblocks.actors.conductor.state_selector import StateSelector
+from flashblocks.chaos.simulation.data_directory import DISK_OVERRIDES
+from flashblocks.chaos.simulation.raft_node import is_for_event_loop
+from flashblocks.conductor.actions import AdoptBlocksAction
 from flashblocks.conductor.proposals import append_command
-from flashblocks.replicated_state.commands import (
-    BlockSealed,
-    Claim,
-    FlashblockAppended,
-    Rejected,
-    RejectionReason,
-    Rewind,
-)
-from flashblocks.replicated_state.standalone import StandaloneStateMachine
-from flashblocks.wire.flashblock import encode_body
-from flashblocks.wire.frames import build_frame
-from tests.conductor.chain_builder import GENESIS, NODE, ChainBuilder, flashblock
+from flashblocks.replicated_state.commands import Claim, RejectionReason, Rewind
+from flashblocks.wire.frames import FlashblockFrame
+from tests.actors.conductor.running_groups import OTHER_HASH, call, start_groups, status, subscribe
+from tests.actors.websocket_proxy.upstreams import flashblock_frame
+from tests.virtual_clock import on_virtual_clock
+from tests.waiting import until
 
-FIRST = flashblock(1, 0, GENESIS)
-BLOCK = append_command(1, NODE, replace(build_frame(FIRST, encode_body(FIRST), GENESIS), single_flashblock=True))
+BLOCK = append_command(1, "a", flashblock_frame(1, 0))
 
 
-def new_selector(rejection=None):
-    state = ChainBuilder().state_machine.state
-    raft = Mock(replicated_state=state, propose=AsyncMock(), is_leader=False, disk_slow=False, stall_s=0.0)
-    clock = Mock(check=Mock(return_value=rejection), is_wrong=Mock(return_value=rejection is not None))
-    return StateSelector(raft, clock, Mock(), genesis=(0, GENESIS))
+def raft_status(group):
+    return group.conductor.component.state_selector.raft_status()
 
 
-async def test_wrong_clock_is_reported_and_keeps_a_block_from_raft():
-    rejection = Rejected(RejectionReason.WRONG_CLOCK, "")
-    selector = new_selector(rejection)
-    assert selector.raft_status().clock_wrong
-    assert await selector.propose(BLOCK, 1.0) == rejection
-    selector.raft.propose.assert_not_called()
+async def rejection_of(group, command):
+    proposal = group.conductor.process.spawn(group.conductor.component.state_selector.propose(command, 1.0))
+    await until(proposal.done, "the proposal has an outcome")
+    return proposal.result().reason
 
 
-@pytest.mark.parametrize("is_active", [False, True])
-@pytest.mark.parametrize("command", [BLOCK, Claim(6, NODE), Rewind(6, NODE, 0, GENESIS, "why")])
-async def test_only_the_blocks_of_an_active_override_bypass_the_quorum(command, is_active):
-    selector = new_selector()
-    selector.standalone = StandaloneStateMachine(selector.replicated_state, [Claim(5, NODE)], NODE)
-    selector.override_active = is_active
-    await selector.propose(command, 1.0)
-    is_local = is_active and command is BLOCK
-    assert selector.raft.propose.called is not is_local
-    changes = [type(each.args[0]) for each in selector.notify.mock_calls]
-    assert changes == ([FlashblockAppended, BlockSealed] if is_local else [])
-    assert not any(each.args[1] for each in selector.notify.mock_calls), "a replayed flashblock would not be published"
-    status = selector.raft_status()
-    assert (status.replicated_state.epoch, status.epoch_min, status.standalone) == (5 if is_active else 1, 6, True)
+@on_virtual_clock
+async def test_wrong_clock_stops_a_block_but_neither_an_override_nor_the_commit_of_its_blocks(world, tmp_path):
+    leader, group = await start_groups(world, tmp_path, 2)
+    group.clock_skew_s[0] += 5
+    await until(lambda: raft_status(group).clock_wrong, "the wrong clock is noticed")
+    assert await rejection_of(group, BLOCK) is RejectionReason.WRONG_CLOCK
+    await leader.kill_conductor()
+    await until(lambda: status(group)["leader"] is None, "the loss is noticed")
+    await call(group, "conductor_overrideLeader", True)
+    assert not raft_status(group).clock_wrong and not raft_status(group).clocks_disagree
+    await call(group, "conductor_overrideLeader", False)
+    assert raft_status(group).clock_wrong
+    assert await rejection_of(group, BLOCK) is RejectionReason.NOT_LEADER
 
 
-@pytest.mark.parametrize(
-    ("field", "value"),
-    [("disk_slow", True), ("stall_s", 0.5), ("replicated_state", ChainBuilder(2).state_machine.state)],
-)
-def test_followers_status_shows_a_change_at_once(field, value):
-    selector = new_selector()
-    assert not selector.raft_status().is_raft_leader
-    setattr(selector.raft, field, value)
-    assert getattr(selector.raft_status(), field) == value
+@on_virtual_clock
+async def test_only_the_blocks_of_an_active_override_bypass_the_quorum(world, tmp_path):
+    group, follower = await start_groups(world, tmp_path, 2)
+    follower.conductor.pause()
+    await until(lambda: not group.is_leader, "the leader steps down")
+    await call(group, "conductor_overrideLeader", True)
+    published = await subscribe(world, group, FlashblockFrame)
+    await until(lambda: published and published[-1].number == 2, "the stream continues")
+    epoch = published[-1].epoch + 1
+    assert raft_status(group).epoch_min == epoch
+    for command in Claim(epoch, group.name), Rewind(epoch, group.name, 0, group.boost.genesis_hash, "why"):
+        assert await rejection_of(group, command) is RejectionReason.NOT_LEADER
+    assert status(group)["sealed"] == 1
+    await call(group, "conductor_overrideLeader", False)
+    assert status(group)["sealed"] == 0
+    assert await rejection_of(group, BLOCK) is RejectionReason.NOT_LEADER
+    late = AdoptBlocksAction(epoch - 1, 9, OTHER_HASH)
+    group.conductor.process.spawn(group.conductor.component.control.override_executor.continue_from(late))
+    await call(group, "conductor_overrideLeader", True)
+    assert status(group)["sealed"] == 1, "a request that outlives the override changes none of its blocks"
 
 
-def test_leaders_status_lists_only_the_other_voters():
-    selector = new_selector()
-    selector.raft.configure_mock(is_leader=True, node_id="a")
-    selector.raft.members.return_value = [Mock(id=name, voter=name != "c") for name in "abcd"]
-    assert [voter.node for voter in selector.raft_status().voters] == ["b", "d"]
+@on_virtual_clock
+async def test_followers_status_shows_a_slow_disk(world, tmp_path, monkeypatch):
+    for override in DISK_OVERRIDES:
+        monkeypatch.setattr(*override)
+    _, follower = await start_groups(world, tmp_path, 2)
+    follower.conductor.disk.sync_s = 0.1
+    await until(lambda: raft_status(follower).disk_slow, "the slow disk is noticed", wait_s_max=10)
+    assert not raft_status(follower).is_raft_leader
 
 
-def test_wrong_clock_does_not_stop_an_override():
-    selector = new_selector(Rejected(RejectionReason.WRONG_CLOCK, ""))
-    selector.standalone = StandaloneStateMachine(selector.replicated_state, [], NODE)
-    selector.override_active = True
-    status = selector.raft_status()
-    assert not status.clock_wrong and not status.clocks_disagree
+@on_virtual_clock
+async def test_followers_status_tells_its_own_stall_from_a_shared_one(world, tmp_path):
+    _, follower = await start_groups(world, tmp_path, 2)
+    async with asyncio.timeout(20):
+        while not raft_status(follower).starved_alone:
+            follower.conductor.pause(is_for_event_loop)
+            await asyncio.sleep(0.3)
+            follower.conductor.wake()
+            await asyncio.sleep(0.01)
+    assert raft_status(follower).stall_s > raft_status(follower).shared_stall_s == 0
 
 
-@pytest.mark.parametrize("is_adopted", [False, True])
-async def test_only_a_standalone_block_is_exempt_from_the_check_of_this_hosts_clock(is_adopted):
-    selector = new_selector()
-    if is_adopted:
-        selector.standalone = StandaloneStateMachine(selector.replicated_state, [], NODE)
-    await selector.propose(BLOCK, 1.0)
-    selector._clock.check.assert_called_once_with(BLOCK, is_adopted=is_adopted)
-
-
-def test_status_tells_a_shared_stall_from_this_hosts_own():
-    selector = new_selector()
-    selector.raft.configure_mock(stall_s=0.5, shared_stall_s=0.1, is_starved_alone=True)
-    status = selector.raft_status()
-    assert (status.stall_s, status.shared_stall_s, status.starved_alone) == (0.5, 0.1, True)
+@on_virtual_clock
+async def test_leaders_status_lists_only_the_other_voters(world, tmp_path):
+    leader, voter, demoted = await start_groups(world, tmp_path, 3)
+    await call(leader, "conductor_demoteVoter", demoted.name, 0)
+    assert [each.node for each in raft_status(leader).voters] == [voter.name]

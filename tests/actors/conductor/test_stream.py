@@ -1,16 +1,22 @@
-"""The conductor's actor sends the frames that its core asks for."""
+"""What subscribers and rollup-boost receive from a conductor."""
 
 import asyncio
-from unittest import mock
-from unittest.mock import Mock
 
 import pytest
+from prometheus_client import CollectorRegistry
+from websockets.asyncio.client import connect
 
 from flashblocks.actors.component import fault_points
-from flashblocks.actors.conductor.stream import StreamOutput
+from flashblocks.actors.conductor.actor import Conductor
 from flashblocks.conductor.actions import PublishAction
+from flashblocks.tracing import names
+from flashblocks.tracing.stages import StageRecorder
+from flashblocks.tracing.tracer import noop_tracer
 from flashblocks.wire.frames import FlashblockFrame, LeadershipFrame, RewindFrame, SealedFrame
-from tests.actors.group_under_test import cluster
+from flashblocks.wire.protocol import LIMIT_PROTOCOL_METHOD, PROTOCOL
+from tests.actors.conductor.running_groups import call, start_groups, status, subscribe
+from tests.actors.group_under_test import Cluster, cluster
+from tests.actors.websocket_proxy.upstreams import flashblock_frame, position_of
 from tests.virtual_clock import on_virtual_clock
 from tests.waiting import until
 
@@ -34,39 +40,71 @@ async def test_every_conductor_announces_heads_and_rewinds_but_only_the_leader_p
             assert ((number, 1) in published) is (group is leader)
 
 
-@pytest.mark.parametrize("is_known", [False, True])
-def test_republished_flashblock_is_sent_once_with_its_duplicate_mark(is_known):
-    server, frame = Mock(), Mock()
-    output = StreamOutput(server, Mock(), Mock(), Mock(), Mock(), Mock())
-    output.publish(PublishAction(frame, republished=True, known_duplicate=is_known))
-    server.publish.assert_called_once_with(frame, known=is_known)
+async def test_json_subscriber_is_spared_a_flashblock_that_an_earlier_leader_has_certainly_published(tmp_path):
+    (group,) = Cluster(tmp_path, 1).groups
+    conductor = Conductor(group.settings, group.log)
+    try:
+        await conductor.stream_server.start()
+        async with connect(group.cluster.url(0), proxy=None) as subscriber:
+            await until(lambda: conductor.stream_server.peers, "the subscriber is connected")
+            conductor.stream.publish(PublishAction(flashblock_frame(1, 0), republished=True, known_duplicate=True))
+            conductor.stream.publish(PublishAction(flashblock_frame(1, 1), republished=True))
+            conductor.stream.publish(PublishAction(flashblock_frame(1, 2)))
+            assert [position_of(await subscriber.recv()) for _ in range(2)] == [(1, 1), (1, 2)]
+    finally:
+        await conductor.close()
 
 
-def test_rollup_boost_learns_once_that_the_members_protocol_has_changed():
-    link, read_protocol = Mock(), Mock(return_value=2)
-    output = StreamOutput(Mock(), link, Mock(), read_protocol, Mock(), Mock())
-    output.send_to_rollup_boost(LeadershipFrame(4, True))
-    read_protocol.return_value = 1
-    heads = [SealedFrame(number, bytes(32), 4) for number in (7, 8)]
-    for head in heads:
-        output.send_to_rollup_boost(head)
-    sent = [each.args[0] for each in link.send.mock_calls]
-    assert sent == [LeadershipFrame(4, True, 2), LeadershipFrame(4, True, 1), *heads]
+@on_virtual_clock
+async def test_rollup_boost_learns_once_that_the_members_protocol_has_changed(world, tmp_path):
+    (group,) = await start_groups(world, tmp_path)
+    before = list(group.boost.leaderships)
+    await call(group, LIMIT_PROTOCOL_METHOD, "0x1")
+    await asyncio.sleep(0.6)
+    assert before[-1].protocol == PROTOCOL.highest
+    assert group.boost.leaderships == [*before, LeadershipFrame(before[-1].epoch, True, 1)]
 
 
-def test_new_flashblock_is_sent_between_its_fault_points_and_traced_once():
-    steps, trace, frame = Mock(), Mock(), Mock()
-    output = StreamOutput(steps, Mock(), steps.reach, Mock(), trace, Mock())
-    output.on_proposing(frame)
-    output.publish(PublishAction(frame))
-    output.send_to_rollup_boost(SealedFrame(7, bytes(32), 4))
-    assert steps.mock_calls == [
-        mock.call.reach(fault_points.BEFORE_APPEND),
-        mock.call.reach(fault_points.BEFORE_PUBLISH),
-        mock.call.publish(frame),
-        mock.call.reach(fault_points.AFTER_PUBLISH),
-        mock.call.reach(fault_points.DURING_SEAL),
-    ]
-    output.trace_published()
-    output.trace_published()
-    assert trace.on_published.call_count == output.published_count == 1
+@pytest.mark.parametrize(
+    ("point", "is_committed", "is_published"),
+    [
+        (fault_points.BEFORE_APPEND, False, False),
+        (fault_points.BEFORE_PUBLISH, True, False),
+        (fault_points.AFTER_PUBLISH, True, True),
+    ],
+)
+@on_virtual_clock
+async def test_fault_point_decides_how_far_the_next_flashblock_gets(world, tmp_path, point, is_committed, is_published):
+    (group,) = await start_groups(world, tmp_path)
+    await until(lambda: group.boost.committed_frames, "a block is open")
+    published = await subscribe(world, group, FlashblockFrame)
+    state = await kill_at(group, point)
+    assert (state.open_block.last_index == 1) is is_committed
+    assert ((1, 1) in [each.key for each in published]) is is_published
+
+
+@on_virtual_clock
+async def test_kill_during_a_seal_leaves_rollup_boost_unaware_of_the_committed_block(world, tmp_path):
+    (group,) = await start_groups(world, tmp_path)
+    state = await kill_at(group, fault_points.DURING_SEAL)
+    assert state.head_number == 1 and 1 not in [each.number for each in group.boost.sealed]
+
+
+async def kill_at(group, point):
+    """Kill the conductor when it next reaches a fault point, and return what it had committed."""
+    process = group.conductor.process
+    raft = group.conductor.component.raft
+    process.on_fault_point = lambda reached: reached == point and process.kill()  # what it has sent still arrives
+    await until(lambda: not process.alive, "the fault point is reached", wait_s_max=2)
+    await asyncio.sleep(0.01)
+    return raft.replicated_state
+
+
+@on_virtual_clock
+async def test_each_published_flashblock_is_counted_and_timed_once(world, tmp_path, monkeypatch):
+    registry = CollectorRegistry()
+    monkeypatch.setattr("flashblocks.chaos.simulation.platform.NO_STAGES", StageRecorder(noop_tracer(), registry))
+    (group,) = await start_groups(world, tmp_path)
+    await until(lambda: len(group.boost.committed_frames) == 2, "two flashblocks")
+    timed = registry.get_sample_value("flashblocks_stage_seconds_count", {"stage": names.PUBLISH})
+    assert timed == status(group)["published"] == 2
