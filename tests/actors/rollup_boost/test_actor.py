@@ -3,7 +3,6 @@
 import asyncio
 import time
 from pathlib import Path
-from unittest import mock
 
 import aiohttp
 import pytest
@@ -20,7 +19,7 @@ from flashblocks.wire.frames import (
     FlashblockFrame,
 )
 from flashblocks.wire.jwt import create_token
-from tests.actors.rollup_boost.boost_harness import ChainFiles, quiet_log, running_harness
+from tests.actors.rollup_boost.boost_harness import BoostHarness, ChainFiles, quiet_log, running_harness
 from tests.idle_clock import IdleClock
 from tests.ports import CLOSED_ADDRESS
 from tests.virtual_clock import World, on_virtual_clock
@@ -213,6 +212,11 @@ async def test_committed_frames_reach_both_clients_of_a_follower(world: World, t
         assert [one.index for one in harness.streamed] == list(range(count))
 
 
+def apply_requests(harness: BoostHarness) -> float:
+    samples = (sample for metric in harness.boost.metrics.collect() for sample in metric.samples)
+    return sum(each.value for each in samples if each.name.endswith("flashblocks_apply_duration_seconds_count"))
+
+
 @on_virtual_clock
 async def test_follower_takes_over_after_empty_flashblocks_that_its_clients_lack(world: World, tmp_path: Path) -> None:
     async with running_harness(tmp_path, platform=world.platform) as harness:
@@ -227,12 +231,10 @@ async def test_follower_takes_over_after_empty_flashblocks_that_its_clients_lack
         assert executor.blocks()[0].last_index == 0
         count = len(harness.conductor.committed)
         harness.conductor.set_leading(True)
-        with mock.patch.object(harness.boost.calls, "apply", wraps=harness.boost.calls.apply) as apply:
-            await harness.engine.start_build(
-                ForkchoiceState(harness.head.hash, bytes(32), bytes(32)), harness.attributes()
-            )
-            await until(lambda: len(harness.conductor.committed) > count, "the block continues")
-        assert [each.args[0].frame.index for each in apply.call_args_list] == [count - 1, count - 1, count]
+        before = apply_requests(harness)
+        await harness.engine.start_build(ForkchoiceState(harness.head.hash, bytes(32), bytes(32)), harness.attributes())
+        await until(lambda: len(harness.conductor.committed) > count, "the block continues")
+        assert apply_requests(harness) - before == 3, "one for each client's gap, and one for the new flashblock"
         assert harness.boost.core.blocks.current_block.entries[count].from_local_builder
 
 

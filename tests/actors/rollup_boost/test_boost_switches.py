@@ -1,14 +1,11 @@
 import asyncio
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from flashblocks.actors.component.switches import SwitchStore
-from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.actors.rollup_boost.switches import RETRY_S, MinerSettings, RollupBoostSwitches
-from flashblocks.rollup_boost.events import EngineTarget
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
+from flashblocks.actors.rollup_boost.switches import RETRY_S
 from flashblocks.rollup_boost.selection import ExecutionMode
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
 from tests.actors.rollup_boost.boost_harness import BoostHarness, running_harness
@@ -66,26 +63,18 @@ async def test_miner_settings_reach_a_builder_that_was_down_even_after_rollup_bo
 
 
 @on_virtual_clock
-async def test_miner_setting_is_repeated_until_the_builder_responds(world: World) -> None:
-    send = AsyncMock(side_effect=[RpcNoResponse("timeout"), True])
-    clients = {EngineTarget.FALLBACK_EL: Mock(), EngineTarget.BUILDER: Mock(rpc=Mock(call=send))}
-    settings = MinerSettings(SwitchStore(RollupBoostSwitches, "", "rollup-boost", Mock()), clients, Mock())
-    await settings.set("miner_setGasLimit", ["0x1"], AsyncMock())
-    with pytest.raises(TimeoutError):
-        async with asyncio.timeout(3 * RETRY_S):
-            await settings.run(EngineTarget.BUILDER)
-    assert [each.args for each in send.mock_calls] == [("miner_setGasLimit", "0x1")] * 2
-
-
-@on_virtual_clock
-async def test_miner_setting_is_not_repeated_without_a_pause(world: World) -> None:
-    send = AsyncMock(side_effect=[RpcNoResponse("refused"), True])
-    clients = {EngineTarget.FALLBACK_EL: Mock(), EngineTarget.BUILDER: Mock(rpc=Mock(call=send))}
-    settings = MinerSettings(SwitchStore(RollupBoostSwitches, "", "rollup-boost", Mock()), clients, Mock())
-    await settings.set("miner_setMaxDASize", ["0x0", "0x1"], AsyncMock())
-    with pytest.raises(TimeoutError):
-        await asyncio.wait_for(settings.run(EngineTarget.BUILDER), RETRY_S / 2)
-    assert (send.call_count, settings.describe()) == (1, {"miner_setMaxDASize": ["0x0", "0x1"]})
+async def test_miner_setting_is_repeated_after_a_pause_until_the_builder_responds(world: World, tmp_path: Path) -> None:
+    async with running_harness(tmp_path, platform=world.platform, scripted=True) as harness:
+        builder = harness.builder.client
+        await builder.engine_server.close()
+        await harness.rpc.call("miner_setMaxDASize", "0x0", "0x1")
+        assert harness.boost.status()["switches"] == {"miner_setMaxDASize": ["0x0", "0x1"]}
+        await asyncio.sleep(0.01)
+        await builder.engine_server.start()
+        await asyncio.sleep(RETRY_S / 2)
+        assert not builder.live.miner.switches.current.max_block_da_bytes
+        await asyncio.sleep(RETRY_S)
+        assert builder.live.miner.switches.current.max_block_da_bytes == 1
 
 
 @on_virtual_clock

@@ -1,12 +1,11 @@
 """Each kind of frame from the conductor takes effect at rollup-boost."""
 
 import asyncio
-from unittest.mock import Mock
 
 import pytest
 
-from flashblocks.rollup_boost.events import RewindEvent
 from flashblocks.rollup_boost.get_payload import COMMIT_WAIT_S_MAX
+from flashblocks.wire.engine import ForkchoiceState
 from flashblocks.wire.frames import LeadershipFrame, RejectedFrame, RewindFrame, SealedFrame, frame_for_protocol
 from tests.actors.rollup_boost.boost_harness import SimulatedSubscriber, running_harness
 from tests.virtual_clock import on_virtual_clock
@@ -87,7 +86,12 @@ async def test_every_direct_subscriber_gets_a_flashblock_only_after_its_commit(w
 async def test_rewind_empties_the_pools_only_on_a_development_chain(world, tmp_path, rewindable):
     async with running_harness(tmp_path, platform=world.platform, scripted=True, rewindable=rewindable) as harness:
         await until(lambda: harness.boost.core.leading, "it leads")
-        dispatch = harness.boost.dispatch = Mock(wraps=harness.boost.dispatch)
-        harness.conductor.link.send(RewindFrame(2, 0, b"\1" * 32, 1, "why"))
+        clients = [each.client.live for each in (harness.el, harness.builder)]
+        for client in clients:
+            client.is_dev_chain = True  # so that only rollup-boost's setting decides
+            client.enter_era(0)
+        await harness.send(0, 0)
+        harness.conductor.link.send(RewindFrame(2, 0, harness.head.hash, 1, "why"))
         await asyncio.sleep(0.1)
-        dispatch.assert_any_call(RewindEvent(2, 0, 1, b"\1" * 32 if rewindable else b""))
+        await harness.engine.set_head(ForkchoiceState(harness.head.hash, bytes(32), bytes(32)))
+        assert [len(each.pool) for each in clients] == ([0, 0] if rewindable else [1, 1])
