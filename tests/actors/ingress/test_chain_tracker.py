@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 import structlog
@@ -16,6 +15,7 @@ from flashblocks.wire.flashblock import Flashblock, FlashblockDiff, FlashblockMe
 from flashblocks.wire.frames import Frame, RewindFrame, build_frame
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.fake_client import signed_transfer_hex
+from tests.actors.ingress.ingress_harness import IngressHarness, hash_of
 from tests.actors.ingress.simulated import client_of, spawn_ingress, spawn_pools, url_of
 from tests.virtual_clock import World, on_virtual_clock
 
@@ -148,21 +148,26 @@ async def test_nonces_stay_used_while_a_client_still_serves_the_rewound_blocks(
     assert await client.call("ingress_nextNonce", sender, "0x0") == expected
 
 
-@pytest.mark.parametrize("change", ["none", "rewind", "reorg"])
+@pytest.mark.parametrize(("change", "queued"), [("none", []), ("rewind", [1]), ("reorg", [0])])
 @on_virtual_clock
-async def test_block_is_not_taken_as_sealed_if_the_chain_has_changed_below_it(world: World, change: str) -> None:
-    listener = Mock()
-    tracker = ChainTracker([], [], listener, structlog.get_logger(), world.platform)
-    tracker._record_sealed(5, "fifth", [])
-    listener.reset_mock()
+async def test_block_is_not_taken_as_sealed_if_the_chain_has_changed_below_it(
+    world: World, tmp_path: Path, change: str, queued: list[int]
+) -> None:
+    harness = await IngressHarness.start(world, tmp_path)
+    await harness.send(0, 1)
+    await harness.seal(0)
 
-    async def read_head() -> tuple[str, dict[str, str]]:
-        if change == "rewind":
-            tracker._on_frame(rewind(5, epoch=2))
-        return "", {"number": "0x6", "hash": "sixth", "parentHash": "other" if change == "reorg" else "fifth"}
+    async def read_during_rewind(tag: str, full: bool) -> object:
+        block = await harness.pools[0].component.block(tag, full)
+        if tag == "0x2":
+            await harness.rewind(1)
+        return block
 
-    tracker._read_committed_head = read_head
-    tracker._peers.call = AsyncMock(return_value={"parentHash": "fourth"})
-    await tracker._read_new_blocks()
-    assert listener.on_sealed.called is (change == "none")
-    assert [each.args for each in listener.on_reorg.mock_calls] == ([(4,)] if change == "reorg" else [])
+    if change == "reorg":
+        harness.blocks[1] = []
+    elif change == "rewind":
+        for pool in harness.pools:
+            pool.component.server.methods["eth_getBlockByNumber"] = read_during_rewind
+    harness.blocks.append([data(hash_of(1))])
+    await harness.seal()
+    assert await harness.queued() == queued

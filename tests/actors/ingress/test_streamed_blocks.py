@@ -1,27 +1,31 @@
 """What the ingress takes from a JSON stream, from the stream of a development chain, and from a rewind."""
 
 import asyncio
-from unittest.mock import Mock
 
 import msgspec
 import pytest
 import structlog
 from msgspec.structs import replace
 
+from flashblocks.actors.ingress.actor import Ingress, Settings
 from flashblocks.actors.ingress.chain_tracker import ChainTracker
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.execution.block.state_edits import StateEdit
 from flashblocks.execution.state.journal import EDITOR_ADDRESS
-from flashblocks.ingress.validation import AccountState, BlockParameters
+from flashblocks.ingress.outbox import RESEND_AFTER_S
+from flashblocks.ingress.validation import AccountState, BlockParameters, decode_with_sender
 from flashblocks.op_node.deposits import UserDeposit, encode_deposit
+from flashblocks.tracing import names
 from flashblocks.wire.flashblock import encode_body
 from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.frames import RewindFrame, SealedFrame, build_frame
-from flashblocks.wire.hexadecimal import data
-from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.seal_request import ON_DEMAND_PREFIX
 from flashblocks.wire.transactions import UNKNOWN_ERA
+from tests.actors.ingress.ingress_harness import IngressHarness, transfer
 from tests.conductor.chain_builder import GENESIS, flashblock
+from tests.stubs import responding
+from tests.tracing.tracer_harness import TracerHarness
 from tests.virtual_clock import on_virtual_clock
 
 SENDER = b"\x77" * 20
@@ -30,13 +34,12 @@ NONCE_QUERY_S = 0.5
 
 
 class Harness:
-    """A tracker with one stream, and with an execution client whose `head` is the genesis block."""
+    """An ingress's tracker with one stream, and with an execution client whose `head` is the genesis block."""
 
     @classmethod
     async def start(cls, world, *, is_dev_chain=False):
         self = cls()
         log = structlog.get_logger()
-        self.listener = Mock(get_queued=lambda tx_hash: None)
         self.read_blocks = []
         self.head = {"number": "0x0", "hash": data(GENESIS), "gasLimit": "0x1", "baseFeePerGas": "0x1"}
         results = {
@@ -50,8 +53,9 @@ class Harness:
         methods["eth_getTransactionCount"] = self._nonce
         client = await world.start(world.platform.rpc_server("127.0.0.1", 0, methods, name="client", log=log))
         self._stream = await world.start(world.platform.frame_server("127.0.0.1", 0))
+        settings = Settings(name="ingress", port=0, target_urls=[client.url], rewindable=is_dev_chain)
         self.tracker = await world.start(
-            ChainTracker([], [], self.listener, log, world.platform, is_dev_chain=is_dev_chain)
+            ChainTracker([], [], Ingress(settings, log, world.platform), log, world.platform, is_dev_chain=is_dev_chain)
         )
         await self.tracker.set_urls([f"ws://127.0.0.1:{self._stream.port}"], [client.url])
         await asyncio.sleep(1)
@@ -68,13 +72,6 @@ class Harness:
         await asyncio.sleep(0.05)
 
 
-def responding(result):
-    async def method(*params):
-        return result
-
-    return method
-
-
 def frame_of(built):
     return build_frame(built, encode_body(built), built.base.parent_hash, epoch=1)
 
@@ -85,13 +82,12 @@ def on_demand(number, parent_hash):
 
 
 @on_virtual_clock
-async def test_json_stream_preconfirms_and_its_newest_block_sets_the_fee_despite_a_malformed_message(world):
+async def test_newest_block_of_a_json_stream_sets_the_fee_despite_a_malformed_message(world):
     harness = await Harness.start(world)
     newest = flashblock(2, 0, OTHER_HASH)
     late = flashblock(1, 0, GENESIS)
     late = replace(late, base=replace(late.base, base_fee_per_gas=99))
     await harness.publish("{", encode_json(newest).decode())
-    harness.listener.on_preconfirmed.assert_called_once_with("", 2, 0, (keccak256(newest.diff.transactions[0]),))
     await harness.publish(encode_json(late).decode())
     await asyncio.sleep(1)
     assert harness.tracker.block_parameters == BlockParameters(1, newest.base.gas_limit, newest.base.base_fee_per_gas)
@@ -100,17 +96,17 @@ async def test_json_stream_preconfirms_and_its_newest_block_sets_the_fee_despite
 @pytest.mark.parametrize(
     ("is_dev_chain", "built", "sealed"),
     [
-        (True, on_demand(1, GENESIS), [0, 1]),
-        (False, on_demand(1, GENESIS), [0]),
-        (True, on_demand(1, OTHER_HASH), [0]),
-        (True, flashblock(1, 0, GENESIS), [0]),
+        (True, on_demand(1, GENESIS), 1),
+        (False, on_demand(1, GENESIS), 0),
+        (True, on_demand(1, OTHER_HASH), 0),
+        (True, flashblock(1, 0, GENESIS), 0),
     ],
 )
 @on_virtual_clock
 async def test_flashblock_seals_only_a_development_chains_next_block_on_demand(world, is_dev_chain, built, sealed):
     harness = await Harness.start(world, is_dev_chain=is_dev_chain)
     await harness.publish(frame_of(built), encode_json(built).decode())
-    assert [each.args[0] for each in harness.listener.on_sealed.mock_calls] == sealed
+    assert harness.tracker.sealed_number == sealed
 
 
 @pytest.mark.parametrize(("is_dev_chain", "nonce"), [(False, 1), (True, 5)])
@@ -153,7 +149,7 @@ async def test_revert_discards_the_later_blocks_once_and_accounts_are_read_at_a_
 @on_virtual_clock
 async def test_reads_that_a_rewind_overtakes_prove_no_nonce_used(world):
     harness = await Harness.start(world)
-    transaction = Mock(hash=OTHER_HASH, sender=SENDER, nonce=0)
+    transaction = decode_with_sender(to_bytes(transfer(0)))
     assert await harness.tracker.find_block_number(transaction) is None
     account = asyncio.create_task(harness.tracker.fetch_account(SENDER))
     lookup = asyncio.create_task(harness.tracker.find_block_number(transaction))
@@ -186,7 +182,7 @@ async def test_flashblock_may_arrive_before_any_execution_client_has_responded(w
     harness = await Harness.start(world)
     harness.tracker.block_parameters = None
     await harness.publish(frame_of(flashblock(1, 0, GENESIS)))
-    harness.listener.on_preconfirmed.assert_called_once()
+    assert harness.tracker.stream_number == 1
     assert await harness.tracker.get_block_parameters() == BlockParameters(1, 1, 1)
 
 
@@ -209,4 +205,28 @@ async def test_rewinds_target_and_a_later_flashblocks_parent_count_as_committed(
     await harness.publish(RewindFrame(2, 5, target, 1, "revert"), frame, frame)
     position = harness.tracker.dev_chain_position()
     assert position.is_committed(5, target) and position.is_committed(7, OTHER_HASH)
-    harness.listener.on_streamed.assert_called_once_with(2, frame.payload_id)
+
+
+@on_virtual_clock
+async def test_transaction_that_a_json_stream_has_preconfirmed_is_not_resent(world, tmp_path):
+    harness = await IngressHarness.start(world, tmp_path)
+    await harness.send(0, 1)
+    built = flashblock(1, 0, await harness.block_hash())
+    built = replace(built, diff=replace(built.diff, transactions=(to_bytes(transfer(0)),)))
+    harness.stream.publish(encode_json(built).decode())
+    await harness.empty_pools()
+    await asyncio.sleep(RESEND_AFTER_S + 1)
+    assert harness.pooled() == [[1], [1]]
+
+
+@on_virtual_clock
+async def test_trace_of_a_transaction_shows_the_failover_that_it_waited_for(world, tmp_path, monkeypatch):
+    tracing = TracerHarness()
+    monkeypatch.setattr("flashblocks.chaos.simulation.platform.NO_STAGES", tracing.stages)
+    harness = await IngressHarness.start(world, tmp_path)
+    await harness.preconfirm()
+    await harness.send(0)
+    built = replace(flashblock(1, 0, await harness.block_hash()), payload_id=bytes(8))
+    harness.stream.publish(replace(frame_of(built), epoch=2))
+    await harness.seal(0)
+    assert [each.name for each in tracing.spans()].count(names.FAILOVER_WAIT) == 1
