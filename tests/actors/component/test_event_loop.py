@@ -5,9 +5,10 @@ import os
 import resource
 import socket
 from contextlib import ExitStack, suppress
-from unittest.mock import Mock
 
 import pytest
+import structlog
+from structlog.testing import capture_logs
 
 from flashblocks.actors.component import event_loop
 from flashblocks.actors.component.open_files import first_reserved_descriptor
@@ -19,7 +20,6 @@ from tests.waiting import WAIT_S_MAX
 def test_client_waits_until_a_descriptor_is_free(is_reserve_used, monkeypatch):
     monkeypatch.setattr(event_loop, "ACCEPT_RETRY_S", 0)
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    log = Mock()
     errors = []
 
     async def connect_during_shortage():
@@ -40,7 +40,7 @@ def test_client_waits_until_a_descriptor_is_free(is_reserve_used, monkeypatch):
             (await asyncio.wait_for(accepted.get(), WAIT_S_MAX)).close()
         server.close()
 
-    with create_runner(log) as runner:
+    with capture_logs() as logs, create_runner(structlog.get_logger()) as runner:
         runner.run(connect_during_shortage())
     assert not errors
-    assert [each.args for each in log.warning.call_args_list] == [("cannot accept connections",)]
+    assert [each["event"] for each in logs if each["log_level"] == "warning"] == ["cannot accept connections"]

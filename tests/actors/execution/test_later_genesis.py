@@ -1,14 +1,12 @@
 """An execution client, and the programs that read it, on a chain that is no fork and does not begin at block 0."""
 
-from unittest.mock import Mock
-
 import pytest
 from msgspec.structs import replace
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
-from flashblocks.actors.rollup_boost.clients import ClientCalls
+from flashblocks.actors.rollup_boost.clients import ClientCalls, UpstreamClient
 from flashblocks.chaos.drills.state_sync import wait_until_pruned
-from flashblocks.chaos.target import DrillError
+from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.execution.block.base_time import IMPLEMENTATION_SLOT, read_millis_part
 from flashblocks.execution.block.genesis import default_genesis
 from flashblocks.execution.block.open_block import OpenBlock
@@ -18,6 +16,7 @@ from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY, encode_base_time
 from flashblocks.wire.hexadecimal import data, to_int
 from flashblocks.wire.jsonrpc import PRUNED_HISTORY
 from tests.actors.execution.execution_driver import running_fallback_el
+from tests.endpoints import write_endpoints
 from tests.execution.block_factory import BlockFactory
 
 FIRST = 42_810_021
@@ -60,19 +59,22 @@ async def test_fee_history_below_the_genesis_block_is_refused_with_its_number(tm
 
 async def test_rollup_boost_recognises_the_genesis_block_whose_age_does_not_count(tmp_path):
     async with running_fallback_el(tmp_path, FACTORY) as (_, driver):
-        calls = Mock(_clients={EngineTarget.BUILDER: driver})
-        assert (await ClientCalls.poll_head(calls, EngineTarget.BUILDER)).number == 0
+        clients = {EngineTarget.BUILDER: UpstreamClient(EngineTarget.BUILDER, driver.rpc)}
+        calls = ClientCalls(clients, core=None, dispatch=None, stages=None, metrics=None, log=None)
+        assert (await calls.poll_head(EngineTarget.BUILDER)).number == 0
         await driver.build_block()
-        assert (await ClientCalls.poll_head(calls, EngineTarget.BUILDER)).number == FIRST + 1
+        assert (await calls.poll_head(EngineTarget.BUILDER)).number == FIRST + 1
 
 
 async def test_drill_does_not_take_the_chain_for_pruned(tmp_path):
     async with running_fallback_el(tmp_path, FACTORY) as (_, driver):
-        target = Mock(client=lambda url: driver.rpc)
-        target.endpoints().genesis = str(tmp_path / "genesis.json")
-        target.groups.return_value = [Mock(actors={"builder": Mock(), "fallback-el": Mock()})]
+        actors = {name: {"rpc": driver.rpc.url} for name in ("builder", "fallback-el")}
+        groups = [{"name": "a", "actors": actors}]
+        path = write_endpoints(tmp_path / "endpoints.json", genesis=str(tmp_path / "genesis.json"), groups=groups)
+        target = DrillTarget(path)
         with pytest.raises(DrillError, match="has not pruned yet"):
             await wait_until_pruned(target, 0)
+        await target.close()
 
 
 @pytest.mark.parametrize(("delay_s", "has_implementation"), [(3600, True), (0, False)])

@@ -1,8 +1,8 @@
 import asyncio
-from unittest.mock import Mock
 
 import pytest
-from websockets.asyncio.server import serve
+from websockets.asyncio.server import ServerConnection, serve
+from websockets.frames import Frame, Opcode
 from websockets.utils import accept_key
 
 from flashblocks.actors.links.websocket.frame_client import FrameClient
@@ -69,24 +69,34 @@ async def test_foreign_stream_messages_are_delivered_raw():
         await client.close()
 
 
+class PingCounter(ServerConnection):
+    pings = 0
+
+    def process_event(self, event):
+        self.pings += isinstance(event, Frame) and event.opcode is Opcode.PING
+        super().process_event(event)
+
+
 async def test_pings_only_after_an_idle_interval(monkeypatch):
     loop = asyncio.get_running_loop()
     ahead_s = []
     monkeypatch.setattr(loop, "time", lambda real=loop.time: real() + sum(ahead_s))
-    async with serve(lambda connection: connection.wait_closed(), "127.0.0.1", 0, ping_interval=None) as server:
+    async with serve(
+        PingCounter.wait_closed, "127.0.0.1", 0, ping_interval=None, create_connection=PingCounter
+    ) as server:
         url = f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         client = FrameClient(url, Inbox(), changes := Inbox(), on_foreign=(received := Inbox()), ping_interval_s=100.0)
         await client.start()
         await changes.wait_for(1)
-        protocol, (other_end,) = client._connection.protocol, server.connections
-        protocol.send_ping = Mock(wraps=protocol.send_ping)
+        (other_end,) = server.connections
         pings = []
         for silent_s in (40, 40, 40, 100, 10, 100, 111):
             ahead_s.append(silent_s)
             await asyncio.sleep(0.01)
             await other_end.send("here")
             await received.wait_for(len(ahead_s))
-            pings.append(protocol.send_ping.call_count)
+            await (await other_end.ping())  # the pong follows any ping of the client
+            pings.append(other_end.pings)
         await client.close()
     assert pings == [0, 0, 0, 0, 0, 0, 1]
 
