@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import pytest
 import structlog
 
 from flashblocks.actors.conductor.actor import Conductor
@@ -23,7 +24,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.op_node.actor import OpNode
 from flashblocks.actors.op_node.actor import Settings as OpNodeSettings
-from flashblocks.chaos.simulation.data_directory import DataDirectory
+from flashblocks.chaos.simulation.data_directory import DISK_OVERRIDES, DataDirectory
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.chaos.simulation.raft_node import SimulatedRaftNode
@@ -230,6 +231,7 @@ class VirtualGroup(Group):
         await self.kill_conductor()
         await self.kill_op_node()
         await self.boost.close()
+        self._conductor_slot.disk.close()
 
 
 class Cluster:
@@ -279,11 +281,15 @@ class Cluster:
 @asynccontextmanager
 async def cluster(directory: Path, groups: int = 1, **options: Any) -> AsyncIterator[Cluster]:
     instance = Cluster(directory, groups, **options)
-    try:
-        await asyncio.gather(*(group.start() for group in instance.groups))
-        yield instance
-    finally:
-        await asyncio.gather(*(group.stop() for group in instance.groups))
+    with pytest.MonkeyPatch.context() as patch:
+        if instance.platform.simulated:
+            for override in DISK_OVERRIDES:  # no sync waits for the real disk
+                patch.setattr(*override)
+        try:
+            await asyncio.gather(*(group.start() for group in instance.groups))
+            yield instance
+        finally:
+            await asyncio.gather(*(group.stop() for group in instance.groups))
 
 
 class StreamObserver:

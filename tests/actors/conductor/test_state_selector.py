@@ -2,7 +2,6 @@
 
 import asyncio
 
-from flashblocks.chaos.simulation.data_directory import DISK_OVERRIDES
 from flashblocks.chaos.simulation.raft_node import is_for_event_loop
 from flashblocks.conductor.actions import AdoptBlocksAction
 from flashblocks.conductor.proposals import append_command
@@ -64,9 +63,7 @@ async def test_only_the_blocks_of_an_active_override_bypass_the_quorum(world, tm
 
 
 @on_virtual_clock
-async def test_followers_status_shows_a_slow_disk(world, tmp_path, monkeypatch):
-    for override in DISK_OVERRIDES:
-        monkeypatch.setattr(*override)
+async def test_followers_status_shows_a_slow_disk(world, tmp_path):
     _, follower = await start_groups(world, tmp_path, 2)
     follower.conductor.disk.sync_s = 0.1
     await until(lambda: raft_status(follower).disk_slow, "the slow disk is noticed", wait_s_max=10)
