@@ -1,6 +1,7 @@
 """Each rule against flapping has a scenario that fails without it. docs/design/leadership.md lists the rules."""
 
 import math
+from functools import partial
 
 import pytest
 
@@ -10,10 +11,7 @@ from flashblocks.conductor.faults import FAULT_TABLE, Fault
 from flashblocks.conductor.history import LeadershipHistory
 from flashblocks.conductor.successors import PeerReports
 from flashblocks.raft.syncobj import SUCCESS
-from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
-from tests.chaos.simulation.scenario import Scenario
-
-pytestmark = pytest.mark.extended
+from tests.chaos.simulation.scenario import DefaultScenario
 
 
 def elections_in(s, seconds, step=None):
@@ -28,22 +26,14 @@ def elections_in(s, seconds, step=None):
     return term() - before
 
 
-def refuse_starts(s, *groups):
-    async def refuse(*_):
-        raise RpcError(SERVER_ERROR, "broken")
-
-    for group in groups:
-        s.slot(group, "op-node").component.server.methods["admin_startSequencer"] = refuse
-
-
 def all_builders_die():
-    with Scenario(5) as s:
+    with DefaultScenario(5) as s:
         s.act("kill", *s.groups, component="builder")
         return elections_in(s, 2.0)
 
 
 def builders_crash_in_turn():
-    with Scenario(2) as s:
+    with DefaultScenario(2) as s:
 
         def crash():
             for group in s.groups:
@@ -56,14 +46,14 @@ def builders_crash_in_turn():
 
 
 def only_peer_with_a_builder_cannot_start():
-    with Scenario(2) as s:
-        refuse_starts(s, *s.followers)
+    with DefaultScenario(2) as s:
+        s.refuse("admin_startSequencer", *s.followers)
         s.act("kill", s.leader, component="builder")
         return elections_in(s, 4.9)
 
 
 def leader_recovers_while_its_transfers_fail():
-    with Scenario(2) as s:
+    with DefaultScenario(2) as s:
         s.conductor(s.leader).raft._consensus.library.transfer_leadership = lambda _, done: done(None, SUCCESS)
         since = s.clock.now
         s.act("pause", s.leader, component="rollup-boost")
@@ -74,7 +64,7 @@ def leader_recovers_while_its_transfers_fail():
 
 
 def no_peer_reports_its_fault():
-    with Scenario() as s:
+    with DefaultScenario() as s:
         for group in s.groups:
             del s.conductor(group).server.methods["flashblocks_readiness"]
         s.wait(1.1)
@@ -83,21 +73,16 @@ def no_peer_reports_its_fault():
 
 
 def no_group_can_start():
-    with Scenario() as s:
-        refuse_starts(s, *s.groups)
+    with DefaultScenario() as s:
+        s.refuse("admin_startSequencer", *s.groups)
         s.call(s.leader, "conductor_transferLeader")
         s.wait(5.0)
         return elections_in(s, 8.0)
 
 
 def all_hosts_are_starved():
-    with Scenario() as s:
-
-        def stall():
-            s.act("pause", *s.groups)
-            s.wait(0.2)
-            s.act("wake", *s.groups)
-            s.wait(0.15)
+    with DefaultScenario() as s:
+        stall = partial(s.stall, *s.groups)
 
         def late_response():
             leader = s.leader
@@ -111,7 +96,7 @@ def all_hosts_are_starved():
 
 
 def chain_resumes_after_an_outage():
-    with Scenario() as s:
+    with DefaultScenario(2) as s:
         s.isolate(*s.groups)
         s.wait(6.0)
         s.reconnect()
@@ -139,13 +124,17 @@ RULES = {
     "shared stall": (all_hosts_are_starved, 0, (transfers, "STALLS_MAX", 0)),
     "trial": (chain_resumes_after_an_outage, 1, (watchdog, "TRIAL_S", 0.0)),
 }
+LIMITS = {scenario: limit for scenario, limit, _ in RULES.values()}
 
 
+@pytest.mark.parametrize("scenario", LIMITS)
+def test_leadership_does_not_flap(scenario):
+    assert scenario() <= LIMITS[scenario]
+
+
+@pytest.mark.extended
 @pytest.mark.parametrize("rule", RULES)
-def test_scenario_fails_only_without_its_rule(rule, monkeypatch):
+def test_scenario_fails_without_its_rule(rule, monkeypatch):
     scenario, limit, switch = RULES[rule]
-    with_rule = scenario()
     monkeypatch.setattr(*switch)
-    without_rule = scenario()
-    print(f"{rule}: {with_rule} with it, {without_rule} without")
-    assert with_rule <= limit < without_rule
+    assert scenario() > limit
