@@ -4,6 +4,7 @@ from flashblocks.actors.links.jsonrpc.execution_peers import OLDEST_STATE_METHOD
 from flashblocks.wire.hexadecimal import data
 from tests.actors.group_under_test import cluster
 from tests.stubs import responding
+from tests.virtual_clock import LOCALHOST
 from tests.waiting import until
 
 SECRET = bytes(range(32))
@@ -34,6 +35,20 @@ async def call(group, method, *params):
 
 async def rewind(group, number):
     return await call(group, "conductor_rewind", hex(number), None, "why")
+
+
+async def rewind_without(world, leader, follower, number):
+    """Commit a rewind while the Raft link to a follower is down, and wait until the follower has replayed it."""
+    ends = {leader.conductor.process, follower.conductor.process}
+    links = [each for each in world.network.connections if {each.client, each.server} == ends]
+    for link in links:
+        link.address = "raft"  # all groups share a host, so the cut needs an address
+    world.network.cut_path(LOCALHOST, "raft")
+    await rewind(leader, number)
+    for link in links:
+        link.break_now()
+    world.network.restore_path(LOCALHOST, "raft")
+    await until(lambda: status(follower)["epoch"] == status(leader)["epoch"], "the follower catches up", wait_s_max=1)
 
 
 def status(group):

@@ -3,8 +3,9 @@
 import asyncio
 
 import pytest
+from structlog.testing import capture_logs
 
-from flashblocks.actors.conductor import op_node_client
+from flashblocks.actors.conductor import op_node_client, op_node_repair
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import OLDEST_STATE_METHOD
 from flashblocks.chaos.simulation.raft_node import is_for_event_loop
@@ -22,6 +23,7 @@ from tests.actors.conductor.running_groups import (
     op_node_methods,
     report_safe_head,
     rewind,
+    rewind_without,
     start_groups,
     status,
     subscribe,
@@ -234,3 +236,65 @@ async def test_builder_gets_a_committed_block_that_the_execution_client_does_not
     builder.server.methods["eth_blockNumber"] = responding("0x0")
     (group,) = await start_groups(world, tmp_path, blocks=1, builder_url=builder.url)
     await until(lambda: builder.head == group.boost.head, "the builder catches up", wait_s_max=2)
+
+
+@pytest.mark.extended
+@on_virtual_clock
+async def test_upstreams_client_follows_a_rewind_that_is_replayed_during_another(world, tmp_path, monkeypatch):
+    monkeypatch.setattr(op_node_repair, "STALL_S_MAX", 0.8)
+    leader, follower, _ = await start_groups(world, tmp_path, 3, blocks=2)
+    await call(leader, "conductor_pause")
+    await leader.op_node_rpc().call("admin_stopSequencer")
+    imitate_upstream_op_node(follower)
+    boost = follower.boost
+    await rewind(leader, 1)
+    await until(lambda: boost.numbers[boost.head] == 1, "the first rewind waits for a reset", wait_s_max=1)
+    await rewind_without(world, leader, follower, 0)
+    await until(lambda: boost.head == GENESIS_HASH, "the client follows the second rewind", wait_s_max=2)
+
+
+@on_virtual_clock
+async def test_paused_successor_withholds_its_claim_if_it_has_only_replayed_commits_since_an_outage(world, tmp_path):
+    leader, successor, silent = await start_groups(world, tmp_path, 3)
+    leader.boost.builder = False  # a live commit would end the outage
+    for group in leader, successor:
+        await call(group, "conductor_pause")
+    await leader.op_node_rpc().call("admin_stopSequencer")
+    await asyncio.sleep(OUTAGE_S_MIN + 0.3)  # the start counts as an outage
+    await rewind_without(world, leader, successor, 0)
+    await silent.kill_conductor()
+    await asyncio.sleep(0.3)
+    await call(leader, "conductor_transferLeaderToServer", successor.name, leader.settings.raft_peers[successor.name])
+    await asyncio.sleep(0.3)
+    assert (status(successor)["role"], status(successor)["owner"]) == ("leader", leader.name)
+
+
+@on_virtual_clock
+async def test_own_op_nodes_failure_to_rewind_is_logged_despite_a_second_rewind(world, tmp_path):
+    (group,) = await start_groups(world, tmp_path, blocks=1)
+    go_back = op_node_methods(group)["flashblocks_goBack"]
+
+    async def fail_slowly_once(*params):
+        op_node_methods(group)["flashblocks_goBack"] = go_back
+        await asyncio.sleep(0.2)
+        raise RpcError(SERVER_ERROR, "disk error")
+
+    op_node_methods(group)["flashblocks_goBack"] = fail_slowly_once
+    with capture_logs() as logs:
+        for number in (1, 0):
+            await rewind(group, number)
+            await asyncio.sleep(0.15)
+    assert [each["block"] for each in logs if each["event"] == "failed to rewind op-node"] == [1]
+
+
+@on_virtual_clock
+async def test_leader_that_is_still_starting_does_not_count_as_blocked(world, tmp_path, monkeypatch):
+    peer, starting = await start_groups(world, tmp_path, 2)
+    await call(starting, "conductor_pause")
+    await starting.kill_conductor()
+    monkeypatch.setattr("flashblocks.actors.conductor.actor.Conductor.run", hang)  # the ticker never starts
+    await starting.start_conductor()
+    await asyncio.sleep(0.5)
+    await call(peer, "conductor_transferLeaderToServer", starting.name, starting.settings.raft_peers[starting.name])
+    await asyncio.sleep(2)
+    assert status(peer)["leader"] == starting.name
