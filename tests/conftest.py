@@ -7,6 +7,7 @@ import logging
 import signal
 import sys
 from collections.abc import AsyncIterator, Iterator
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -126,6 +127,8 @@ def pytest_collection() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
+        # Every execution client and simulation asks whether anything is frozen, and counting visits all those objects.
+        gc.get_freeze_count = cache(gc.get_freeze_count)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -20,7 +20,8 @@ class ReferenceCycle:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("frozen", [True, False])
-def test_objects_frozen_before_stay_frozen(frozen: bool) -> None:
+def test_objects_frozen_before_stay_frozen(frozen: bool, monkeypatch) -> None:
+    monkeypatch.setattr(gc, "get_freeze_count", gc.get_freeze_count.__wrapped__)  # tests/conftest.py caches it
     (gc.freeze if frozen else gc.unfreeze)()
     try:
         with ManualCollector():
