@@ -36,6 +36,10 @@ class FuzzTarget:
         pages = int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1])
         return pages * 4096 // 2**20
 
+    def log_tail(self) -> str:
+        lines = (self._directory / "log").read_text(errors="replace").splitlines()
+        return "\n".join(line[:300] for line in lines[-60:])
+
     def log_problems(self) -> list[str]:
         """Return the problems that no peer may cause: process exit, logged exceptions, and oversized log lines."""
         lines = (self._directory / "log").read_bytes().splitlines()

@@ -97,7 +97,7 @@ async def _run_round(victim: FuzzTarget, seed: int, count: int) -> None:
                             assert not watch.done(), f"another client is not served: {watch.exception()!r}"
                     assert not (wrong := victim.log_problems()), "\n".join(wrong)
                 except Exception as fault:
-                    raise AssertionError(f"seed {seed}, {name}: {fault!r}") from fault
+                    raise AssertionError(f"seed {seed}, {name}: {fault!r}\n{victim.log_tail()}") from fault
         finally:
             for watch in watching:
                 watch.cancel()
