@@ -2,6 +2,7 @@
 
 import math
 from contextlib import suppress
+from collections import defaultdict
 from itertools import count, pairwise
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
@@ -188,7 +189,7 @@ class DefaultScenario(Scenario):
 
     def __init__(self, groups=3, seed=0, **options):
         super().__init__(groups, seed, **options)
-        self._nonces = count()
+        self._nonces = defaultdict(count)
         small_files = {name: raft_node.SMALL_LOG[name] for name in ("segment_bytes", "free_space_bytes_min")}
         self.clock.overrides.append((raft_node, "SMALL_LOG", small_files))
         for name in CLIENTS, *RPC_NODES:
@@ -214,11 +215,11 @@ class DefaultScenario(Scenario):
             for _ in range(entries):
                 slot.process.spawn(slot.component.raft.propose(Claim(0, slot.host), 1.0))
 
-    def send(self, **fields):
-        """Give the ingress a transaction of an account that no wallet uses, and return its hash."""
-        account = TEST_ACCOUNTS[-1]
+    def send(self, account=TEST_ACCOUNTS[-1], **fields):
+        """Give the ingress a transaction, and return its hash."""
+        nonce = next(self._nonces[account.address])
         fields |= {"to": account.address, "max_fee_per_gas": 10**10, "max_priority_fee_per_gas": 10**6}
-        raw = sign_transaction(account.private_key, chain_id=DEFAULT_CHAIN_ID, nonce=next(self._nonces), **fields)
+        raw = sign_transaction(account.private_key, chain_id=DEFAULT_CHAIN_ID, nonce=nonce, **fields)
         ingress = self.network.slots[INGRESS]
         with self.clock.as_running_loop():
             ingress.process.spawn(ingress.component.server.call("eth_sendRawTransaction", [data(raw)]))

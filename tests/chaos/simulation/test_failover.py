@@ -9,6 +9,7 @@ import pytest
 
 from flashblocks.actors.conductor.op_node_client import PEERS_METHOD
 from flashblocks.chaos.simulation import schedule as faults
+from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.wire.hexadecimal import to_bytes
 from tests.chaos.simulation.scenario import DefaultScenario, among_upstreams_programs, require
 
@@ -143,6 +144,19 @@ def test_leader_whose_op_node_refuses_to_start_does_not_wait_for_its_deadline():
         assert time_to_failover(s) == about(0.0)
         assert time_to_failover(s) < 0.6
         assert report(s, group) == ("healthy", "behind")
+
+
+@pytest.mark.extended
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the ingress waits 2 s for the hung client's account")
+def test_new_senders_are_served_in_time_after_the_builder_hangs():
+    with DefaultScenario() as s:
+        s.inject(faults.HANG, s.leader, "builder")
+        s.wait(1.1)
+        sent = [s.send(account) for account in TEST_ACCOUNTS[:6]]  # the ingress asks the six clients in turn
+        s.wait(OUTAGE_S_MAX - 1.1)
+        late = [each for each in sent if not s.is_streamed(each)]
+        require(s.until(lambda: all(map(s.is_streamed, sent)), 4.0), "the transactions are valid")
+        assert late == []
 
 
 # Deadlines
