@@ -23,10 +23,11 @@ def flashblock(number: int, index: int, parent_hash: bytes) -> Flashblock:
     base = FlashblockBase(
         b"\1" * 32, parent_hash, b"\2" * 20, b"\3" * 32, number, 10**8, 1000 + 2 * number, b"\0" * 9, 7
     )
-    block_hash = bytes((number, index)).rjust(32, b"\x0b")
-    diff = FlashblockDiff(b"\4" * 32, b"\5" * 32, b"\0" * 256, index, block_hash, (bytes((number, index)),), b"\6" * 32)
+    position = number.to_bytes(1 if number < 256 else 2, "big") + bytes((index,))
+    block_hash = position.rjust(32, b"\x0b")
+    diff = FlashblockDiff(b"\4" * 32, b"\5" * 32, b"\0" * 256, index, block_hash, (position,), b"\6" * 32)
     return Flashblock(
-        b"\4" + bytes(6) + bytes((number,)), index, base if index == 0 else None, diff, FlashblockMetadata(number)
+        b"\4" + number.to_bytes(7, "big"), index, base if index == 0 else None, diff, FlashblockMetadata(number)
     )
 
 

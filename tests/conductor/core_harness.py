@@ -68,6 +68,7 @@ class CoreHarness:
         self.timeline: list[tuple[float, Action]] = []
         """Every action so far, with its time."""
         self.op_node_hangs = False
+        self.op_node_resets = False
         self.op_node_head: tuple[int, bytes] | None = None
         """The head that the op-node reports in `run`, or None if it follows the committed head."""
         self.op_node_active = False
@@ -169,8 +170,8 @@ class CoreHarness:
             return False
         if isinstance(poll, QueryRollupBoostAction):
             self.dispatch(RollupBoostHealthEvent(None if hangs else self.rollup_boost_status, poll))
-        elif hangs:
-            self.dispatch(OpNodeStatusEvent(poll, None))
+        elif hangs or self.op_node_resets:
+            self.dispatch(OpNodeStatusEvent(poll, None, resetting=not hangs))
         else:
             head = self.op_node_head or self.chain.state_machine.head
             fields = {"head_timestamp": self._head_timestamps.setdefault(head, self.now), **self.op_node_fields}

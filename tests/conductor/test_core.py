@@ -25,6 +25,8 @@ from flashblocks.conductor.epoch_claim import CLAIM_RETRY_S, PEER_REPORTS_WAIT_S
 from flashblocks.conductor.events import (
     BackfillFinishedEvent,
     BlockFetchedEvent,
+    BuilderState,
+    BuilderStateEvent,
     ConductorPausedEvent,
     ConductorResumedEvent,
     FlashblockSubmittedEvent,
@@ -391,6 +393,26 @@ def test_start_waits_for_a_reset_only_if_no_other_group_is_ready(peer) -> None:
         if (request := harness.core.poller.op_node_query.request) is not None:
             seen |= set(map(type, harness.dispatch(OpNodeStatusEvent(request, None, resetting=True))))
     assert (TransferLeadershipAction in seen) == (peer is Readiness.READY)
+
+
+@pytest.mark.parametrize(("is_halted", "trial_s"), [(False, 5.0), (True, 40.0)])
+def test_resetting_leader_has_a_longer_trial_if_its_predecessor_committed_nothing(is_halted, trial_s) -> None:
+    harness = CoreHarness()
+    if is_halted:
+        harness.dispatch(StateChangedEvent(EpochClaimed(3, OTHER), False))
+    harness.become_leader()
+    harness.op_node_resets = True
+    assert harness.run(45.0, until=TransferLeadershipAction) == pytest.approx(trial_s, abs=0.3)
+    assert Fault.NO_BLOCKS in harness.core.control.faults
+
+
+def test_group_whose_builder_lacks_blocks_reports_that_it_has_no_builder() -> None:
+    harness = CoreHarness()
+    harness.dispatch(BuilderStateEvent(BuilderState.BEHIND))
+    assert harness.core.control.readiness is Readiness.WITHOUT_BUILDER
+    harness.dispatch(BuilderStateEvent(BuilderState.IN_SYNC))
+    harness.run(1.1)
+    assert harness.core.control.readiness is Readiness.READY
 
 
 def test_starts_that_failed_on_a_discarded_head_cause_no_transfer() -> None:

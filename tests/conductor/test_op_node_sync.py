@@ -66,6 +66,16 @@ def test_op_node_that_is_far_behind_is_offered_the_head_and_left_alone_while_it_
     assert pushed == ([] if engine_syncing else [2])
 
 
+def test_256_small_blocks_are_pushed_if_the_clients_cannot_fetch_them():
+    harness = CoreHarness(blocks=257)
+    start_pass(harness, block(harness, 1))
+    assert push(harness) == 257
+    for number in range(2, 258):
+        if actions.PushBlockAction not in harness.action_types():
+            respond(harness, block(harness, number - 1))
+        assert push(harness) == number
+
+
 def test_block_that_upstreams_op_node_has_only_queued_is_read_back_and_then_backfilled():
     harness = CoreHarness()
     harness.chain.add_blocks(1)

@@ -7,6 +7,7 @@ import pytest
 from flashblocks.chaos.history import FlashblockSeen, GapAnnounced
 from flashblocks.chaos.simulation.operations import replace_disks
 from flashblocks.chaos.simulation.schedule import COMPONENTS
+from flashblocks.conductor.events import BuilderState, BuilderStateEvent
 from flashblocks.replicated_state.commands import SnapshotRestored
 from flashblocks.websocket_proxy.events import FlashblockEvent
 from tests.chaos.simulation.scenario import DefaultScenario, among_upstreams_programs, require
@@ -143,4 +144,6 @@ def test_conductor_sends_an_external_builder_the_blocks_that_it_lacks():
         grow_chain(s, 4)
         assert s.status(group)["readiness"] == "without_builder"
         s.act("start", group, component="builder")
+        events = s.record_calls(s.conductor(group).control, "dispatch")
         assert s.until(lambda: has_head(s, f"{group}/builder"), 1.5)
+        assert BuilderStateEvent(BuilderState.BEHIND) in [event for _, event, *_ in events]

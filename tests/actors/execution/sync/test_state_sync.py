@@ -1,4 +1,4 @@
-"""Execution clients sync from each other on the virtual clock. The limits are scaled down to chains of 40 blocks."""
+"""Execution clients sync from each other on the virtual clock. Most tests scale the limits down to 40 blocks."""
 
 import asyncio
 import shutil
@@ -13,6 +13,7 @@ from flashblocks.actors.execution.sync.sync_server import BLOCKS_METHOD, PIVOT_M
 from flashblocks.actors.fallback_el.actor import FallbackEl, Settings
 from flashblocks.actors.links.jsonrpc import block_fetcher
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.actors.rpc_node import actor as rpc_node
 from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.execution.block.genesis import default_genesis
@@ -23,6 +24,7 @@ from flashblocks.execution.chain.store import ChainStore, StoredBlock, StoreFull
 from flashblocks.execution.chain.sync_pivot import PivotOffer
 from flashblocks.execution.chain.verification import verify_store
 from flashblocks.execution.primitives.header import Block
+from flashblocks.wire.frames import SealedFrame
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, PRUNED_HISTORY
 from tests.actors.execution.execution_driver import Driver, write_files
@@ -33,6 +35,7 @@ from tests.waiting import until
 BLOCKS = 40
 DEPTH_BLOCKS = 4
 release = pytest.mark.release
+default_limits = pytest.mark.parametrize("small_limits", [None], ids=["default limits"])
 
 
 @pytest.fixture(autouse=True)
@@ -49,6 +52,14 @@ def small_limits(monkeypatch):
 @pytest.fixture(scope="module")
 def source():
     return build_source(default_genesis())
+
+
+@pytest.fixture(scope="module")
+def long_source(source):
+    forge, blocks = source[0], list(source[1])
+    while len(blocks) <= 512:
+        blocks.append(forge.seal(blocks[-1].header, blocks[-1].state, []))
+    return forge, blocks
 
 
 def build_source(genesis):
@@ -188,16 +199,34 @@ async def test_client_joins_pruned_peers(world, tmp_path, source, settings, own_
     assert rejected.value.code == PRUNED_HISTORY
 
 
-@pytest.mark.parametrize("small_limits", [None], ids=["default limits"])
+@default_limits
 @on_virtual_clock
-async def test_client_that_lacks_more_than_512_blocks_downloads_the_state(world, tmp_path, source):
-    forge, blocks = source[0], list(source[1])
-    while len(blocks) <= 512:
-        blocks.append(forge.seal(blocks[-1].header, blocks[-1].state, []))
-    clients = Clients(world, tmp_path, (forge, blocks), names=("a", "new"))
-    await clients.start("a", len(blocks), every=CHECKPOINT_EVERY_BLOCKS)
+async def test_client_that_lacks_more_than_512_blocks_downloads_the_state(world, tmp_path, long_source):
+    clients = Clients(world, tmp_path, long_source, names=("a", "new"))
+    await clients.start("a", len(clients.blocks), every=CHECKPOINT_EVERY_BLOCKS)
     await clients.start("new")
     assert (await clients.follow())["state_sync_block"]
+
+
+@default_limits
+@on_virtual_clock
+async def test_client_and_rpc_node_download_the_state_of_a_pruned_peer(world, tmp_path, long_source):
+    forge, blocks = long_source
+    number = 260  # too few blocks for the distance alone to cause a sync
+    clients = Clients(world, tmp_path, (forge, blocks[:number]), names=("a", "new"))
+    peer = await clients.start("a", number, every=CHECKPOINT_EVERY_BLOCKS, keep_blocks=128)
+    earliest = peer.component.client.live.chain.earliest_number
+    await clients.start("new")
+    async with asyncio.timeout(10):
+        assert (await clients.follow())["state_sync_block"] >= earliest > 1
+
+    head = SealedFrame(number, clients.head, epoch=1)
+    stream = await world.start(world.platform.frame_server(LOCALHOST, 0, "/ws", greet=lambda _: [head]))
+    urls = {"stream_urls": [f"ws://{LOCALHOST}:{stream.port}/ws"], "execution_urls": ["http://a:1"]}
+    settings = rpc_node.Settings(name="rpc-0", port=0, data_dir=str(tmp_path / "rpc-0"), **urls, **clients.files)
+    node = await world.start(rpc_node.RpcNode(settings, structlog.get_logger(), world.platform))
+    await until(lambda: node.status()["hash"] == data(clients.head))
+    assert node.status()["state_sync_block"] >= earliest
 
 
 @on_virtual_clock
