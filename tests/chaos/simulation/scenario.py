@@ -1,8 +1,8 @@
 """A simulated cluster that a test drives step by step, on the virtual clock."""
 
 import math
-from contextlib import suppress
 from collections import defaultdict
+from contextlib import suppress
 from itertools import count, pairwise
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
