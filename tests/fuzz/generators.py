@@ -10,6 +10,8 @@ from typing import Any
 import msgpack
 import orjson
 
+REPEATED_BYTES_MAX = 40 * 2**20
+"""Above every port's limit. Encoding much more would block the event loop, in which a client times the stream."""
 DEEPLY_NESTED = {  # nesting up to the depth that the server's parser accepts
     f"nest {depth} {number}": opening * depth + b"1" + closing * depth
     for depth in (100, 300, 1_000)
@@ -175,7 +177,7 @@ def _mutate(random: Random, found: Any) -> Any:
     elif random.random() < 0.15:
         del found[place]
     elif isinstance(found, list) and random.random() < 0.1:
-        found *= 300
+        found *= min(300, 1 + REPEATED_BYTES_MAX // len(encode_json(found)))
     else:
         found[place] = copy.deepcopy(random.choice((*EDGE_CASE_VALUES, *DEEPLY_NESTED)))
     return found

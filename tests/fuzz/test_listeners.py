@@ -116,9 +116,9 @@ async def test_every_listener_survives_malformed_input(tmp_path: Path) -> None:
 @pytest.mark.timeout(LONG_S + 300)
 async def test_every_listener_survives_extended_fuzzing(tmp_path: Path) -> None:
     """FUZZ_S sets the duration in seconds."""
-    deadline = time.monotonic() + LONG_S
     seed = FIRST_SEED
     async with running_group(tmp_path) as victim:
+        deadline = time.monotonic() + LONG_S
         while time.monotonic() < deadline:
             seed += 1
             await _run_round(victim, seed, 20)
