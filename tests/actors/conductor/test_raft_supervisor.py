@@ -11,9 +11,8 @@ import pytest
 import structlog
 
 from flashblocks.chaos.faults.full_disk import fill_file_system
-from flashblocks.raft.node import LeadershipTransferred
 from flashblocks.replicated_state.commands import ENTRY_SIZE_BYTES_MAX, Append
-from tests.actors.group_under_test import Cluster, StreamObserver, cluster, wait_for_leader
+from tests.actors.group_under_test import Cluster, StreamObserver, cluster
 from tests.waiting import until
 
 DISK_BYTES = 160 * 1024 * 1024  # one segment, the required free space, and a margin
@@ -47,16 +46,16 @@ async def test_leader_with_full_disk_steps_down_and_rejoins_when_space_is_freed(
         async with cluster(tmp_path, 3) as deployment, StreamObserver(deployment) as listener:
             victim = deployment.groups[0]
             await until(lambda: all(group.conductor.component.raft.caught_up for group in deployment.groups))
-            first = await wait_for_leader(deployment)
-            if first is not victim:
-                moved = await first.conductor.component.raft.transfer_leadership(victim.name, RAFT_S_MAX)
-                assert isinstance(moved, LeadershipTransferred)
-            await until(lambda: victim.is_leader and victim.is_sequencing, "the victim leads")
             ballast = tmp_path / "sequencer-0" / "ballast"
-            fill_file_system(ballast)
+            await asyncio.to_thread(fill_file_system, ballast)
             conductor = victim.conductor.component
+            assert not conductor.raft.disk_full, "the current segment still has space"
             while not conductor.raft.disk_full:  # even rejected commands fill the log, until a new segment is needed
-                await conductor.raft.propose(LARGE_APPEND, RAFT_S_MAX)
+                leader = deployment.leader  # a busy machine may move leadership at any time
+                if leader not in (None, victim):
+                    await leader.conductor.component.raft.transfer_leadership(victim.name, RAFT_S_MAX)
+                elif victim.is_sequencing:
+                    await conductor.raft.propose(LARGE_APPEND, RAFT_S_MAX)
                 await asyncio.sleep(0.05)
             await until(lambda: not victim.is_sequencing, "the group whose disk is full does not sequence")
             await until(
