@@ -17,7 +17,7 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.wire.engine import Envelope
-from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.execution_driver import Driver, write_files
 from tests.execution.block_factory import BlockFactory
 from tests.ports import free_ports
@@ -104,10 +104,19 @@ async def test_kill_at_any_time_loses_no_block_reported_valid(tmp_path: Path, se
     driver = Driver(FORGE, f"http://127.0.0.1:{ports[0]}", f"http://127.0.0.1:{ports[1]}")
     valid = [data(GENESIS_HASH)]
     rng = random.Random(seed)
+
+    async def check_and_resume() -> None:
+        head = await wait_until_serving(driver)
+        assert head["hash"] in valid[-2:]
+        last = await driver.rpc.call("eth_getBlockByHash", valid[-1], False)
+        assert last is not None and int(last["number"], 16) == len(valid) - 1
+        # The kill may have come between the last block's import and its forkchoice update.
+        assert (await driver.forkchoice_updated(to_bytes(valid[-1], 32)))["payloadStatus"]["status"] == "VALID"
+
     try:
         for _ in range(3):
             with fallback_el_process(tmp_path, ports) as running_process:
-                assert (await wait_until_serving(driver))["hash"] in valid[-2:]
+                await check_and_resume()
                 killer = asyncio.get_running_loop().call_later(rng.uniform(0.05, 0.6), running_process.kill)
                 try:
                     while True:
@@ -120,8 +129,6 @@ async def test_kill_at_any_time_loses_no_block_reported_valid(tmp_path: Path, se
                 except RpcNoResponse:
                     killer.cancel()
         with fallback_el_process(tmp_path, ports):
-            assert (await wait_until_serving(driver))["hash"] in valid[-2:]
-            last = await driver.rpc.call("eth_getBlockByHash", valid[-1], False)
-            assert last is not None and int(last["number"], 16) == len(valid) - 1
+            await check_and_resume()
     finally:
         await driver.close()
