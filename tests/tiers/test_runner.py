@@ -24,7 +24,7 @@ def test_interrupted():
     if not os.path.exists("build/interrupted"):
         os.mkdir("build/interrupted")
         os.killpg(0, signal.{})
-        time.sleep(600)
+        while True: time.sleep(0.01)  # faulthandler's new thread may take the signal, which then interrupts no sleep
 def test_last(): pass
 """
 
