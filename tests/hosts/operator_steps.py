@@ -185,7 +185,8 @@ def roll_out_and_back(deployment: Deployment) -> None:
 
     # `ray up` copies no .git, so the hosts do not know the commit.
     installed = Version(VERSION.release.partition("+")[0], VERSION.protocol)
-    for installation, version, options in ((NEXT_INSTALLATION, NEXT, ("--address", "auto")), (VENV, installed, ())):
+    through_ray = ("--address", "auto", "--name", NAME)
+    for installation, version, options in ((NEXT_INSTALLATION, NEXT, through_ray), (VENV, installed, ())):
         words = ("flashblocks", "rollout", *options, "--json", "--python", f"{installation}/bin/python")
         assert json.loads(head.run(*words, timeout_s=ROLLOUT_S_MAX).stdout)["version"]["release"] == version.release
         assert {each.version for each in make_snapshot(wait_until_whole(deployment)).statuses.values()} == {version}
