@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import os
 import signal
 import subprocess
 import sys
@@ -15,7 +14,7 @@ from pathlib import Path
 import pytest
 from websockets.sync.client import connect
 
-from flashblocks.actors.cluster.run_directory import RunDirectory, run_root
+from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.version import VERSION, Version
 from flashblocks.chaos.chain import Chain
 from flashblocks.chaos.drill_cluster import open_chain
@@ -34,12 +33,12 @@ from tests.installations import (
     site_packages,
 )
 from tests.promises.survey import missing_keys
-from tests.system.command_line import FLASHBLOCKS, flashblocks
+from tests.system.command_line import FLASHBLOCKS
+from tests.system.private_cluster import NAME, run
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 
-NAME = f"roll-{os.getpid()}"
 DISTANT = VersionRange(PROTOCOL.highest + 1, PROTOCOL.highest + 2)
 BROKEN_BUILDER = """
 async def start(self):
@@ -56,10 +55,6 @@ async def main():
 asyncio.run(main())
 """
 EDGE = ["proxy-0", "proxy-1", "ingress-0", "rpc-0", "page-0"]
-
-
-def run(*arguments: str | Path, check: bool = True) -> subprocess.CompletedProcess[str]:
-    return flashblocks(*map(str, arguments), "--name", NAME, root=run_root(), check=check)
 
 
 def versions() -> dict[str, Version | None]:
