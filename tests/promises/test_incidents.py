@@ -45,6 +45,7 @@ def test_incident_command_prints_words_instead_of_class_names(incidents, capsys)
         assert not re.findall(r"\b[A-Z][a-z]+[A-Z]\w+", printed)
 
 
+@pytest.mark.extended
 def test_every_step_of_a_saved_story_is_decoded(incidents):
     for path in (path for incident in incidents for path in incident.iterdir()):
         lines = path.read_bytes().splitlines()

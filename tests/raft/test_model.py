@@ -50,6 +50,7 @@ BOUNDS = {
     "forgotten-vote": bounds(5, CANDIDATES=nodes(1), VICTIMS=nodes(2), KINDS=DISK),
     "five-grown": bounds(5, GROWN=1, CANDIDATES=nodes(2), VICTIMS=nodes(1), KINDS=DISK),
 }
+SMALL_BOUNDS = ("two", "damaged-founder", "four-with-two-lost", "forgotten-vote", "five-grown")
 
 
 def find_counterexample(directory, constants):
@@ -71,7 +72,9 @@ def find_counterexample(directory, constants):
     return None
 
 
-@pytest.mark.parametrize("name", BOUNDS)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=() if name in SMALL_BOUNDS else pytest.mark.release) for name in BOUNDS]
+)
 def test_rules_lose_no_committed_entry_and_elect_one_leader_in_a_term(tmp_path, name):
     steps = find_counterexample(tmp_path, RULES | BOUNDS[name])
     assert steps is None, steps
@@ -85,7 +88,7 @@ def test_rules_lose_no_committed_entry_and_elect_one_leader_in_a_term(tmp_path, 
         pytest.param("forgotten-vote", {"FENCE": 0}, id="no-fence"),
         pytest.param("damaged-founder", {"STORED_VOTERS": 0}, id="no-stored-voters"),
         pytest.param("five-grown", {"REPORTED_VOTERS": 0}, id="no-reported-voters"),
-        pytest.param("five", {"EARLY_VOTERS": 5}, id="early-vote-among-five"),
+        pytest.param("five", {"EARLY_VOTERS": 5}, id="early-vote-among-five", marks=pytest.mark.release),
         pytest.param("damaged-founder", {"KINDS": DISK, "WIPES_FOUNDER": 1}, id="limit-wiped-and-isolated-founder"),
     ],
 )

@@ -54,6 +54,7 @@ async def test_builder_catches_up_behind_our_rollup_boost_too(stack):
 
 
 @on_stacks(DOUBLES, **RETH, conductor={"builder_url": None})
+@pytest.mark.release
 async def test_builder_that_stays_behind_is_named_without_its_url(stack):
     group = follower_of(stack, await stack.start_conductors())
     await stack.kill(f"{group}/builder")

@@ -289,6 +289,7 @@ async def test_follower_returns_after_five_minutes(stack):
 
 
 @on_stacks(conductor={"peer_execution_urls": None})
+@pytest.mark.release
 async def test_follower_beyond_the_retained_blocks_catches_up_from_its_own_peers(stack, monkeypatch):
     if isinstance(stack, DoubleStack):
         monkeypatch.setattr(state_machine, "SEALED_BLOCKS_MAX", 32)
@@ -337,6 +338,7 @@ async def test_execution_mode_is_obeyed_without_a_failover(stack, mode):
 
 
 @on_stacks(conductor={"rollup_boost_debug_url": None})
+@pytest.mark.release
 async def test_dry_run_is_noticed_after_one_block_without_the_debug_url(stack):
     leader = await stack.start_conductors()
     before = await epoch(stack)

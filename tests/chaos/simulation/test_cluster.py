@@ -59,6 +59,7 @@ def test_survives_each_fault_kind(kind):
     assert {event.kind for event in run.history if isinstance(event, FaultInjected)} == {kind}
 
 
+@pytest.mark.extended
 def test_a_healthy_cluster_streams_every_flashblock_of_every_block():
     run = simulate(
         5, SimulationOptions(shape=ClusterShape(5, 2, 200, -110, 6.0, 0), schedule=(), single_flashblock_from=NEVER)
