@@ -27,7 +27,7 @@ MEMBERSHIP_ENTRY_PREFIX: Final = b"\x02"
 INITIAL_MEMBERS_ENTRY_PREFIX: Final = b"\x04"
 """First byte of the log entry that holds the initial members. Earlier releases skip it."""
 
-NON_MEMBER_MESSAGE_TYPES: Final = ("append_entries", "pre_vote", "request_vote", "memory", "time")
+NON_MEMBER_MESSAGE_TYPES: Final = ("append_entries", "pre_vote", "request_vote", "ask_memory", "memory", "time")
 """Message types accepted from a non-member, which may be a voter that this log does not know yet."""
 
 

@@ -127,10 +127,11 @@ class TestVotes:
 
 
 class TestOtherMessages:
-    def test_non_member_may_lead_and_campaign_but_nothing_else(self, member):
+    def test_non_member_may_lead_campaign_and_rejoin_but_nothing_else(self, member):
         member.connect("x")
         member.receive("x", "higher_term", term=9)
-        assert (member.receive("x", "ask_memory"), member.library.term) == ([], 2)
+        assert member.library.term == 2
+        assert [(each["type"], each["term"]) for each in member.receive("x", "ask_memory")] == [("memory", 2)]
         assert not any(node.id == "x" for node in member.library.connected)
         assert request_vote(member, "x", 3) == [{"type": "response_vote", "term": 3}]
         assert member.append(3, (4, 2), leader="x") == [report(5, term=3)]

@@ -110,6 +110,26 @@ def test_leader_whose_membership_change_was_lost_returns():
         assert {each.id for each in s.conductor(old).raft.members()} == set(s.groups) - {other}
 
 
+def test_wiped_voter_rejoins_although_a_former_leader_takes_it_for_removed():
+    with Scenario() as s:
+        old, voters = s.leader, s.followers
+        wiped = voters[0]
+        s.isolate(old)
+        s.call(old, "conductor_removeServer", wiped, 0)
+        s.wait(1.5)
+        s.call(s.leader, "conductor_removeServer", old, 0)
+        s.wait(0.5)
+        members = [{each.id for each in s.conductor(group).raft.members()} for group in (old, wiped)]
+        require(members == [{old, voters[1]}, set(voters)], "each has removed the other")
+        head = s.head(s.leader)
+        s.act("kill", wiped)
+        lose(s, wiped, DISK)
+        s.wait(1.0)
+        s.reconnect()
+        s.act("start", wiped)
+        assert s.until(lambda: all(s.head(group) > head + 1 for group in voters), 8.0)
+
+
 @pytest.mark.usefixtures("started_by_hand")
 @pytest.mark.parametrize(
     ("groups", "parts", "cut_s"),
