@@ -13,7 +13,9 @@ from typing import Any
 import pytest
 import structlog
 
+from flashblocks.actors.ingress.actor import POOL_READ_ATTEMPTS_MAX, RELINK_S_MAX
 from flashblocks.actors.ingress.journal import JOURNAL_FILE
+from flashblocks.actors.ingress.targets import RESPONSE_S_MAX
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.rpc_node.actor import RpcNode, Settings
 from flashblocks.actors.rpc_node.pool_lookup import INGRESS_QUERY_S_MAX
@@ -109,6 +111,53 @@ async def test_journal_tail_is_lost_and_rpc_nodes_restart(world: World, tmp_path
     assert await wallet.pending_nonce(wallet.nodes[0]) == 4, "from all pools, while no builder is known"
     await announce_builder(wallet.builder)
     await wallet.send_in_turn(4)
+
+
+async def lose_journal_and_change_builder(wallet: Wallet, directory: Path, unanswered_reads: int) -> None:
+    """Leave the only copy of a transaction in a former builder's pool, which ignores the ingress's first reads."""
+    ingress = await wallet.add_ingress_and_two_nodes(data_dir=str(directory))
+    await wallet.send_in_turn(1)
+    assert [len(pool.component.pool) for pool in wallet.pools] == [0, 1, 0]
+    delays_s = iter([2 * RESPONSE_S_MAX] * unanswered_reads)
+
+    async def export() -> dict[str, Any]:
+        await asyncio.sleep(next(delays_s, 0))
+        return {"transactions": [signed_transfer_hex(0)]}
+
+    wallet.builder.component.server.methods["admin_exportTxpool"] = export
+    ingress.kill()
+    (directory / "outbox" / JOURNAL_FILE).write_bytes(b"")
+    ingress.start()
+    await asyncio.sleep(RELINK_S_MAX)
+    await announce_builder(wallet.pools[0])
+
+
+@on_virtual_clock
+async def test_pool_that_is_still_being_read_counts(world: World, tmp_path: Path) -> None:
+    wallet = Wallet(world, tmp_path)
+    await lose_journal_and_change_builder(wallet, tmp_path, unanswered_reads=1)
+    assert await wallet.pending_nonce(wallet.nodes[1]) == 1
+
+
+@on_virtual_clock
+async def test_unanswered_read_of_a_pool_is_repeated(world: World, tmp_path: Path) -> None:
+    wallet = Wallet(world, tmp_path)
+    await lose_journal_and_change_builder(wallet, tmp_path, unanswered_reads=1)
+    await asyncio.sleep(RESPONSE_S_MAX)
+    assert len(wallet.pools[0].component.pool) == 1
+    assert await wallet.pending_nonce(wallet.nodes[1]) == 1
+
+
+@on_virtual_clock
+async def test_unreadable_pool_does_not_delay_queries_for_ever(world: World, tmp_path: Path) -> None:
+    wallet = Wallet(world, tmp_path)
+    await lose_journal_and_change_builder(wallet, tmp_path, unanswered_reads=100)
+    await asyncio.sleep(POOL_READ_ATTEMPTS_MAX * RESPONSE_S_MAX)
+    await announce_builder(wallet.pools[0])
+    wallet.builder.pause()
+    started_at = world.time()
+    await wallet.pending_nonce(wallet.nodes[1])
+    assert world.time() - started_at < 0.05
 
 
 @on_virtual_clock
