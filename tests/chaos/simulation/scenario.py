@@ -215,9 +215,9 @@ class DefaultScenario(Scenario):
             for _ in range(entries):
                 slot.process.spawn(slot.component.raft.propose(Claim(0, slot.host), 1.0))
 
-    def send(self, account=TEST_ACCOUNTS[-1], **fields):
+    def send(self, account=TEST_ACCOUNTS[-1], nonce=None, **fields):
         """Give the ingress a transaction, and return its hash."""
-        nonce = next(self._nonces[account.address])
+        nonce = next(self._nonces[account.address]) if nonce is None else nonce
         fields |= {"to": account.address, "max_fee_per_gas": 10**10, "max_priority_fee_per_gas": 10**6}
         raw = sign_transaction(account.private_key, chain_id=DEFAULT_CHAIN_ID, nonce=nonce, **fields)
         ingress = self.network.slots[INGRESS]

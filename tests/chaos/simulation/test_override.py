@@ -5,11 +5,13 @@ from itertools import permutations
 import pytest
 
 from flashblocks.chaos.history import GapAnnounced, PendingRead
+from flashblocks.chaos.simulation.schedule import INGRESS
 from flashblocks.conductor.override import OverrideState
 from flashblocks.conductor.rejoin import CONFLICT_REASON, REFUSED_REASON, REFUSED_S_MAX
+from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.replicated_state.commands import Append, Claim, Rejected, RejectionReason, Rewind, UnknownOutcome
-from flashblocks.wire.hexadecimal import data, quantity
-from tests.chaos.simulation.scenario import Scenario, require
+from flashblocks.wire.hexadecimal import data, quantity, to_bytes
+from tests.chaos.simulation.scenario import DefaultScenario, Scenario, require
 
 pytestmark = pytest.mark.extended
 
@@ -152,22 +154,49 @@ def test_overridden_follower_replaces_what_the_old_leader_never_published():
         assert_adopted(s, follower, [CONFLICT_REASON])
 
 
+def lead_alone_after_an_uncommitted_rewind(s):
+    leader, others = s.leader, s.followers
+    s.wait(1.0)
+    state = state_of(s, leader)
+    s.act("kill", *others)
+    propose(s, leader, Rewind(state.epoch + 1, leader, state.head_number - 1, state.recent_hashes[-2], "a test"))
+    s.isolate(*s.groups)
+    s.act("start", *others)
+    cut_all_links(s, others)
+    lead_alone(s, leader)
+    require(state_of(s, leader).rewinds, "the override has rewound")
+    restore(s, permutations(others))
+    s.wait(2.0)
+    return leader
+
+
 def test_rewind_that_only_the_override_has_carried_out_is_committed_again():
     with Scenario() as s:
-        leader, others = s.leader, s.followers
-        s.wait(1.0)
-        state = state_of(s, leader)
-        s.act("kill", *others)
-        propose(s, leader, Rewind(state.epoch + 1, leader, state.head_number - 1, state.recent_hashes[-2], "a test"))
-        s.isolate(*s.groups)
-        s.act("start", *others)
-        cut_all_links(s, others)
-        lead_alone(s, leader)
-        require(state_of(s, leader).rewinds, "the override has rewound")
-        restore(s, permutations(others))
-        s.wait(2.0)
+        leader = lead_alone_after_an_uncommitted_rewind(s)
         s.reconnect()
         assert_adopted(s, leader, ["a test"])
+
+
+@pytest.mark.xfail(
+    strict=True,
+    raises=AssertionError,
+    reason="the rewind gets a new epoch, which empties the ingress, but no new era, which would empty the pools",
+)
+def test_ingress_and_pools_of_a_development_chain_agree_on_a_rewind_that_is_committed_again():
+    with DefaultScenario(rewindable=True) as s:
+        s.wait(2.0)
+        leader = lead_alone_after_an_uncommitted_rewind(s)
+        ingress = s.network.slots[INGRESS].component
+        waiting = s.send(TEST_ACCOUNTS[5], nonce=1)
+        s.wait(0.2)
+        require(ingress.get_queued(to_bytes(waiting)), "the transaction waits behind a gap")
+        s.reconnect()
+        require(s.until(lambda: s.conductor(leader).state_selector.standalone is None, 6.0), "the override has ended")
+        s.wait(0.5)
+        is_kept = ingress.get_queued(to_bytes(waiting)) is not None
+        first = s.send(TEST_ACCOUNTS[5], nonce=0)
+        require(s.until(lambda: s.is_streamed(first), 4.0), "the gap is filled")
+        assert s.until(lambda: s.is_streamed(waiting), 1.0) == is_kept
 
 
 def test_quorum_does_not_claim_the_epoch_that_only_the_standalone_group_knows():
