@@ -35,6 +35,7 @@ class Observations:
         self.polls_resume_at = -math.inf
         """The end of the latest pause in the health checks. Silence counts only from then."""
         self.op_node_up = False
+        self.has_op_node_connected = False
         self.op_node_responded_at = -math.inf
         self.op_node_status: OpNodeStatus | None = None
         """The last status that had a head."""
@@ -61,6 +62,7 @@ class Observations:
     def on_op_node_connection(self, up: bool) -> None:
         """Record that the connection to the op-node opened or closed."""
         self.op_node_up = up
+        self.has_op_node_connected |= up
         if not up:
             self.op_node_responded_at = self.polls_resume_at = -math.inf
             self.op_node_resetting = False
@@ -124,6 +126,8 @@ def find_faults(
     is_stalled = False
     if observed.op_node_status is None:
         yield Fault.STARTING  # its peers may be no further along, so components that are not up yet have not failed
+        if observed.has_op_node_connected and not observed.op_node_up:
+            yield Fault.OP_NODE_DOWN
     else:
         yield from _op_node_faults(context, observed, observed.op_node_status, control)
         yield from _engine_faults(context.now, observed)

@@ -12,6 +12,8 @@ from flashblocks.conductor.faults import Fault, FaultTracker, health_of
 from flashblocks.conductor.health import HealthLimits, Readiness, UnhealthyReason
 from flashblocks.conductor.history import TRIAL_S
 from flashblocks.conductor.observations import find_faults
+from flashblocks.conductor.successors import Successor
+from flashblocks.conductor.transfers import Transfer, plan_transfer
 from flashblocks.conductor.watchdog import ProgressWatchdog
 from tests.conductor.health_helpers import GENESIS_TIME, LIMITS, Monitor, healthy_monitor, report_status
 
@@ -38,6 +40,29 @@ def test_simultaneous_faults_are_all_found(disagree, clock, state, builder):
 
 def test_starting_group_has_no_other_fault():
     assert faults_of(Monitor(LIMITS)) == {Fault.STARTING}
+
+
+def plan_with_lagging_peer(monitor):
+    """Return the plan of a leader without commits. After an L1 reorg, its peer lags until a leader rewinds."""
+    watchdog = ProgressWatchdog(0.2, 2.0)
+    watchdog.on_claim(0.0, own=True)
+    now = monitor.context.now = 20.0
+    faults = dict.fromkeys(faults_of(monitor, watchdog, leader=True), 0.0)
+    return plan_transfer(now, faults, watchdog.history, [Successor("peer", Readiness.BEHIND, 6, 0)], 0.0)
+
+
+def test_op_node_that_dies_before_its_first_head_is_down():
+    monitor = Monitor(LIMITS)
+    for up in False, True:
+        monitor.on_op_node_connection(up)
+        assert faults_of(monitor) == {Fault.STARTING}
+    monitor.on_op_node_connection(False)
+    assert plan_with_lagging_peer(monitor) == Transfer("peer", Fault.OP_NODE_DOWN)
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="an op-node that never connects only counts as starting")
+def test_leader_whose_op_node_never_connects_gives_way_to_a_lagging_peer():
+    assert isinstance(plan_with_lagging_peer(Monitor(LIMITS)), Transfer)
 
 
 @pytest.mark.parametrize(("leader", "active"), list(product([False, True], repeat=2)))
