@@ -548,7 +548,8 @@ class ControlLoop:
     async def _query_rollup_boost(self, request: actions.QueryRollupBoostAction) -> None:
         if self._rollup_boost.is_upstream and self._rollup_boost.debug is not None:
             self.tasks.spawn(self._query_execution_mode(), "query execution mode")
-        self.dispatch(await self._rollup_boost.health(request))
+        is_resetting = self.core.observed.op_node_resetting
+        self.dispatch(await self._rollup_boost.health(request, is_op_node_resetting=is_resetting))
 
     async def _query_execution_mode(self) -> None:
         mode = await self._rollup_boost.execution_mode()

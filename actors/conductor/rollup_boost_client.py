@@ -30,16 +30,22 @@ class RollupBoostClient:
         """Close the connections."""
         await asyncio.gather(*(each.close() for each in (self.client, self.debug) if each is not None))
 
-    async def health(self, request: QueryRollupBoostAction) -> RollupBoostHealthEvent:
-        """Query the health status. Upstream's 503 may be a minute old, so the execution client is then asked too."""
+    async def health(self, request: QueryRollupBoostAction, *, is_op_node_resetting: bool) -> RollupBoostHealthEvent:
+        """Query the health status, and the execution client too if upstream's status may be a minute old.
+
+        That applies to a 503, and to any status during a reset: the op-node then only reads blocks, and rollup-boost
+        does not record the failure of a call that it merely forwards.
+        """
         try:
             status, _ = await self.client.get(OWN_HEALTH_PATH)
         except RpcNoResponse as error:
             self._log.debug("rollup-boost health query failed", error=str(error))
             return RollupBoostHealthEvent(None, request)
-        may_be_stale = self.is_upstream and status == ROLLUP_BOOST_UNAVAILABLE
-        head_number = await self.engine_head_number() if may_be_stale else None
-        return RollupBoostHealthEvent(status, request, engine_head_number=head_number)
+        if self.is_upstream and status == ROLLUP_BOOST_UNAVAILABLE:
+            return RollupBoostHealthEvent(status, request, engine_head_number=await self.engine_head_number())
+        if self.is_upstream and is_op_node_resetting and await self.engine_head_number() is None:
+            return RollupBoostHealthEvent(ROLLUP_BOOST_UNAVAILABLE, request)
+        return RollupBoostHealthEvent(status, request)
 
     async def engine_head_number(self) -> int | None:
         """Return the number of the fallback EL's head, or None if it does not respond."""
