@@ -62,6 +62,7 @@ class Outbox:
         self.drop_reasons: dict[bytes, str] = {}
         """The reason, by hash, for each accepted transaction that was dropped and not resent; newest last."""
         self._unincludable: dict[bytes, Rejection] = {}
+        self._awaiting_next_block: dict[bytes, None] = {}  # hashes whose nonce the active builder reported as used
         self.sealed = RecentlySealed()
         self._resend_after_s = resend_after_s
         self._lifetime_s = lifetime_s
@@ -137,6 +138,8 @@ class Outbox:
                 actions += self.on_unincludable(tx_hash, result)
             else:
                 entry.pool_results[target] = None if result is None or result.is_already_known else result
+                if result is not None and result.is_nonce_used and target == self.router.active_builder:
+                    self._awaiting_next_block[tx_hash] = None
                 actions += self._evaluate_pool_results(entry)
         return actions + self.flush(now)
 
@@ -171,8 +174,17 @@ class Outbox:
         return self._broadcast_overdue(now)
 
     def on_target_building(self, now: float, target: str) -> list[Action]:
-        """Forward all unincluded transactions to a target that has just become the active builder."""
-        return self._forward_all_to(now, target) if self.router.on_building(now, target) else []
+        """Forward all unincluded transactions to a target that has just become the active builder.
+
+        One that stays active gets those again whose nonce it reported as used: it may have followed a rewind since.
+        """
+        rejected = list(self._unincluded(self._awaiting_next_block))
+        self._awaiting_next_block.clear()
+        if self.router.on_building(now, target):
+            return self._forward_all_to(now, target)
+        for entry in rejected:
+            self._queue_for(entry, (target,))
+        return self.flush(now) if rejected else []
 
     # Chain
 
@@ -354,6 +366,7 @@ class Outbox:
         """Remove an entry, and return the action that reports the removal."""
         tx_hash = entry.transaction.hash
         self.table.remove(entry)
+        self._awaiting_next_block.pop(tx_hash, None)
         self.queues.discard(tx_hash)
         if detail:
             _remember(self.drop_reasons, tx_hash, detail)

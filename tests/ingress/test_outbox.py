@@ -572,6 +572,21 @@ def test_every_unsealed_transaction_without_a_result_is_forwarded_again(responds
     assert actions + outbox.flush(1.0) == [ForwardAction("el-0", hashes[1:])]
 
 
+def test_builder_that_follows_a_rewind_late_gets_its_transactions_again_when_it_builds() -> None:
+    outbox = Outbox(["builder"], batch_interval_s=0.0)
+    tx = transaction(0, 0)
+    outbox.on_target_building(0.0, "builder")
+    enqueue_and_flush(outbox, 0.0, tx)
+    outbox.on_response(0.0, "builder", {tx.hash: None})
+    outbox.on_included(8, [tx.hash])
+    assert forwarded_batches(outbox.on_rewind(1.0, 7, clear=False)) == {"builder": (tx.hash,)}
+    for now in 1.1, 1.2:  # op-reth keeps the discarded head while it builds the first new block
+        assert not forwarded_batches(outbox.on_response(now, "builder", {tx.hash: Rejection(-32000, "nonce too low")}))
+        assert forwarded_batches(outbox.on_target_building(now, "builder")) == {"builder": (tx.hash,)}
+    outbox.on_response(1.2, "builder", {tx.hash: None})
+    assert outbox.on_target_building(1.3, "builder") == []
+
+
 def test_rewind_forwards_all_transactions_of_all_later_blocks() -> None:
     outbox, hashes = filled_outbox(8)
     outbox.on_sealed(0.0, 7, hashes[:2])
