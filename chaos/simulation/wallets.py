@@ -16,6 +16,7 @@ from typing import Final, Protocol
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
+from flashblocks.actors.links.jsonrpc.nonce_queries import POOL_QUERY_S_MAX
 from flashblocks.actors.links.platform import Platform
 from flashblocks.chaos import history
 from flashblocks.chaos.checking.checker import Violation
@@ -41,6 +42,8 @@ PAUSE_S_MAX: Final = 0.4
 RETRY_S: Final = 0.1
 READ_S: Final = 0.25
 CALL_S_MAX: Final = 1.0
+NONCE_RETRY_S_MAX: Final = CALL_S_MAX + POOL_QUERY_S_MAX
+"""The timeout of a nonce query after one without a response. A correct response may have to wait for a hung pool."""
 REVERT_STEP_S_MAX: Final = 2.0
 REVERT_S_MAX: Final = 4.0
 RECEIPT_SHARE: Final = 0.2
@@ -191,15 +194,21 @@ class Wallets:
         nodes = cycle(self._nodes)
         values = count(1)  # makes two transactions with one nonce differ
         unused = 0  # no transaction has had this nonce
+        timeout_s = CALL_S_MAX
         while self.sending:
             await asyncio.sleep(PAUSE_S_MAX * draw() ** 2)
             node = next(nodes)
             asked_at = now()
             rewind_epoch = self._rewind_epoch(node)
             try:
-                nonce = to_int(await node.call("eth_getTransactionCount", data(account.address), "pending"))
-            except (RpcNoResponse, RpcRejected):
+                query = node.call("eth_getTransactionCount", data(account.address), "pending", timeout_s=timeout_s)
+                nonce = to_int(await query)
+            except RpcNoResponse:
+                timeout_s = NONCE_RETRY_S_MAX
                 continue
+            except RpcRejected:
+                continue
+            timeout_s = CALL_S_MAX
             if nonce > unused:
                 self._skips.append(f"at {now():.3f} s {_name_of(node)} offered the nonce {nonce} instead of {unused}")
             unused = max(unused, nonce + 1)

@@ -1,11 +1,14 @@
+import asyncio
 import math
 from random import Random
 
 import pytest
 
+from flashblocks.actors.rpc_node.pool_lookup import PoolLookup
 from flashblocks.chaos.history import FlashblockSeen, TransactionPreconfirmed, TransactionSent
 from flashblocks.chaos.simulation import schedule as faults
-from flashblocks.chaos.simulation.liveness import ServiceCheck, lasting_faults
+from flashblocks.chaos.simulation.liveness import NOT_SERVED, ServiceCheck, lasting_faults
+from tests.chaos.simulation.scenario import Scenario
 
 
 def seen(number, *transactions, edge=True):
@@ -33,3 +36,28 @@ def test_lasting_faults_hit_the_leader_and_leave_a_quorum(size, broken):
         assert plans[0].group == "b" and len({plan.group for plan in plans}) == broken
         assert all(plan.lasts_s == math.inf for plan in plans)
         assert size - sum(faults.costs_a_vote(plan.kind, plan.component) for plan in plans) > size / 2
+
+
+def demand_service(scenario):
+    with scenario.clock.as_running_loop():
+        return [each.rule for each in scenario.cluster.demand_service([])]
+
+
+@pytest.mark.extended
+def test_users_are_served_although_every_nonce_query_waits_for_a_hung_builder():
+    with Scenario(1) as s:
+        s.act("pause", s.leader, component="builder")
+        assert demand_service(s) == []
+
+
+@pytest.mark.extended
+def test_users_are_not_served_if_every_nonce_query_takes_two_seconds(monkeypatch):
+    next_nonce = PoolLookup.next_nonce
+
+    async def delayed(*arguments):
+        await asyncio.sleep(2.0)
+        return await next_nonce(*arguments)
+
+    monkeypatch.setattr(PoolLookup, "next_nonce", delayed)
+    with Scenario(1) as s:
+        assert demand_service(s) == [NOT_SERVED]
