@@ -143,11 +143,12 @@ def test_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(release
                     assert subscriber.poll() is None
                 finally:
                     subscriber.kill()
-            restarts = [each.process.restarts for each in chain.target.endpoints().components()]
+            endpoints = chain.target.endpoints()
     finally:
         run("down", check=False)
     assert report.result.violations == []
-    assert set(restarts) == {2}
+    assert {each.process.restarts for each in endpoints.components()} == {2}
+    assert {each.name: each.restarts for each in endpoints.others} == {"page-0": 2}
     seen = [tuple(map(int, line.split())) for line in (tmp_path / "seen").read_text().splitlines()]
     assert seen
     assert all(after in ((before[0], before[1] + 1), (before[0] + 1, 0)) for before, after in pairwise(seen))
