@@ -43,7 +43,8 @@ RESPONSE_S_MAX = 30.0
 PAUSE_S = 0.05  # wait for a response that is optional
 ROUTES = (APPLY_PATH, CANDIDATE_PATH, PAYLOAD_PATH, FALLBACK_BUILD_PATH)
 DISRUPTIVE_METHODS = frozenset(
-    {  # valid calls to these would halt the chain under test, so they get only meaningless parameters
+    {  # valid calls to these would halt the chain or wait for many blocks, so they get only meaningless parameters
+        "anvil_mine",
         "conductor_overrideLeader",
         "debug_setExecutionMode",
         "miner_setGasLimit",
@@ -83,6 +84,8 @@ class Attacker:
                 return answer.status, await answer.read()
         except aiohttp.ClientError:
             return 0, b""
+        except TimeoutError:
+            raise FuzzFailure(f"no response to {body[:2_000]!r}") from None
 
     @asynccontextmanager
     async def websocket(self, port: int, path: str, *protocols: str) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
