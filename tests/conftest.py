@@ -4,6 +4,7 @@ import asyncio
 import gc
 import inspect
 import logging
+import re
 import signal
 import sys
 from collections.abc import AsyncIterator, Iterator
@@ -21,6 +22,7 @@ from tests.idle_clock import IdleClock
 from tests.process_leaks import no_leaked_processes
 from tests.seeds import SEED
 from tests.stalls import Stalls, injected
+from tests.tiers.suites import IN_PROCESS, TIERS
 
 pytest_plugins = ["tests.tiers.results", "tests.tiers.timeouts"]
 
@@ -34,6 +36,9 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 TASK_EXIT_LOOP_ITERATIONS = 20  # a cancelled task needs a few event loop iterations to finish
+
+QUICK_SELECTIONS = (TIERS["quick"], f"{TIERS['quick']} and {IN_PROCESS}")
+LATER_TIER = re.compile(r"^pytestmark = .*mark\.(extended|release)", re.MULTILINE)
 
 STALLS = pytest.StashKey[Stalls]()
 
@@ -52,11 +57,13 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """With `--files-with`, save the seconds that importing all other tests would take."""
-    marker = config.getoption("files_with")
-    if marker and collection_path.match("test_*.py") and f"mark.{marker}" not in collection_path.read_text():
+    """Save the seconds that each worker would spend on importing files without a selected test."""
+    if not collection_path.match("test_*.py"):
+        return None
+    text, marker = collection_path.read_text(), config.getoption("files_with")
+    if marker and f"mark.{marker}" not in text:
         return True
-    return None
+    return True if config.option.markexpr in QUICK_SELECTIONS and LATER_TIER.search(text) else None
 
 
 @pytest.hookimpl(wrapper=True)

@@ -242,6 +242,7 @@ async def test_time_methods_work_on_a_fork_and_after_its_restart(tmp_path: Path)
             assert reached + 2 * YEAR_S < await jump_and_send(User(system)) < reached + 3 * YEAR_S
 
 
+@pytest.mark.extended
 async def test_pre_fork_queries_are_forwarded_and_unimported_state_has_no_proof(tmp_path: Path):
     exchange = live_exchange()
     async with (

@@ -69,6 +69,7 @@ def test_released_python_names_exist():
     assert missing("python", python_names()) == {}
 
 
+@pytest.mark.extended
 def test_documented_log_events_are_logged():
     events = {
         node.args[0].value

@@ -80,6 +80,7 @@ def percentile_ms(values, share):
 @pytest.mark.parametrize(
     "seed", [pytest.param(seed, marks=[pytest.mark.extended] * (seed >= 12)) for seed in range(80)]
 )
+@pytest.mark.extended
 def test_summary_agrees_with_the_truth(seed, tmp_path):
     history = History(seed)
     history.write(tmp_path)

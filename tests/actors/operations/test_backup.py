@@ -175,6 +175,7 @@ async def test_unconfirmed_copy_is_saved_only_if_the_chain_was_never_rewound(sto
     assert (await back_up(cluster, tmp_path / "backup"))["number"] == 1
 
 
+@pytest.mark.extended
 async def test_follower_that_is_downloading_old_blocks_is_not_preferred(stores, tmp_path: Path):
     cluster = stores(groups=2, blocks=2)
     status = cluster.status

@@ -56,6 +56,7 @@ async def test_web3_reads_a_chain(tmp_path: Path) -> None:
         await asyncio.to_thread(read_with_web3, component.client.rpc_server.url, token)
 
 
+@pytest.mark.extended
 async def test_log_queries_are_queued_and_block_fetches_are_not(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
