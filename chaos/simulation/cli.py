@@ -53,6 +53,9 @@ RESET_DURATIONS_S: Final = (0.05, 0.05, 1.0, 7.0)
 REGIONS_PERIOD: Final = 7
 REGION_LAYOUTS: Final = ((0, 0, 1, 1, 2), (1, 2, 0, 1, 2), (1, 2, 3, 4, 5))
 ROUND_TRIPS_MS: Final = (30, 80, 80)
+VOLUME_PERIOD: Final = 11
+VOLUMES: Final = ((20_000, 6.0), (40_000, 12.0), (40_000, 40.0))
+"""The calldata of each transaction in bytes, and a link in Mbit/s that has at least three times the chain's rate."""
 SHOWN_VIOLATIONS_MAX: Final = 20
 
 
@@ -97,6 +100,9 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
         if self.mutant and MUTANTS[self.mutant].options == SimulationOptions():  # the default seeds must expose it
             return Selection(kinds=self.kinds).options_for(seed)
         options = self._options_in_one_region(seed)
+        if not self.mutant and seed % VOLUME_PERIOD == VOLUME_PERIOD - 1:
+            calldata_bytes, link_mbit = Random(f"volume {seed}").choice(VOLUMES)
+            options = msgspec.structs.replace(options, calldata_bytes=calldata_bytes, link_mbit=link_mbit)
         if self.mutant or seed % REGIONS_PERIOD != REGIONS_PERIOD - 1:
             return options
         choose = Random(f"regions {seed}").choice

@@ -133,6 +133,10 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     """For each group in turn, its region. The edge is in region 0."""
     round_trip_ms: int = 0
     """Between two regions."""
+    link_mbit: float = 0.0
+    """The rate of Raft's path from each group to each other one. With 0 it has no limit."""
+    calldata_bytes: int = 0
+    """Of each transaction of the wallets."""
     upstream_boosts: tuple[Dialect | None, ...] = (None,)
     """For each group in turn, the dialect of upstream's rollup-boost, or None for ours."""
     upstream: UpstreamPrograms | None = None
@@ -174,6 +178,8 @@ class SimulatedCluster:
         self.groups = [f"sequencer-{number}" for number in range(self.shape.groups)]
         self.network.regions = dict(zip(self.groups, itertools.cycle(options.regions)))
         self.network.round_trip_s = options.round_trip_ms / 1000
+        for source, target in itertools.permutations(self.groups if options.link_mbit else (), 2):
+            self.network.limit_rate(source, [target], options.link_mbit)
         self.skews: dict[str, list[float]] = {group: [float(GENESIS_TIME_S)] for group in self.groups}
         self._parts = parts or ClusterParts()
         self._options = options
@@ -306,7 +312,7 @@ class SimulatedCluster:
         self.execution.add_rpc_nodes(addresses)
         all_streams = [(address, True) for address in addresses] + [(stream, False) for stream in conductor_streams]
         network.add("witness", EDGE, lambda process, _: StreamObserver(network, process, all_streams, self._on_seen))
-        self.execution.add_users(self.history.append)
+        self.execution.add_users(self.history.append, self._options.calldata_bytes)
         for slot in network.slots.values():
             self.clock.at(0.02 * self.clock.draw(), None, slot.start)
         for number, plan in enumerate(self.schedule):

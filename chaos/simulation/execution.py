@@ -169,14 +169,16 @@ class ExecutionLayer:
             )
             self._add(name, EDGE, RpcNode, settings, skew)
 
-    def add_users(self, record: EventRecorder) -> None:
-        """Register the wallets."""
+    def add_users(self, record: EventRecorder, calldata_bytes: int) -> None:
+        """Register the wallets, whose transactions have that much calldata."""
 
         def create(process: Process, _: object) -> Wallets:
             platform = create_platform(self._network, process, [float(GENESIS_TIME_S)])
             urls = [_url(name) for name in RPC_NODES]
             ingress = _url(INGRESS)
-            return Wallets(self._network, platform, urls, ingress, record, self._rewindable, self, self.commit_log)
+            return Wallets(
+                self._network, platform, urls, ingress, record, self._rewindable, self, self.commit_log, calldata_bytes
+            )
 
         self._network.add(CLIENTS, EDGE, create)
 

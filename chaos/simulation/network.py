@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from functools import partial
 from types import CoroutineType
@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 from flashblocks.actors.conductor.raft_supervisor import RaftStopped
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos.simulation.bandwidth import Bottleneck
 from flashblocks.chaos.simulation.kernel import (
     EventFilter,
     Process,
@@ -158,6 +159,8 @@ class Network:
         """The region of each host. The others are in region 0."""
         self.round_trip_s = 0.0
         """Between two regions."""
+        self.bottlenecks: dict[tuple[str, str], Bottleneck] = {}
+        """What limits Raft's messages on the path from one host to another. The other paths have no rate."""
         self.connections: dict[Connection, None] = {}
         self._lifelines: dict[str, list[tuple[Process, Callable[[bool], None], list[bool]]]] = {}
         self._serving: dict[Process, dict[_Call, None]] = {}
@@ -166,6 +169,11 @@ class Network:
         """Register a component on `host`. `factory(process, disk)` creates the component on every start."""
         slot = self.slots[name] = ComponentSlot(self, name, host, factory, disk)
         return slot
+
+    def limit_rate(self, source: str, targets: Iterable[str], mbit: float) -> None:
+        """Let the paths from one host to these others share `mbit` Mbit/s."""
+        bottleneck = Bottleneck(self.clock, mbit)
+        self.bottlenecks |= {(source, target): bottleneck for target in targets}
 
     def delay_s(self, source: str, target: str) -> float:
         """Return a random one-way delay between two hosts, in seconds."""

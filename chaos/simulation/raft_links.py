@@ -8,6 +8,7 @@ from itertools import count
 from types import SimpleNamespace
 from typing import Any, Final
 
+from flashblocks.chaos.simulation.bandwidth import PARTIAL, Backlog
 from flashblocks.chaos.simulation.kernel import Override, Process
 from flashblocks.chaos.simulation.network import Connection, Network, split_url
 from flashblocks.raft import transport
@@ -108,7 +109,6 @@ def find_listener(network: Network, client: Process, address: str) -> SimulatedT
 class SimulatedLink:
     """One end of a connection, with the interface of `raft.link.Link`."""
 
-    backlog_bytes = 0
     error: ValueError | None = None
     peer: str | None = None
 
@@ -132,6 +132,7 @@ class SimulatedLink:
         self._on_message = on_message
         self._on_closed = on_closed
         self._connection: Connection | None = None
+        self._backlog: Backlog | None = None
         self._is_server = False
 
     def __hash__(self) -> int:
@@ -141,6 +142,12 @@ class SimulatedLink:
         """Make this link one end of a connection."""
         self._connection = connection
         self._is_server = is_server
+        self._backlog = Backlog(partial(connection.send, is_server), lambda: connection.broken)
+
+    @property
+    def backlog_bytes(self) -> int:
+        """How many bytes wait for a path with a rate."""
+        return 0 if self._backlog is None else self._backlog.size_bytes
 
     def send(self, message: bytes | None, now: float) -> None:
         """Send a message, unless the link is closed."""
@@ -148,9 +155,19 @@ class SimulatedLink:
             return
         self.sent_at = now
         if self._process.blocked_s:
-            self._process.after(self._process.blocked_s, self._connection.send, self._is_server, message)
+            self._process.after(self._process.blocked_s, self._transmit, message)
         else:
-            self._connection.send(self._is_server, message)
+            self._transmit(message)
+
+    def _transmit(self, message: bytes | None) -> None:
+        connection, backlog = self._connection, self._backlog
+        assert connection is not None and backlog is not None
+        receiver = connection.client if self._is_server else connection.server
+        bottleneck = connection.network.bottlenecks.get((self._process.host, receiver.host))
+        if bottleneck is None:
+            backlog.deliver(message)
+        else:
+            bottleneck.send(backlog, message)
 
     def reject(self, error: ValueError) -> None:
         """Close the link because of the peer's error."""
@@ -166,14 +183,15 @@ class SimulatedLink:
 
     def deliver(self, message: bytes | None) -> None:
         """Keep a received message until the Raft thread reads it."""
-        if message is FIN and self._connection is not None:
+        is_reset = not self.alive and self.backlog_bytes  # a closed socket that gets data discards its own
+        if (message is FIN or is_reset) and self._connection is not None:
             self._connection.break_now()
         self._enqueue(partial(self._read, message))
 
     def _read(self, message: bytes | None) -> None:
         if message is FIN:
             self.close("closed by the peer", peer_closed=True)
-        elif self.alive:
+        elif self.alive and message is not PARTIAL:
             self._on_message(self, message)
 
     def on_peer_frame(self, connection: Connection, message: bytes | None) -> None:

@@ -37,6 +37,8 @@ FREE_NONCE_REFUSED: Final = "free nonce refused"
 DROPPED_TRANSACTION_MINED: Final = "dropped transaction mined"
 
 ACCOUNTS: Final = TEST_ACCOUNTS[:2]
+TRANSFER_GAS: Final = 21_000
+GAS_PER_ZERO_BYTE: Final = 10
 PAUSE_S_MAX: Final = 0.4
 """Longest pause between two transactions of one wallet. The mean is a third of it, so bursts are common."""
 RETRY_S: Final = 0.1
@@ -109,6 +111,7 @@ class Wallets:
         rewindable: bool,
         pools: Pools,
         commit_log: CommitLog,
+        calldata_bytes: int = 0,
     ) -> None:
         self.sending = True
         """Whether the wallets start new transactions."""
@@ -119,6 +122,7 @@ class Wallets:
         self._ingress = network.slots[split_url(ingress_url)[0]]
         self._pools = pools
         self._commit_log = commit_log
+        self._calldata = bytes(calldata_bytes)
         self._nodes = [platform.rpc_client(url, timeout_s=CALL_S_MAX) for url in rpc_urls]
         self._drop_notices = platform.forwarding_client(ingress_url, lambda up: None, on_dropped=self._on_dropped)
         self._sent: dict[str, _Sent] = {}  # by hash
@@ -216,7 +220,13 @@ class Wallets:
                 await self._on_nonce_reused(earlier, node, asked_at)
                 continue
             raw = sign_transaction(
-                account.private_key, chain_id=DEFAULT_CHAIN_ID, nonce=nonce, to=account.address, value=next(values)
+                account.private_key,
+                chain_id=DEFAULT_CHAIN_ID,
+                nonce=nonce,
+                to=account.address,
+                value=next(values),
+                data=self._calldata,
+                gas_limit=TRANSFER_GAS + GAS_PER_ZERO_BYTE * len(self._calldata),
             )
             tx_hash = data(keccak256(raw))
             self._record(history.TransactionSent(now(), tx_hash))
