@@ -108,6 +108,13 @@ class Elections:
         self.leader_watch.on_leader_contact(leader, term)
         self.pre_votes.abandon()
 
+    def on_partial_message(self, leader: str) -> None:
+        """Handle bytes from the current leader that complete no message. They count as a heartbeat."""
+        self.on_leader_contact(leader, self._library.term)
+        if not self._library.is_transfer_target:
+            timeout_s = random.uniform(self._settings.raft_min_timeout_s, self._settings.raft_max_timeout_s)
+            self._library.election_deadline = clock() + timeout_s
+
     def leader_name(self) -> str | None:
         """Return the name of the leader if it is this node or is connected, otherwise None. Thread-safe."""
         leader = self._library.leader
@@ -175,7 +182,7 @@ class Elections:
         self._count_offers()
 
     def _describe_log(self, kind: str, round_number: int) -> Message:
-        _, last_index, last_term = self._journal[-1]
+        last_term, last_index = self._journal.end
         position = {"last_log_index": last_index, "last_log_term": last_term}
         return {"type": kind, "term": self._library.term, **position, "round": round_number}
 

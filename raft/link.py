@@ -40,6 +40,7 @@ class Poller(Protocol):
 class Link:
     """A connection that is connecting, handshaking or open. It reports each message, and its closing once.
 
+    `on_partial` is called for received bytes that complete no message.
     In `on_closed(link, peer_closed)`, `peer_closed` is True if the other side closed or reset an established connection
     (its process has probably died), and False if this side closed it.
     """
@@ -50,6 +51,7 @@ class Link:
         sock: socket.socket,
         channel: Channel,
         on_message: Callable[[Link, bytearray], None],
+        on_partial: Callable[[Link], None],
         on_closed: Callable[[Link, bool], None],
         *,
         remote: str,
@@ -64,6 +66,7 @@ class Link:
         self.remote = remote
         """The name of the dialled member, or the IP address that an accepted connection comes from."""
         self._on_message = on_message
+        self._on_partial = on_partial
         self._on_closed = on_closed
         self._connecting = connecting
         self._backlog_bytes_max = backlog_bytes_max
@@ -198,6 +201,8 @@ class Link:
             self._waiting_for_tls = []
             for queued in waiting:
                 self.send(queued, self.sent_at)
+        if not messages and self._socket is not None:
+            self._on_partial(self)
         for message in messages:
             if self._socket is not None:
                 self._on_message(self, message)

@@ -143,10 +143,9 @@ class Membership:
         """Rebuild from a snapshot that ends at `index` and the log after it; return whether the members changed."""
         self._snapshot_overlay = snapshot_overlay
         behind = (log[position] for position in range(len(log)))
+        later = (entry for entry in behind if entry[1] > index)  # an earlier command may have to be read from disk
         self._entries = [
-            (at, _DECODERS[command[:1]](command[1:]))
-            for command, at, _ in behind
-            if at > index and command[:1] in _DECODERS
+            (at, _DECODERS[command[:1]](command[1:])) for command, at, _ in later if command[:1] in _DECODERS
         ]
         return self._refresh()
 

@@ -96,7 +96,7 @@ def encode_sync_record(offset: int) -> bytes:
 
 def read_previous_end(data: bytes) -> int:
     """Return the offset up to which the segment before this one was synced, or 0 if this one does not say."""
-    first = _read_record(data, SEGMENT_HEADER_BYTES)
+    first = read_record(data, SEGMENT_HEADER_BYTES)
     return first.term if first is not None and (first.kind, first.index) == (RecordKind.TRUNCATE, _SYNC_INDEX) else 0
 
 
@@ -112,7 +112,7 @@ def read_segment(data: bytes, sequence: int, last: bool, *, has_sync_records: bo
         raise CorruptSegment("segment header is damaged, or the file's size has changed")
     offset = SEGMENT_HEADER_BYTES
     while True:
-        record = _read_record(data, offset)
+        record = read_record(data, offset)
         if record is None:
             break
         yield record
@@ -129,11 +129,12 @@ def read_segment(data: bytes, sequence: int, last: bool, *, has_sync_records: bo
 def _find_intact_records(data: bytes, offset: int) -> Iterator[int]:
     """Yield the start of every intact record after `offset`, without relying on the lengths before it."""
     for found in _RECORD_START.finditer(data, offset):
-        if _read_record(data, found.start()) is not None:
+        if read_record(data, found.start()) is not None:
             yield found.start()
 
 
-def _read_record(data: bytes, offset: int) -> Record | None:
+def read_record(data: bytes, offset: int) -> Record | None:
+    """Return the record at `offset`, or None if there is no intact one."""
     body = offset + _HEADER.size
     if body > len(data):
         return None

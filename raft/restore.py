@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from flashblocks.raft.journal import SNAPSHOT_FILE, Journal, JournalDamaged, NewerFormat
+from flashblocks.raft.compaction import CompactionPolicy
+from flashblocks.raft.journal import SNAPSHOT_FILE, Journal, JournalDamaged, LogEntry
 from flashblocks.raft.membership import Membership, MembershipOverlay
 from flashblocks.raft.replication import term_at
 from flashblocks.raft.settings import RaftSettings
-from flashblocks.raft.snapshots import Snapshot, SnapshotStore, first_index_to_keep
+from flashblocks.raft.snapshot_format import Snapshot, SnapshotEncoder, SnapshotHeader
+from flashblocks.raft.snapshots import SnapshotStore
 from flashblocks.raft.syncobj import Library, clock
 from flashblocks.replicated_state.commands import StateChange
-from flashblocks.replicated_state.state import NewerSnapshot
 from flashblocks.replicated_state.state_machine import SnapshotError, StateMachine
 
 
@@ -34,6 +35,7 @@ class Restorer:
         state_machine: StateMachine,
         on_change_applied: Callable[[StateChange, bool], None],
         on_members_changed: Callable[[], None],
+        oldest_needed_index: Callable[[], int],
     ) -> None:
         self._settings = settings
         self._journal = journal
@@ -44,15 +46,11 @@ class Restorer:
         self._on_members_changed = on_members_changed
         self.replayed_to = journal.last_index
         """Entries up to this index were committed before this member applies them, so their changes are old news."""
+        self._oldest_needed_index = oldest_needed_index
+        self._entry_before_snapshot: LogEntry = journal[0]  # for a log that begins at the snapshot's last entry
+        self._compaction = CompactionPolicy(settings, journal)
         self.snapshots = SnapshotStore(
-            settings.data_dir / SNAPSHOT_FILE,
-            get_state=lambda: state_machine.state,
-            first_index_to_keep=self._first_index_to_keep,
-            overlay=membership.overlay,
-            backlog_bytes=library.transport.backlog_bytes,
-            on_no_chunk=library.skip_member,
-            on_damaged=self._write_snapshot,
-            clock=clock,
+            settings.data_dir / SNAPSHOT_FILE, self.take_snapshot, self._first_index_to_keep, self._on_receiving, clock
         )
         library.use_snapshots(self.snapshots)
 
@@ -72,8 +70,7 @@ class Restorer:
 
     def restore_received(self) -> None:
         """Install the snapshot that a leader has just sent, unless this member has applied more."""
-        snapshot = self.snapshots.load()
-        assert snapshot is not None
+        snapshot = self.snapshots.take_received()
         if snapshot.header.last[1] > self._library.last_applied:
             self._install_snapshot(snapshot)
 
@@ -83,9 +80,7 @@ class Restorer:
 
     def _install_snapshot(self, snapshot: Snapshot) -> None:
         try:
-            restored = self._state_machine.restore(snapshot.state_bytes)
-        except NewerSnapshot as error:
-            raise NewerFormat(str(error)) from error
+            restored = self._state_machine.install(snapshot.state)
         except SnapshotError as error:
             raise JournalDamaged(str(error)) from error
         number = self._settings.genesis_number
@@ -102,19 +97,31 @@ class Restorer:
             self._journal.add(*header.previous)
             self._journal.add(*header.last)
             self._library.commit_index = self.replayed_to = index
+        self._entry_before_snapshot = header.previous
         self._library.last_applied = index
         self._library.commit_index = max(index, self._library.commit_index)
         self.replayed_to = max(index, self.replayed_to)
         self._on_change_applied(restored, True)
         self._restore_members(header.members, index)
 
-    def _first_index_to_keep(self) -> int:
-        applied = self._library.last_applied - 1
-        return first_index_to_keep(
-            self._journal, applied, self._settings.trailing_entries, self._settings.trailing_bytes_max
+    def is_compaction_due(self) -> bool:
+        """Return whether to write a snapshot and compact the log."""
+        return self._compaction.is_due(
+            self._state_machine.state, self._library.last_applied, self.snapshots.stored_index
         )
 
-    def _write_snapshot(self) -> None:
-        """Write a snapshot now. PySyncObj would write none until another entry has been applied."""
-        position = self._library.last_applied - self._journal[0][1]
-        self.snapshots.serialize((None, self._journal[position], self._journal[position - 1], None), 0)
+    def take_snapshot(self) -> SnapshotEncoder:
+        """Return the applied state with its position in the log."""
+        index = self._library.last_applied
+        position = index - self._journal[0][1]
+        previous = self._journal.read(index - 1) if position else self._entry_before_snapshot
+        header = SnapshotHeader(previous, self._journal.read(index), self._membership.overlay(index))
+        return SnapshotEncoder(header, self._state_machine.state)
+
+    def _first_index_to_keep(self, snapshot_index: int) -> int:
+        return self._compaction.first_index_to_keep(snapshot_index, self._oldest_needed_index())
+
+    def _on_receiving(self, snapshot_index: int) -> None:
+        """Make room for the blocks of a snapshot that is going to replace the state."""
+        if snapshot_index > self._library.last_applied:
+            self._state_machine.drop_extra_blocks()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -98,7 +100,8 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """Delay between the candidacies of successive members after the leader's connection breaks."""
 
     commands_queue_max: int = 1024
-    append_batch_bytes_max: int = 64 * 1024 * 1024
+    append_batch_bytes_max: int = 1024 * 1024
+    """The size of a message to a follower, unless it has a single entry. `window.py` may allow less."""
     socket_buffer_bytes: int = 4 * 1024 * 1024
     link_backlog_bytes_max: int = 256 * 1024 * 1024
     """Unsent bytes to one peer above which the connection is closed."""
@@ -106,8 +109,8 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     segment_bytes: int = 32 * 1024 * 1024
     free_space_bytes_min: int = 64 * 1024 * 1024
     compaction_entries: int = 500
+    """With the next three, the limits of the log. They are higher for a large state (`compaction.py`)."""
     compaction_bytes: int = 128 * 1024 * 1024
-    compaction_interval_s: float = 300.0
     trailing_entries: int = 125
     """Log entries kept before a snapshot, so that a briefly offline node can catch up without one."""
     trailing_bytes_max: int = 32 * 1024 * 1024
@@ -195,8 +198,8 @@ def split_address(address: str, label: str) -> tuple[str, int]:
 def library_options(settings: RaftSettings) -> dict[str, Any]:
     """Translate the settings to PySyncObj's options. The fixed values are based on measurements.
 
-    Batching would delay an entry by up to one period. Entries above the batch size take a buggy code path. Forking a
-    multi-threaded process is unsafe. A command that waited for a leader could reach a different one than intended.
+    Batching would delay an entry by up to one period. Forking a multi-threaded process is unsafe. A command that waited
+    for a leader could reach a different one than intended. `compaction.py` decides when to compact the log.
     """
     return {
         "autoTick": False,
@@ -209,11 +212,10 @@ def library_options(settings: RaftSettings) -> dict[str, Any]:
         "connectionTimeout": settings.connection_timeout_s,
         "connectionRetryTime": settings.connection_retry_s,
         "appendEntriesUseBatch": False,
-        "appendEntriesBatchSizeBytes": settings.append_batch_bytes_max,
         "commandsWaitLeader": False,
         "dynamicMembershipChange": False,
-        "logCompactionMinEntries": settings.compaction_entries,
-        "logCompactionMinTime": settings.compaction_interval_s,
+        "logCompactionMinEntries": sys.maxsize,
+        "logCompactionMinTime": math.inf,
         "useFork": False,
     }
 

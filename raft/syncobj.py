@@ -94,6 +94,9 @@ class Hooks(Interceptor, Protocol):
     def before_proposals(self) -> None:
         """Run in each tick of a leader, before it appends the queued proposals to its log."""
 
+    def replicate(self, *, heartbeat: bool) -> None:
+        """Send the followers what they lack. With `heartbeat`, each gets at least one message."""
+
     def apply_entry(self, entry: bytes) -> CommandResult | None:
         """Apply the committed entry after `last_applied`."""
 
@@ -135,7 +138,6 @@ class Library:
     other_voters = _Private[set[Peer]]("otherNodes")
     non_voters = _Private[set[Peer]]("readonlyNodes")
     connected = _Private[set[Peer]]("connectedNodes")
-    next_index = _Private[dict[Peer, int]]("raftNextIndex")
     match_index = _Private[dict[Peer, int]]("raftMatchIndex")
     responded_at = _Private[dict[Peer, float]]("lastResponseTime")
     poller = _Private[Poller]("_poller")
@@ -158,7 +160,6 @@ class Library:
             syncobj.addOnTickCallback(journal.sync)  # fsync while the new entries are in flight to the followers
             return InterceptedTransport(self.transport, hooks)
 
-        self._journal = journal
         snapshot_path = str(settings.data_dir / SNAPSHOT_FILE)
         conf = SyncObjConf(**library_options(settings), fullDumpFile=snapshot_path, journalFile=journal)
         conf.onStateChanged = hooks.on_role_changed
@@ -222,11 +223,6 @@ class Library:
         self.syncobj._SyncObj__setState(FOLLOWER)
         self.leader = None
 
-    def skip_member(self, node: Peer) -> None:
-        """End the library's loop over what a member lacks, by showing it an up-to-date member for this round."""
-        self.syncobj.skipped_next_indices[node] = self.next_index[node]
-        self.next_index[node] = self._journal.last_index + 1
-
     def close(self) -> None:
         """Close the transport, the journal and the waker."""
         self.syncobj.destroy()
@@ -243,7 +239,6 @@ class _HookedSyncObj(SyncObj):  # type: ignore[misc]
     def __init__(self, library: Library, hooks: Hooks, *arguments: Any, **options: Any) -> None:
         self._library = library
         self._hooks = hooks
-        self.skipped_next_indices: dict[Peer, int] = {}
         super().__init__(*arguments, **options)
 
     def _SyncObj__doApplyCommand(self, entry: bytes) -> CommandResult | None:
@@ -254,9 +249,8 @@ class _HookedSyncObj(SyncObj):  # type: ignore[misc]
         self._hooks.install_snapshot()
 
     def _SyncObj__sendAppendEntries(self) -> None:
-        super()._SyncObj__sendAppendEntries()
-        self._library.next_index.update(self.skipped_next_indices)
-        self.skipped_next_indices.clear()
+        self._library.heartbeat_deadline = clock() + self.conf.appendEntriesPeriod
+        self._hooks.replicate(heartbeat=True)
 
     def _checkCommandsToApply(self) -> None:
         """Append the queued proposals. A follower rejects them, where the library would forward them."""
@@ -264,6 +258,7 @@ class _HookedSyncObj(SyncObj):  # type: ignore[misc]
         if library.role == LEADER:
             self._hooks.before_proposals()
             super()._checkCommandsToApply()
+            self._hooks.replicate(heartbeat=False)  # what the last acknowledgements have made room for
             if not library.other_voters and self._SyncObj__raftLog.last_index > library.commit_index:
                 library.waker.notify()  # a single voter commits in the next tick, and no response would start that
             return

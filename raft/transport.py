@@ -141,6 +141,8 @@ class Transport:
         """Called after the disconnected callback if the peer closed the connection."""
         self._create_non_member = create_non_member
         """Creates the PySyncObj node for a non-member. If unset, non-members are rejected."""
+        self.on_partial_message: Callable[[Peer], None] = lambda peer: None
+        """Called when bytes arrive that complete no message."""
         self.rejected_connections = 0
         """Number of connections closed because the other side did not authenticate as a member."""
 
@@ -210,11 +212,6 @@ class Transport:
                 if link.channel.peer is None or {link.channel.authority, link.channel.peer.authority} != {authority}
             ),
         }
-
-    def backlog_bytes(self, node: str) -> int:
-        """Return the number of bytes waiting to be sent to `node`; 0 if there is no link."""
-        link = self._links.get(node)
-        return link.backlog_bytes if link is not None else 0
 
     def send(self, node: Peer, message: Message) -> bool:
         """Send a message, without a delivery guarantee. Return False if there is no open link."""
@@ -345,6 +342,7 @@ class Transport:
             sock,
             channel,
             self._on_message,
+            self._on_partial,
             self._on_closed,
             remote=remote,
             now=now,
@@ -372,6 +370,12 @@ class Transport:
             return
         if self._message_callback is not None:
             self._message_callback(self._peer(link.peer), message)
+
+    def _on_partial(self, link: Link) -> None:
+        """Count any bytes as contact, because a large message may take longer than every timeout."""
+        if link.peer is not None:
+            link.received_at = self._clock()
+            self.on_partial_message(self._peer(link.peer))
 
     def _peer(self, name: str) -> Peer:
         return self._peers.get(name) or self._non_members[name]

@@ -88,7 +88,9 @@ class SimulatedTransport(Transport):
 
     def _create_link(self, remote: str, now: float) -> SimulatedLink:
         number = next(self._link_numbers)
-        return SimulatedLink(self._process, number, remote, now, self._enqueue, self._on_message, self._on_closed)
+        return SimulatedLink(
+            self._process, number, remote, now, self._enqueue, self._on_message, self._on_partial, self._on_closed
+        )
 
     @property
     def member(self) -> str:
@@ -120,6 +122,7 @@ class SimulatedLink:
         now: float,
         enqueue: Callable[[Callable[[], None]], None],
         on_message: Callable[[Any, Any], None],
+        on_partial: Callable[[Any], None],
         on_closed: Callable[[Any, bool], None],
     ) -> None:
         self.alive = True
@@ -130,6 +133,7 @@ class SimulatedLink:
         self._number = number
         self._enqueue = enqueue
         self._on_message = on_message
+        self._on_partial = on_partial
         self._on_closed = on_closed
         self._connection: Connection | None = None
         self._backlog: Backlog | None = None
@@ -191,7 +195,9 @@ class SimulatedLink:
     def _read(self, message: bytes | None) -> None:
         if message is FIN:
             self.close("closed by the peer", peer_closed=True)
-        elif self.alive and message is not PARTIAL:
+        elif self.alive and message is PARTIAL:
+            self._on_partial(self)
+        elif self.alive:
             self._on_message(self, message)
 
     def on_peer_frame(self, connection: Connection, message: bytes | None) -> None:

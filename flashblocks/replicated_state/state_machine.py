@@ -454,13 +454,20 @@ class StateMachine:
         Raises:
             SnapshotError: If the snapshot is invalid. The state is then unchanged.
         """
-        state = read_snapshot(snapshot)
+        return self.install(read_snapshot(snapshot))
+
+    def install(self, state: ReplicatedState) -> SnapshotRestored:
+        """Replace the state with that of a decoded snapshot. Raises SnapshotError as `restore` does."""
         try:
             check_state_invariants(state)
         except AssertionError as error:
             raise SnapshotError("snapshot violates the state machine's invariants") from error
         self.continue_from(state)
         return SnapshotRestored(state.epoch, state.owner, state.head_number, state.head_hash)
+
+    def drop_extra_blocks(self) -> None:
+        """Release the blocks that are kept only for recovery. No command's result depends on them."""
+        self._state = msgspec.structs.replace(self._state, sealed_blocks=self._state.common_blocks, extra_count=0)
 
     def continue_from(self, state: ReplicatedState) -> None:
         """Replace the state with one that is known to be valid."""

@@ -96,6 +96,8 @@ class LocalCluster:
         self.peers = dict(zip(names, (f"127.0.0.1:{port}" for port in free_ports(members)), strict=True))
         self._password_hex = secrets.token_hex(32)
         self.members: dict[str, MemberProcess] = {}
+        self.sources: dict[str, Path] = {}
+        """The checkouts from which members start, if not from this one."""
         self.acked: list[tuple[str, dict[str, Any]]] = []
 
     async def __aenter__(self) -> LocalCluster:
@@ -129,6 +131,7 @@ class LocalCluster:
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             limit=LINE_BYTES_MAX,
+            cwd=self.sources.get(name),
             env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[1])},
         )
         member = self.members[name] = MemberProcess(name, process, self._on_report)

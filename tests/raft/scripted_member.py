@@ -13,7 +13,7 @@ from flashblocks.raft.consensus import COMMAND_ENTRY_PREFIX, Consensus
 from flashblocks.raft.journal import Journal
 from flashblocks.raft.membership import Membership, MembershipOverlay
 from flashblocks.raft.settings import RaftSettings
-from flashblocks.raft.snapshots import SnapshotStore
+from flashblocks.raft.snapshot_format import SnapshotEncoder, SnapshotHeader
 from flashblocks.raft.transport import _decode_message, _encode
 from flashblocks.replicated_state.state_machine import Claim, StateMachine, encode_command
 from tests.raft.simulated_disk import SimulatedDisk
@@ -34,16 +34,12 @@ def entry(index: int, term: int) -> tuple[bytes, int, int]:
     return COMMAND_ENTRY_PREFIX + encode_command(Claim(index, "a")), index, term
 
 
-def snapshot_up_to(directory: Path, index: int, term: int, members: MembershipOverlay | None = None) -> bytes:
+def snapshot_up_to(index: int, term: int, members: MembershipOverlay | None = None) -> bytes:
     """Return the snapshot file of a member that has applied the entries up to `index`."""
     machine = StateMachine(0, bytes(32))
     machine.apply(Claim(index, "a"))
-    path = directory / "sent-snapshot"
-    overlay = members or MembershipOverlay()
-    store = SnapshotStore(path, lambda: machine.state, int, lambda _: overlay, len, id, int, float)
-    store.serialize((None, entry(index, term), entry(index - 1, term), None), 0)
-    store.close()
-    return path.read_bytes()
+    header = SnapshotHeader(entry(index - 1, term), entry(index, term), members or MembershipOverlay())
+    return SnapshotEncoder(header, machine.state).read(1 << 20)
 
 
 class ScriptedTransport:
@@ -92,9 +88,6 @@ class ScriptedTransport:
 
     def tells_time(self, name: str) -> bool:
         return name in self.telling_time
-
-    def backlog_bytes(self, name: str) -> int:
-        return 0
 
     def send(self, node, message) -> bool:
         if message["type"] in ("next_node_idx", "response_vote", "request_vote"):

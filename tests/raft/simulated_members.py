@@ -135,9 +135,6 @@ class SimulatedTransport:
     def tells_time(self, name: str) -> bool:
         return True
 
-    def backlog_bytes(self, node) -> int:
-        return 0
-
     def send(self, node, message) -> bool:
         connection = self.open.get(node.id)
         other = self.world.nodes[node.id].transport

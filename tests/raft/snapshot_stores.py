@@ -1,6 +1,6 @@
 """A snapshot store on a fake clock, and replicated states to write to it."""
 
-from flashblocks.raft.membership import MembershipOverlay
+from flashblocks.raft.snapshot_format import SnapshotEncoder, SnapshotHeader
 from flashblocks.raft.snapshots import SnapshotStore
 from flashblocks.replicated_state.state_machine import Claim, SealWithPayload, StateMachine
 
@@ -23,22 +23,17 @@ def machine_with_blocks(blocks: int = 3, payload: bytes = b"payload" * 100_000) 
     return machine
 
 
-def store_in(directory, machine=None, clock=None, backlog=lambda node: 0, on_damaged=lambda: None) -> SnapshotStore:
+def encoder_of(machine, last=LAST) -> SnapshotEncoder:
+    return SnapshotEncoder(SnapshotHeader(PREVIOUS, last), machine.state)
+
+
+def store_in(directory, machine=None, clock=None) -> SnapshotStore:
     machine = machine or machine_with_blocks()
     directory.mkdir(exist_ok=True)
-    return SnapshotStore(
-        directory / "snapshot",
-        lambda: machine.state,
-        lambda: 5,
-        lambda index: MembershipOverlay(),
-        backlog,
-        lambda node: None,
-        on_damaged,
-        clock or Clock(),
-    )
+    return SnapshotStore(directory / "snapshot", lambda: encoder_of(machine), lambda index: 5, id, clock or Clock())
 
 
 def write(store: SnapshotStore) -> tuple[int, int | None]:
-    store.serialize((None, LAST, PREVIOUS, None), 8)
+    store.serialize()
     store.wait_for_write()
     return store.checkSerializing()

@@ -1,10 +1,12 @@
 """Test that five member processes under load lose nothing acknowledged when killed, paused and restarted."""
 
 import asyncio
+import shutil
 import signal
 
 import pytest
 
+from tests.installations import PREVIOUS_RELEASE, check_out_release
 from tests.raft.local_cluster import LocalCluster
 from tests.raft.member import Load
 
@@ -111,3 +113,40 @@ async def test_acknowledged_flashblocks_survive_kills_and_hangs(tmp_path):
             report for member in cluster.members.values() for report in member.reports if report.get("replayed")
         ]
         assert replayed, "a restarted member must have replayed its journal"
+
+
+@pytest.mark.cluster
+@pytest.mark.extended
+@pytest.mark.parametrize("released", [(0, 1), (2,)], ids=["released leader", "released follower"])
+async def test_previous_release_exchanges_entries_and_snapshots_with_this_one(tmp_path, released):
+    """The last member loses its disk. The blocks are large enough for some to be kept only for recovery."""
+    load = Load(body_bytes=100_000, interval_s=0.01, leads=True)
+    log = {"compaction_entries": 60, "trailing_entries": 10}
+    cluster = LocalCluster(tmp_path, 3, leads=False, flashblocks_per_block=1, body_bytes=load.body_bytes, raft=log)
+    source = check_out_release(PREVIOUS_RELEASE, tmp_path / "source")
+    *others, wiped = names = list(cluster.peers)
+    cluster.sources = {names[number]: source for number in released}
+
+    async def commit(flashblocks):
+        target = len(cluster.acked) + flashblocks
+        await cluster.set_load(load)
+        while len(cluster.acked) < target:
+            await current_leader(cluster)
+
+    async with cluster:
+        await commit(5)
+        await stop_load_and_sync(cluster)
+        await cluster.kill(wiped)
+        del cluster.members[wiped]
+        shutil.rmtree(cluster.data_dir(wiped))
+        await commit(80)
+        await cluster.start(wiped)
+        await commit(10)
+        state = await stop_load_and_sync(cluster)
+        assert any("SnapshotRestored" in str(each.get("event")) for each in cluster.members[wiped].reports)
+        await cluster.kill(others[0])  # now the quorum needs that member
+        del cluster.members[others[0]]
+        assert len(state["flashblocks"]) >= 95
+        await commit(10)
+        await stop_load_and_sync(cluster)
+        assert_one_owner_per_flashblock(cluster)

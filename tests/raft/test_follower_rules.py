@@ -58,6 +58,18 @@ class TestEntries:
         assert member.append(2, (4, 2)) == [report(5)]
         assert member.append(3, (4, 2)) == [report(5, term=3)]
 
+    def test_bytes_from_the_leader_postpone_an_election_and_are_reported_at_intervals(self, member):
+        member.append(2, (4, 2))
+        member.outbox.clear()
+        for _ in range(20):
+            member.transport.on_partial_message(member.node("a"))
+            member.tick(REPORT_INTERVAL_S * 0.6)
+        assert member.outbox == [("a", {**report(5, success=False), "partial": True})] * 10
+        for _ in range(10):
+            member.transport.on_partial_message(member.node("c"))
+            member.tick(REPORT_INTERVAL_S * 0.6)
+        assert member.take("pre_vote"), "only the leader's bytes count"
+
     def test_every_mismatch_is_reported(self, member):
         assert [member.append(2, (9, 2)) for _ in range(2)] == [[report(5, success=False, reset=True)]] * 2
 
@@ -192,7 +204,7 @@ class TestSnapshots:
     @pytest.mark.parametrize("index", [4, 9], ids=["conflicting log", "shorter log"])
     def test_snapshot_replaces_another_log_durably(self, member, tmp_path, index):
         members = MembershipOverlay({"c": None}, 1)
-        assert member.send_snapshot(3, snapshot_up_to(tmp_path, index, 3, members)) == report(index + 1, term=3)
+        assert member.send_snapshot(3, snapshot_up_to(index, 3, members)) == report(index + 1, term=3)
         for _ in range(2):
             assert member.journal[:] == [entry(index - 1, 3), entry(index, 3)]
             assert (member.library.commit_index, member.library.last_applied) == (index, index)
@@ -203,7 +215,7 @@ class TestSnapshots:
     def test_late_snapshot_keeps_the_entries_that_the_leader_has_counted(self, member, tmp_path, commit, applied):
         assert member.append(2, (4, 2), entry(5, 2), entry(6, 2), entry(7, 2), commit=commit) == [report(8)]
         member.tick()
-        assert member.send_snapshot(2, snapshot_up_to(tmp_path, 5, 2)) == report(applied + 1)
+        assert member.send_snapshot(2, snapshot_up_to(5, 2)) == report(applied + 1)
         assert (member.log, member.consensus.state_machine.epoch) == ([1, 1, 2, 2, 2, 2], applied)
         assert [epoch for epoch, _ in member.changes].count(5) == 1
         assert member.append(2, (7, 2)) == [report(8)]
@@ -214,7 +226,7 @@ class TestSnapshots:
         member = make_member()
         member.store(*[1] * 8)
         member.start()
-        member.send_snapshot(2, snapshot_up_to(tmp_path, 4, 2))
+        member.send_snapshot(2, snapshot_up_to(4, 2))
         member.append(2, (4, 2), entry(5, 2))
         member.append(2, (5, 2), commit=5)
         member.tick()
@@ -222,11 +234,11 @@ class TestSnapshots:
 
     @pytest.mark.parametrize("restarts", [False, True])
     def test_earlier_snapshot_does_not_replace_a_later_one(self, member, tmp_path, restarts):
-        member.send_snapshot(2, snapshot_up_to(tmp_path, 20, 2))
+        member.send_snapshot(2, snapshot_up_to(20, 2))
         if restarts:
             member.restart_after_power_loss()
         member.now += 1
-        assert member.send_snapshot(2, snapshot_up_to(tmp_path, 9, 2)) == report(21)
+        assert member.send_snapshot(2, snapshot_up_to(9, 2)) == report(21)
         member.restart_after_power_loss()
         assert member.library.last_applied == 20
 
@@ -242,26 +254,26 @@ class TestSnapshots:
 
             shutdown = result
 
-        received = snapshot_up_to(tmp_path, 20, 2)
+        received = snapshot_up_to(20, 2)
         monkeypatch.setattr(member.consensus._restorer.snapshots, "_writer", LateWriter())
         member.append(2, (4, 2), commit=4)
-        member.library.must_compact = True
         member.tick()
+        member.consensus._restorer.snapshots.serialize()
         member.send_snapshot(2, received)
         member.restart_after_power_loss()
         assert member.library.last_applied == 20
 
     def test_power_loss_before_the_log_is_replaced_keeps_the_snapshot(self, member, tmp_path):
         member.stop()
-        (member.directory / SNAPSHOT_FILE).write_bytes(snapshot_up_to(tmp_path, 9, 5))
+        (member.directory / SNAPSHOT_FILE).write_bytes(snapshot_up_to(9, 5))
         member.start()
         assert (member.journal[:], member.library.term) == ([entry(8, 5), entry(9, 5)], 5)
 
     @pytest.mark.parametrize(("index", "is_damage"), [(7, True), (8, False)])
     def test_journal_must_reach_back_to_the_snapshot(self, member, tmp_path, index, is_damage):
-        member.send_snapshot(2, snapshot_up_to(tmp_path, 9, 2))
+        member.send_snapshot(2, snapshot_up_to(9, 2))
         member.stop()
-        (member.directory / SNAPSHOT_FILE).write_bytes(snapshot_up_to(tmp_path, index, 2))
+        (member.directory / SNAPSHOT_FILE).write_bytes(snapshot_up_to(index, 2))
         if is_damage:  # starting would drop the acknowledged entries 8 and 9
             with pytest.raises(JournalDamaged, match="ends at entry 7, the journal begins at 8"):
                 member.start()
@@ -273,7 +285,7 @@ class TestSnapshots:
 def test_snapshot_is_installed_by_its_index_whatever_its_term(member, tmp_path):
     member.append(2, (4, 2), commit=4)
     member.tick()
-    member.send_snapshot(2, snapshot_up_to(tmp_path, 20, 2))
+    member.send_snapshot(2, snapshot_up_to(20, 2))
     assert member.consensus.state_machine.epoch == 20
 
 
@@ -285,7 +297,7 @@ def test_heartbeat_commits_the_only_entry_that_its_leader_has_sent(member):
 def test_log_size_follows_a_truncation_and_a_snapshot(member, tmp_path):
     for change in (
         lambda: member.append(3, (3, 1), entry(4, 3)),
-        lambda: member.send_snapshot(3, snapshot_up_to(tmp_path, 20, 3)),
+        lambda: member.send_snapshot(3, snapshot_up_to(20, 3)),
     ):
         change()
         assert member.consensus.stats()["log_bytes"] == sum(len(command) for command, _, _ in member.journal[:])

@@ -5,6 +5,7 @@ import errno
 import os
 import subprocess
 import sys
+import tracemalloc
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import Mock
@@ -13,7 +14,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from flashblocks.raft import journal as journal_module
 from flashblocks.raft.journal import (
+    LARGE_ENTRY_BYTES,
     SLOW_WRITE_S,
     SLOW_WRITES,
     Journal,
@@ -40,7 +43,7 @@ def small_file_system(path: Path) -> Iterator[None]:
 
 
 def contents(journal: Journal) -> list:
-    return journal[:]
+    return [tuple(entry) for entry in journal[:]]
 
 
 def reopen(journal: Journal, directory: Path) -> Journal:
@@ -562,3 +565,29 @@ def test_changed_vote_that_still_decodes_is_damage(tmp_path):
     vote.write_bytes(vote.read_bytes().replace(b"sequencer-0", b"sequencer-1"))
     with pytest.raises(JournalDamaged):
         open_journal(tmp_path)
+
+
+def test_older_large_entries_are_read_from_disk_instead_of_kept_in_memory(tmp_path, monkeypatch):
+    monkeypatch.setattr(journal_module, "CACHE_BYTES_MAX", 100_000)
+    entries = [(bytes([index]) * 50_000, index, 1 + index // 10) for index in range(1, 21)]
+    tracemalloc.start()
+    try:
+        filled_journal(tmp_path, 20, 50_000)._destroy()
+        journal = open_journal(tmp_path)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 500_000
+    assert (contents(journal), journal.entry_bytes) == (entries, 1_000_000)
+    assert [journal.read_entries(3, size) for size in (1, 100_000, 149_999)] == [entries[2:3], *[entries[2:4]] * 2]
+    journal._destroy()
+
+
+def test_damaged_entry_is_reported_instead_of_read(tmp_path, monkeypatch):
+    monkeypatch.setattr(journal_module, "CACHE_BYTES_MAX", 0)
+    journal = filled_journal(tmp_path, 2, LARGE_ENTRY_BYTES)
+    path = segments(tmp_path)[1]
+    path.write_bytes(path.read_bytes().replace(bytes([1]) * 1000, bytes(1000), 1))
+    with pytest.raises(JournalDamaged, match="the record of entry 1 is damaged"):
+        journal.read(1)
+    journal._destroy()

@@ -291,17 +291,6 @@ def test_queued_member_change_excludes_another_although_an_entry_is_appended_fir
         member.consensus.propose_change(MemberChange("e", address_of("e"), voter=False), lambda *_: None)
 
 
-def test_snapshot_that_is_written_anew_ends_at_the_last_applied_entry(member):
-    member.lead()
-    propose(member)
-    store = member.consensus._restorer.snapshots
-    store._on_damaged()
-    store.close()
-    header = store.load().header
-    assert (header.previous, header.last) == tuple(member.journal[-3:-1])
-    assert header.last[1] == member.library.last_applied
-
-
 @pytest.mark.parametrize(("commit", "had_applied_log"), [(3, False), (4, True)])
 def test_new_leader_knows_whether_it_had_applied_its_whole_log(member, commit, had_applied_log):
     member.append(2, (4, 2), commit=commit)
@@ -313,7 +302,7 @@ def test_member_change_that_a_snapshot_has_replaced_does_not_block_the_next(memb
     change = MemberChange("d", address_of("d"), voter=False)
     member.lead()
     change_member(member, change)
-    member.send_snapshot(4, snapshot_up_to(tmp_path, 20, 4), commit=20)
+    member.send_snapshot(4, snapshot_up_to(20, 4), commit=20)
     assert "d" not in member.consensus.membership.addresses
     member.lead()
     member.acknowledge("a")

@@ -18,17 +18,25 @@ class Harness:
     def __init__(self, channel=None, backlog_bytes_max=1_000_000) -> None:
         self.peer, own = channel_pair()
         self.masks, self.messages, self.closed = [], [], []
+        self.partial_reads = 0
         self.incoming = self.sent = b""
         self.connect_error = self.send_error = 0
         self.receive_error = errno.EAGAIN
         options = {"remote": "a", "now": 1.0, "connecting": channel is not None, "backlog_bytes_max": backlog_bytes_max}
         poller = SimpleNamespace(subscribe=self.subscribe, unsubscribe=lambda descriptor: None)
-        callbacks = (lambda _, message: self.messages.append(message), lambda _, by_peer: self.closed.append(by_peer))
+        callbacks = (
+            lambda _, message: self.messages.append(message),
+            self.on_partial,
+            lambda _, by_peer: self.closed.append(by_peer),
+        )
         self.link = Link(poller, self, channel or own, *callbacks, **options)
 
     def subscribe(self, descriptor, callback, mask) -> None:
         self.on_ready = lambda events: callback(descriptor, events)
         self.masks.append(mask)
+
+    def on_partial(self, link) -> None:
+        self.partial_reads += 1
 
     def fileno(self) -> int:
         return 7
@@ -115,6 +123,6 @@ def test_one_poll_reads_a_bounded_number_of_bytes(monkeypatch):
     harness = Harness()
     harness.incoming = whole = encrypted(harness.peer, bytes(3 * RECEIVE_BUFFER_BYTES))
     harness.on_ready(READ)
-    assert len(whole) - len(harness.incoming) == 2 * RECEIVE_BUFFER_BYTES
+    assert (len(whole) - len(harness.incoming), harness.partial_reads) == (2 * RECEIVE_BUFFER_BYTES, 2)
     harness.on_ready(READ)
     assert harness.messages == [bytes(3 * RECEIVE_BUFFER_BYTES)]

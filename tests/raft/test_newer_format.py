@@ -3,9 +3,8 @@
 import msgspec
 import pytest
 
-from flashblocks.raft import records, snapshots
+from flashblocks.raft import records, snapshot_format
 from flashblocks.raft.journal import SNAPSHOT_FILE, JournalDamaged, NewerFormat
-from flashblocks.raft.membership import MembershipOverlay
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.replicated_state.state import SNAPSHOT_VERSION
@@ -30,10 +29,8 @@ async def node(tmp_path):
 
 
 def write_snapshot(path) -> None:
-    state = StateMachine(0, bytes(32)).state
-    store = snapshots.SnapshotStore(path, lambda: state, lambda: 1, lambda _: MembershipOverlay(), len, id, int, float)
-    store.serialize((None, (b"", 2, 1), (b"", 1, 1), None), 0)
-    store.close()
+    header = snapshot_format.SnapshotHeader((b"", 1, 1), (b"", 2, 1))
+    path.write_bytes(snapshot_format.SnapshotEncoder(header, StateMachine(0, bytes(32)).state).read(1 << 20))
 
 
 @pytest.mark.parametrize("changed", ["segment", "snapshot file", "state"])
@@ -44,10 +41,12 @@ async def test_newer_files_are_refused_without_counting_as_damage(node, tmp_path
         await node.start()
         await node.close()
         if changed == "snapshot file":
-            newer_release.setattr(snapshots, "MAGIC", snapshots.MAGIC[:-1] + b"\x09")
+            newer_release.setattr(snapshot_format, "MAGIC", snapshot_format.MAGIC[:-1] + b"\x09")
         if changed == "state":
             header = msgspec.msgpack.encode([SNAPSHOT_VERSION + 1, {"another": "layout"}])
-            newer_release.setattr(snapshots, "snapshot_parts", lambda _: [len(header).to_bytes(4, "big") + header])
+            newer_release.setattr(
+                snapshot_format, "snapshot_parts", lambda _: [len(header).to_bytes(4, "big") + header]
+            )
         write_snapshot(tmp_path / SNAPSHOT_FILE)
     with pytest.raises(NewerFormat, match="run that release") as raised:
         await node.start()

@@ -328,7 +328,7 @@ class TestIntactLog:
         assert (member.journal.getCurrentTerm(), member.journal.getVotedForNodeId()) == (2, "b")
 
     def test_its_end_survives_a_damaged_snapshot(self, member, tmp_path):
-        member.send_snapshot(2, snapshot_up_to(tmp_path, 8, 2))
+        member.send_snapshot(2, snapshot_up_to(8, 2))
         member.append(2, (8, 2), entry(9, 2))
         restart_damaged(member, "snapshot")
         member.restart_after_power_loss()
@@ -336,7 +336,7 @@ class TestIntactLog:
 
     def test_end_of_a_partly_refilled_log_says_nothing(self, wiped, tmp_path):
         tell(wiped, "ac")
-        wiped.send_snapshot(5, snapshot_up_to(tmp_path, 8, 2), commit=20)
+        wiped.send_snapshot(5, snapshot_up_to(8, 2), commit=20)
         restart_damaged(wiped, "snapshot")
         assert not votes_for(wiped, (5, 20))
 
@@ -382,13 +382,13 @@ def test_member_that_has_kept_only_its_vote_does_not_vote(member):
 
 
 def test_term_of_the_lost_log_is_reported_after_the_snapshot_and_the_vote_are_damaged(member, tmp_path):
-    member.send_snapshot(3, snapshot_up_to(tmp_path, 8, 3))
+    member.send_snapshot(3, snapshot_up_to(8, 3))
     restart_damaged(member, "snapshot", "vote")
     assert member.receive("c", "ask_memory")[0]["term"] == 3
 
 
 def test_compacted_log_without_its_snapshot_is_damage(member, tmp_path):
-    member.send_snapshot(2, snapshot_up_to(tmp_path, 8, 2))
+    member.send_snapshot(2, snapshot_up_to(8, 2))
     member.stop()
     (member.directory / "snapshot").unlink()
     with pytest.raises(JournalDamaged, match="there is no snapshot"):
@@ -396,7 +396,7 @@ def test_compacted_log_without_its_snapshot_is_damage(member, tmp_path):
 
 
 def test_rejoin_after_a_damaged_snapshot_ends_exactly_at_the_former_end_of_the_log(member, tmp_path):
-    snapshot = snapshot_up_to(tmp_path, 8, 2)
+    snapshot = snapshot_up_to(8, 2)
     member.send_snapshot(2, snapshot)
     member.append(2, (8, 2), entry(9, 2))
     restart_damaged(member, "snapshot")
@@ -428,7 +428,7 @@ def test_no_log_is_known_to_be_complete_while_one_peer_runs_an_earlier_release(w
 
 
 def test_entry_that_was_acknowledged_just_before_the_rejoin_could_end_is_remembered(member, tmp_path):
-    snapshot = snapshot_up_to(tmp_path, 8, 2)
+    snapshot = snapshot_up_to(8, 2)
     member.send_snapshot(2, snapshot)
     restart_damaged(member, "snapshot")
     member.consensus.rejoin.finish_if_caught_up = lambda message: None  # the process dies before this step

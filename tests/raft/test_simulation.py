@@ -410,27 +410,3 @@ def test_power_cut_test_fails_without_fsync(role, tmp_path, monkeypatch):
     never_sync(monkeypatch)
     with pytest.raises(AssertionError):
         test_power_cut_loses_no_committed_entry(role, tmp_path, monkeypatch)
-
-
-def test_member_gets_one_message_per_heartbeat_while_no_snapshot_chunk_is_ready(tmp_path, monkeypatch):
-    with create_world(tmp_path, 0, monkeypatch) as world:
-        leader = wait_for_claimed_leader(world)
-        behind = next(node for node in world.nodes.values() if node is not leader)
-        needed = behind.consensus._journal.last_index
-        behind.crash()
-        run(world, CALM_S, False, until=lambda: leader.consensus._journal[0][1] > needed + 5)
-        asked_at = Counter()
-
-        def full_link(name):
-            asked_at[world.now] += 1
-            assert asked_at[world.now] < 10, "the leader sends in a loop"
-            return 1 << 30
-
-        with monkeypatch.context() as patched:
-            patched.setattr(leader.consensus._restorer.snapshots, "_backlog_bytes", full_link)
-            behind.start()
-            run(world, 1.0, with_faults=False)
-        assert asked_at and leader.consensus.role() == LEADER
-        committed = leader.consensus.stats()["commit_index"]
-        run(world, CALM_S, False, until=lambda: behind.consensus.stats()["last_applied"] >= committed)
-        assert behind.consensus.stats()["last_applied"] >= committed

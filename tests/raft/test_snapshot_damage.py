@@ -1,4 +1,4 @@
-"""A member starts with its whole snapshot or reports damage, and a leader never keeps sending a damaged one."""
+"""A member starts with its whole snapshot or reports damage, and a leader never sends a damaged one."""
 
 import random
 import shutil
@@ -51,7 +51,7 @@ def test_snapshot_that_ends_before_the_journal_is_damage(tmp_path, monkeypatch, 
 
 
 @pytest.mark.parametrize("is_deleted", [False, True], ids=["damaged", "deleted"])
-def test_idle_leader_writes_its_snapshot_anew_for_a_member_that_needs_it(tmp_path, monkeypatch, is_deleted):
+def test_member_gets_a_snapshot_although_the_leaders_file_is_unusable(tmp_path, monkeypatch, is_deleted):
     with create_world(tmp_path, 0, monkeypatch) as world:
         leader = wait_for_claimed_leader(world)
         wiped = next(node for node in world.nodes.values() if node is not leader)
@@ -65,6 +65,4 @@ def test_idle_leader_writes_its_snapshot_anew_for_a_member_that_needs_it(tmp_pat
         wiped.start()
         run(world, 3.0, False, until=lambda: has_converged(world))
         assert has_converged(world)
-        leader.crash()
-        leader.start()
         assert leader.consensus.state_machine.state == wiped.consensus.state_machine.state

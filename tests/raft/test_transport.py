@@ -141,10 +141,22 @@ def test_large_message_arrives_intact_despite_partial_sends(harness):
     a, b = harness.connect()
     large = {"type": "x", "data": bytes(20_000_000)}
     assert a.transport.send(B, large)
-    assert a.transport.backlog_bytes("b") > 0
+    assert a.transport._links["b"].backlog_bytes > 0
     harness.until(lambda: b.messages)
     assert b.messages == [("a", large)]
-    assert a.transport.backlog_bytes("b") == 0
+    assert a.transport._links["b"].backlog_bytes == 0
+
+
+def test_link_stays_open_while_a_message_takes_longer_than_its_timeout(harness):
+    a, b = harness.connect()
+    b.transport.set_leader("a")
+    contacts = []
+    b.transport.on_partial_message = lambda node: contacts.append(node.id)
+    a.transport.send(B, {"type": "x", "data": bytes(60_000_000)})
+    started_at = harness.clock.now
+    harness.until(lambda: b.messages or len(b.events) > 1, passing_s=0.1)
+    assert harness.clock.now - started_at > harness.settings("b").connection_timeout_s
+    assert (b.events, set(contacts)) == ([("up", "a")], {"a"})
 
 
 def test_identical_append_is_encoded_once(harness):
@@ -465,7 +477,6 @@ def test_status_names_the_links_that_a_password_rotation_has_not_replaced_yet(ha
     old, new = b"p" * 32, b"q" * 32
     a = harness.open("a", password=lambda: Keys(new, (new, old)))
     harness.open("b", password=lambda: Keys(old, (old, new)))
-    assert a.transport.backlog_bytes("b") == 0
     harness.until(a.transport.connected, passing_s=0.03)
     outdated = a.transport.status()
     assert (outdated["outdated_links"], outdated["incompatible"]) == (["b"], {})

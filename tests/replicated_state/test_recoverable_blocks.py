@@ -9,8 +9,14 @@ import pytest
 from msgspec.structs import replace
 from packaging.version import Version
 
-from flashblocks.replicated_state.commands import Append, Claim, Rewind, Seal, encode_command
-from flashblocks.replicated_state.state import RECOVERABLE_BLOCKS, RECOVERABLE_BYTES_MAX, read_snapshot
+from flashblocks.replicated_state.commands import Append, AppendAndSeal, Claim, Rewind, Seal, encode_command
+from flashblocks.replicated_state.state import (
+    RECOVERABLE_BLOCKS,
+    RECOVERABLE_BYTES_MAX,
+    SnapshotReader,
+    read_snapshot,
+    snapshot_parts,
+)
 from flashblocks.replicated_state.state_machine import SealWithPayload, StateMachine
 from tests.installations import RELEASES, check_out_release
 
@@ -75,6 +81,23 @@ def test_extra_blocks_survive_a_rewind_and_a_snapshot(rewind_target):
     restored.check_invariants()
     assert restored.state == machine.state
     assert len(restored.state.common_blocks) < len(restored.sealed_since(0)) == rewind_target + 2
+
+
+@pytest.mark.parametrize("size", [1, 0xFF, 0x100, 0xFFFF, 0x10000])
+def test_extra_blocks_of_any_size_are_decoded_in_chunks(size):
+    machine = StateMachine(0, hash_of(0))
+    machine.apply(Claim(1, "a"))
+    machine.apply(SealWithPayload(1, "a", 1, hash_of(0), hash_of(1), bytes(size)))
+    for number in 2, 3:
+        body = bytes(size)
+        fields = {"parent_hash": hash_of(number - 1), "block_hash": hash_of(number), "payload_id": bytes(8)}
+        digest = hashlib.sha256(body).digest()
+        machine.apply(AppendAndSeal(epoch=1, node="a", number=number, index=0, body=body, digest=digest, **fields))
+    state = replace(machine.state, extra_count=2)
+    snapshot, reader = b"".join(snapshot_parts(state)), SnapshotReader()
+    for start in range(0, len(snapshot), 97):
+        reader.feed(snapshot[start : start + 97])
+    assert (reader.finish(), len(state.sealed_blocks)) == (state, 3)
 
 
 @pytest.mark.extended
