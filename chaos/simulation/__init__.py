@@ -2,8 +2,8 @@
 
 A fault in the code that a stand-in replaces cannot be found here. The stand-ins differ from the real parts as follows:
 
-- network: Connections are delayed, cut and reset, and each delivers in order. There are no buffers, so no sender is
-  slowed.
+- network: Connections are delayed, cut and reset, and each delivers in order. Only Raft's can have a rate and a
+  backlog. The others have no buffers, so no sender is slowed.
 - JSON-RPC servers and clients: They are rewritten without HTTP. They have no limits on size or connections, and the
   engine port checks no JWT.
 - frame links, the proxy's subscriber port: They are rewritten without WebSockets, and pass frames without encoding
