@@ -1,5 +1,4 @@
 import pytest
-from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
@@ -23,6 +22,7 @@ from flashblocks.builder.events import (
     TickEvent,
 )
 from flashblocks.builder.schedule import FlashblockTiming
+from tests.state_machines import state_machine_test
 
 A = b"\x04" * 8
 B = b"\x05" * 8
@@ -286,8 +286,7 @@ class RandomEventsMachine(RuleBasedStateMachine):
         self.core.check_invariants()
 
 
-TestRandomEvents = RandomEventsMachine.TestCase
-TestRandomEvents.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+test_random_events = state_machine_test(RandomEventsMachine, examples=60, steps=40)
 
 
 def test_single_flashblock_block_is_published_once() -> None:

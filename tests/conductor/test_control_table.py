@@ -1,7 +1,6 @@
 """Tests of the control table: each row, the loop around it, and failover transcripts."""
 
 import pytest
-from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
@@ -17,6 +16,7 @@ from flashblocks.conductor.control_table import (
 )
 from flashblocks.conductor.faults import Fault, Sequencer, health_of
 from flashblocks.conductor.health import Readiness
+from tests.state_machines import state_machine_test
 
 MINORITY_FAULTS = (Fault.WRONG_CLOCK, Fault.CLOCKS_DISAGREE, Fault.OTHER_FORKS)
 F = False
@@ -342,8 +342,7 @@ class ControlStateInAnyOrder(RuleBasedStateMachine):
             assert control._not_before <= self.now + RETRY_S_MAX
 
 
-ControlStateInAnyOrder.TestCase.settings = settings(max_examples=80, stateful_step_count=40, deadline=None)
-TestControlStateInAnyOrder = ControlStateInAnyOrder.TestCase
+test_control_state_in_any_order = state_machine_test(ControlStateInAnyOrder, examples=80, steps=40)
 
 
 @pytest.mark.parametrize("faults", [(), (Fault.BUILDER_DOWN,), (Fault.WRONG_CLOCK,)])

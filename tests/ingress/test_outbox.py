@@ -1,7 +1,6 @@
 """Tests of the outbox: an accepted transaction is forwarded until a block includes it, despite any failures."""
 
 import pytest
-from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
@@ -13,6 +12,7 @@ from flashblocks.ingress.rejections import DROPPED_BY_OPERATOR, Rejection
 from flashblocks.ingress.target_queues import BATCH_BYTES_MAX, BATCH_TRANSACTIONS_MAX
 from flashblocks.ingress.transaction_table import OutboxLimits
 from tests.ingress.transactions import transaction
+from tests.state_machines import state_machine_test
 
 TARGETS = ("builder-0", "el-0", "el-1")
 
@@ -503,8 +503,7 @@ class OutboxMachine(RuleBasedStateMachine):
                 assert all(entry.transaction.hash in pool for pool in self.pools.values())
 
 
-OutboxMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)
-TestOutboxMachine = OutboxMachine.TestCase
+test_outbox_machine = state_machine_test(OutboxMachine, examples=60, steps=30)
 
 
 def test_rewind_resends_transactions_unless_outbox_is_cleared() -> None:

@@ -1,5 +1,4 @@
 import pytest
-from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
@@ -43,6 +42,7 @@ from flashblocks.op_node.rewinds import RESEND_AFTER_S, REWIND_S_MAX
 from flashblocks.wire.payload_id import payload_id
 from tests.op_node.chain import CONFIG, GENESIS, L1, deposit, envelope
 from tests.op_node.core_harness import NOW, CoreHarness, blocks, following_harness, payload_on
+from tests.state_machines import state_machine_test
 
 
 def sequencing_harness():
@@ -324,8 +324,7 @@ class OpNodeMachine(RuleBasedStateMachine):
         raise AssertionError(f"callers without a response: {self.waiting}")
 
 
-OpNodeMachine.TestCase.settings = settings(max_examples=50, stateful_step_count=50, deadline=None)
-TestOpNodeMachine = OpNodeMachine.TestCase
+test_op_node_machine = state_machine_test(OpNodeMachine, examples=50, steps=50)
 
 
 def test_build_restarts_in_conductors_era_after_rewind():

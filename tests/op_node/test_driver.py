@@ -1,6 +1,5 @@
 import msgspec
 import pytest
-from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
@@ -26,6 +25,7 @@ from flashblocks.op_node.references import block_ref_from_payload
 from flashblocks.wire.payload_id import payload_id
 from tests.op_node.chain import CONFIG, GENESIS, GENESIS_TIME, L1, envelope
 from tests.op_node.driver_steps import advance_to_build, expect
+from tests.state_machines import state_machine_test
 
 NOW = float(GENESIS_TIME)
 
@@ -414,8 +414,7 @@ class SequencerMachine(RuleBasedStateMachine):
         assert self.committed[self.driver.head.number] == self.driver.head.hash
 
 
-SequencerMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
-TestSequencerMachine = SequencerMachine.TestCase
+test_sequencer_machine = state_machine_test(SequencerMachine, examples=60, steps=40)
 
 
 def test_rewindable_chain_skips_missed_slots() -> None:

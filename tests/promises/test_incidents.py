@@ -37,6 +37,7 @@ def test_incident_command_prints_saved_incidents(incidents, capsys):
         assert len({line["node"] for line in printed["lines"]}) >= 2
 
 
+@pytest.mark.extended
 def test_incident_command_prints_words_instead_of_class_names(incidents, capsys):
     for incident in incidents:
         assert main(["incident", "--from", str(incident)]) == 0

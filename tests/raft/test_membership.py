@@ -12,6 +12,7 @@ from flashblocks.replicated_state.state_machine import Claim, Rejected, Rejectio
 from tests.ports import free_ports
 from tests.raft.member import next_append
 from tests.raft.proposals import append, claim, commit_blocks
+from tests.state_machines import state_machine_test
 
 BASE = {"n0": "h:1", "n1": "h:2", "n2": "h:3"}
 TIMEOUT_S = 10.0
@@ -176,7 +177,7 @@ class MembershipOverAnyLog(RuleBasedStateMachine):
         assert describe(whole) == describe(self.members)
 
 
-TestMembershipOverAnyLog = MembershipOverAnyLog.TestCase
+test_membership_over_any_log = state_machine_test(MembershipOverAnyLog, examples=100, steps=50)
 
 
 async def grow_chain(group, head_number: int) -> None:

@@ -6,7 +6,7 @@ The model shares no data structures with the state machine. It tracks the highes
 
 from hashlib import sha256
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
@@ -25,6 +25,7 @@ from flashblocks.replicated_state.state_machine import (
     decode_command,
     encode_command,
 )
+from tests.state_machines import state_machine_test
 
 GENESIS = b"\x00" * 32
 NODES = st.sampled_from(["a", "b", "c"])
@@ -232,8 +233,7 @@ class StateMachineAgainstModel(RuleBasedStateMachine):
             assert [(entry.block_hash, entry.body) for entry in block.entries] == self.flashblocks(block.number)
 
 
-StateMachineAgainstModel.TestCase.settings = settings(max_examples=60, stateful_step_count=60, deadline=None)
-TestStateMachineAgainstModel = StateMachineAgainstModel.TestCase
+test_state_machine_against_model = state_machine_test(StateMachineAgainstModel, examples=60, steps=60)
 
 
 @given(st.binary(max_size=64))

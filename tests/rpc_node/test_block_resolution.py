@@ -1,7 +1,6 @@
 """Tests of block resolution: each number maps to one block, and no read is older than the client's receipts."""
 
 import pytest
-from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
@@ -18,6 +17,7 @@ from flashblocks.rpc_node.block_resolution import (
 )
 from flashblocks.rpc_node.events import BlockRef
 from tests.rpc_node.harness import HEAD, PendingHarness, flashblock
+from tests.state_machines import state_machine_test
 
 CLIENT_ADDRESS = "10.0.0.1"
 
@@ -203,5 +203,4 @@ class ClientModel(RuleBasedStateMachine):
         )
 
 
-ClientModel.TestCase.settings = settings(max_examples=80, stateful_step_count=40, deadline=None)
-TestClientModel = ClientModel.TestCase
+test_client_model = state_machine_test(ClientModel, examples=80, steps=40)

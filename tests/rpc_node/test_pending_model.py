@@ -1,6 +1,5 @@
 """Model-based test: the pending state machine's invariants hold under forks, bad data, executor gaps and old epochs."""
 
-from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
@@ -15,6 +14,7 @@ from flashblocks.rpc_node.actions import (
 from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent, FlashblockEvent
 from flashblocks.rpc_node.pending import PendingStateMachine
 from tests.rpc_node.harness import HEAD, fake_hash, flashblock
+from tests.state_machines import state_machine_test
 
 NUMBERS = st.integers(98, 106)
 FORKS = st.sampled_from(["", "b"])
@@ -109,8 +109,7 @@ class PendingModel(RuleBasedStateMachine):
             )
 
 
-PendingModel.TestCase.settings = settings(max_examples=60, stateful_step_count=50, deadline=None)
-TestPendingModel = PendingModel.TestCase
+test_pending_model = state_machine_test(PendingModel, examples=60, steps=50)
 
 
 def test_block_beyond_open_block_triggers_backfill() -> None:

@@ -1,5 +1,4 @@
 import pytest
-from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from msgspec.structs import replace
@@ -14,6 +13,7 @@ from flashblocks.websocket_proxy.actions import (
 from flashblocks.websocket_proxy.events import FlashblockEvent
 from flashblocks.websocket_proxy.ordering import OrderSettings, StreamMerger
 from flashblocks.wire.frames import RewindFrame, SealedFrame
+from tests.state_machines import state_machine_test
 
 
 def block_hash(number, index):
@@ -455,8 +455,7 @@ class UpstreamsModel(RuleBasedStateMachine):
             assert self.merger.last.key == self.committed[-1][:2], "all commits are eventually delivered"
 
 
-TestUpstreamsModel = UpstreamsModel.TestCase
-TestUpstreamsModel.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+test_upstreams_model = state_machine_test(UpstreamsModel, examples=60, steps=40)
 
 
 class TestRewind:

@@ -386,9 +386,8 @@ async def test_sending_without_an_ingress_reaches_the_clients_pool(
         await wallet.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0, value=10**30)))
 
 
-@pytest.mark.parametrize(
-    ("method", "params", "answer"),
-    [
+async def test_simple_method_results(wallet: RpcClient) -> None:
+    expected = [
         ("eth_chainId", [], "0x385"),
         ("net_version", [], "901"),
         ("op_supportedCapabilities", [], ["flashblocksv1"]),
@@ -414,10 +413,8 @@ async def test_sending_without_an_ingress_reaches_the_clients_pool(
         ("net_listening", [], True),
         ("net_peerCount", [], "0x0"),
         ("txpool_status", [], {"pending": "0x0", "queued": "0x0"}),
-    ],
-)
-async def test_simple_method_results(wallet: RpcClient, method: str, params: list[Any], answer: Any) -> None:
-    assert await wallet.call(method, *params) == answer
+    ]
+    assert [(method, params, await wallet.call(method, *params)) for method, params, _ in expected] == expected
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,6 @@
 import copy
 from typing import Any
 
-from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
@@ -14,6 +13,7 @@ from flashblocks.execution.state.code import NO_CODE, Code
 from flashblocks.execution.state.journal import Journal
 from flashblocks.execution.state.trie import update
 from flashblocks.execution.state.world import Account, WorldState
+from tests.state_machines import state_machine_test
 
 ADDRESSES = st.sampled_from([bytes([n]) * 20 for n in range(1, 7)])
 SLOTS = st.integers(0, 5)
@@ -140,8 +140,7 @@ class JournalMachine(RuleBasedStateMachine):
             self.seal()
 
 
-JournalMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=30, deadline=None)
-TestJournal = JournalMachine.TestCase
+test_journal = state_machine_test(JournalMachine, examples=60, steps=30)
 
 
 def test_compacted_undo_log_still_reverts() -> None:
