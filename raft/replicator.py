@@ -38,6 +38,7 @@ class Progress:
     next_index: int
     state: State = State.REPLICATE
     window: Window = field(default_factory=Window)
+    probed_index: int = 0
     snapshot: SnapshotEncoder | None = None
     chunks_sent: int = 0
     chunks_acknowledged: int = 0
@@ -108,8 +109,8 @@ class Replicator:
             progress.window.on_acknowledged(index - 1, clock())
             progress.next_index = max(progress.next_index, index)
             progress.state = State.REPLICATE
-        elif report["reset"] and (progress.state is State.REPLICATE or index < progress.next_index):
-            # While it probes, any other rejection is that of an earlier message.
+        elif report["reset"] and (progress.state is State.REPLICATE or index < progress.probed_index):
+            # While it probes, any other rejection is that of a heartbeat, or of an earlier message.
             self._probe(node, index)
 
     def _on_chunk_acknowledged(self, node: Peer, progress: Progress) -> None:
@@ -119,7 +120,8 @@ class Replicator:
             self._probe(node, progress.next_index)
 
     def _probe(self, node: Peer, index: int) -> None:
-        self._followers[node] = Progress(max(index, self._library.match_index[node] + 1), State.PROBE)
+        index = max(index, self._library.match_index[node] + 1)
+        self._followers[node] = Progress(index, State.PROBE, probed_index=index)
 
     def _follow_connections(self) -> None:
         library = self._library
@@ -150,8 +152,7 @@ class Replicator:
         content = self._entries(progress, size)
         entries = content["entries"]
         progress.window.on_sent(entries[-1][1], sum(len(command) for command, _, _ in entries), clock())
-        if progress.state is State.REPLICATE:
-            progress.next_index = entries[-1][1] + 1
+        progress.next_index = entries[-1][1] + 1
         return content
 
     def _entries(self, progress: Progress, size_bytes: int) -> Message:

@@ -58,6 +58,15 @@ def test_rejections_of_messages_in_flight_start_one_probe(member):
     assert indices_sent_to_c(member) == [[10, 11, 12], [13, 14, 15]]
 
 
+def test_heartbeat_follows_the_probe(member):
+    """PySyncObj would take one that precedes applied entries for a truncation, and log that states have diverged."""
+    member.lead()
+    commit_flashblocks(member, 10)
+    reject(member, 5)
+    member.run_until_sent("append_entries")
+    assert sent_to_c(member, "prevLogIdx") == [9]
+
+
 @pytest.fixture
 def compacted(make_member):
     """Return a leader whose log begins after all that `c` has."""
