@@ -53,6 +53,7 @@ class Restorer:
             settings.data_dir / SNAPSHOT_FILE, self.take_snapshot, self._first_index_to_keep, self._on_receiving, clock
         )
         library.use_snapshots(self.snapshots)
+        journal.free_segment = self.snapshots.free_later
 
     def restore_from_disk(self) -> None:
         """Restore this member's own snapshot, if it has one. Raises JournalDamaged if the journal does not fit it."""

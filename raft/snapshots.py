@@ -2,26 +2,33 @@
 
 The replicated state is immutable, so a background thread writes the snapshot while commands continue; the leader never
 pauses and nothing is forked. A file (`snapshot_format.py`) is installed atomically, and loaded only if it is intact.
+
+The journal's syncs wait for the same disk. That thread therefore works in small steps, and pauses between them. It
+frees large files in steps too: where blocks are discarded, deleting 128 MB at once holds up every sync for 0.1 s.
 """
 
 from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, TypeVar
 
-from flashblocks.raft.journal import JournalDamaged
+from flashblocks.raft.journal import JournalDamaged, open_if_large
 from flashblocks.raft.snapshot_format import Snapshot, SnapshotDecoder, SnapshotEncoder
 from flashblocks.wire.durable import sync_directory
 
 CHUNK_BYTES: Final = 256 * 1024
-SYNC_BYTES: Final = 4 * 1024 * 1024
-"""A snapshot is synced in steps of this size, because the journal's syncs wait for the same disk."""
+SYNC_BYTES: Final = 1024 * 1024
+FREE_BYTES: Final = 4 * 1024 * 1024
+"""The sizes of the steps in which a file is synced and freed."""
+PAUSE_FACTOR: Final = 7
+"""How much longer a pause is than the step before it."""
 RETRY_S: Final = 5.0
 """Delay before retrying after a snapshot could not be written."""
 
@@ -31,6 +38,7 @@ WRITING: Final = 1
 WRITTEN: Final = 2
 FAILED: Final = 3
 
+_T = TypeVar("_T")
 _log = logging.getLogger(__name__)
 
 
@@ -59,6 +67,7 @@ class SnapshotStore:
         # With a new thread for each snapshot, every arena of malloc would come to keep a snapshot's buffers.
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="raft-snapshot")
         self._writing: Future[None] | None = None
+        self._is_awaited = threading.Event()  # ends the pauses
         self._write_status = IDLE
         self._failed_at = 0.0
         self.stored_index = 0
@@ -90,10 +99,13 @@ class SnapshotStore:
     def wait_for_write(self) -> None:
         """Block until no snapshot is being written."""
         if self._writing is not None:
+            self._is_awaited.set()
             self._writing.result()
+            self._is_awaited.clear()
 
     def close(self) -> None:
         """Wait for any snapshot write to finish and close all files."""
+        self._is_awaited.set()
         self._writer.shutdown()
         self.stop_receiving()
 
@@ -115,12 +127,11 @@ class SnapshotStore:
         temporary = self._path.with_suffix(".new")
         try:
             with temporary.open("wb") as file:
-                while chunk := snapshot.read(CHUNK_BYTES):
+                for chunk in self._paced(iter(partial(snapshot.read, SYNC_BYTES), b"")):
                     _append(file, chunk)
                 file.flush()
                 os.fsync(file.fileno())
-            temporary.rename(self._path)
-            sync_directory(self._path.parent)
+            self._replace_with(temporary, self._free)
         except Exception as error:  # the executor would hide it, and the log would never be compacted again
             with suppress(OSError):
                 temporary.unlink()
@@ -133,6 +144,36 @@ class SnapshotStore:
             self.failure = None
             self.stored_index = snapshot.last_index
             self._write_status = WRITTEN
+
+    def _replace_with(self, path: Path, free: Callable[[int], None]) -> None:
+        former = open_if_large(self._path)
+        try:
+            path.rename(self._path)
+            sync_directory(self._path.parent)
+        finally:
+            if former is not None:
+                free(former)
+
+    def free_later(self, descriptor: int) -> None:
+        """Free a deleted file of this directory in the background, and close it."""
+        self._writer.submit(self._free, descriptor)
+
+    def _free(self, descriptor: int) -> None:
+        with suppress(OSError):  # closing frees the rest
+            sync_directory(self._path.parent)  # or a power loss could bring its name back
+            status = os.fstat(descriptor)
+            for size in self._paced(range(0 if status.st_nlink else status.st_size - FREE_BYTES, 0, -FREE_BYTES)):
+                os.ftruncate(descriptor, size)
+                os.fsync(descriptor)
+        os.close(descriptor)
+
+    def _paced(self, steps: Iterable[_T]) -> Iterator[_T]:
+        started_at = self._clock()
+        for number, step in enumerate(steps):
+            if number:
+                self._is_awaited.wait(PAUSE_FACTOR * (self._clock() - started_at))
+                started_at = self._clock()
+            yield step
 
     def setTransmissionData(self, data: tuple[bytes, bool, bool] | None) -> bool:
         """Store and decode a received chunk. Return True once the file is that valid snapshot, or a later one."""
@@ -164,8 +205,7 @@ class SnapshotStore:
         self.wait_for_write()
         index = self._received.header.last[1]
         if index >= self.stored_index:  # an earlier one may end before the compacted journal begins
-            incoming.rename(self._path)
-            sync_directory(self._path.parent)
+            self._replace_with(incoming, self.free_later)
             self.stored_index = index
         incoming.unlink(missing_ok=True)
         return True

@@ -192,10 +192,10 @@ class _SnapshotThread:
     """An executor and its future. It writes a snapshot a moment after the submission, or when it is waited for."""
 
     def __init__(self, max_workers: int, thread_name_prefix: str) -> None:
-        self._work: Callable[[], None] | None = None
+        self._work: deque[Callable[[], None]] = deque()
 
     def submit(self, target: Callable[..., None], *args: Any) -> _SnapshotThread:
-        self._work = partial(target, *args)
+        self._work.append(partial(target, *args))
         running_process().after(SNAPSHOT_WRITE_S, self.result)
         return self
 
@@ -203,6 +203,5 @@ class _SnapshotThread:
         self.result()
 
     def result(self) -> None:
-        work, self._work = self._work, None
-        if work is not None:
-            work()
+        while self._work:
+            self._work.popleft()()

@@ -43,6 +43,38 @@ def test_large_snapshot_is_synced_in_steps(tmp_path, monkeypatch):
     assert [size // 1_000_000 for size in sizes] == [1, 2, 3]
 
 
+@pytest.mark.parametrize("has_another_name", [False, True])
+def test_large_snapshot_is_freed_in_steps_once_it_has_been_replaced(tmp_path, monkeypatch, has_another_name):
+    sizes, truncate = [], os.ftruncate
+    monkeypatch.setattr(
+        os, "ftruncate", lambda descriptor, size: (sizes.append(size >> 20), truncate(descriptor, size))
+    )
+    with (tmp_path / "snapshot").open("wb") as former:
+        former.truncate(14 << 20)
+    if has_another_name:
+        (tmp_path / "backup").hardlink_to(tmp_path / "snapshot")
+    store = store_in(tmp_path)
+    assert write(store)[0] == WRITTEN
+    store.close()
+    assert (sizes, store.load().header.last) == ([] if has_another_name else [10, 6, 2], LAST)
+
+
+def test_writer_pauses_between_its_steps_until_it_is_waited_for(tmp_path, monkeypatch):
+    clock, synced = Clock(), threading.Event()
+
+    def sync_slowly(descriptor):
+        clock.now += 1000
+        synced.set()
+
+    monkeypatch.setattr(os, "fdatasync", sync_slowly)
+    store = store_in(tmp_path, clock=clock)
+    store.serialize()
+    assert synced.wait(60) and store.checkSerializing() == (WRITING, None)
+    store.wait_for_write()
+    assert store.checkSerializing()[0] == WRITTEN
+    store.close()
+
+
 def test_snapshot_is_written_in_background_and_read_back(tmp_path):
     machine = machine_with_blocks()
     store = store_in(tmp_path, machine)
