@@ -11,6 +11,7 @@ RUN_S_MAX = 170.0
 SHORT_RUN_ARGUMENTS = {
     "busy_machine": "--loops 0 --seconds 2 --settle-seconds 0",
     "cluster_cost": "--groups 1 --tps 5 --seconds 3 --rates 5 --memory-minutes 0.1",
+    "commit_cost": "--kilobytes 140 --seconds 2 --kills 1",
     "fork": "--delay-ms 1 --groups 1",
     "full_blocks": "--mgas 2 --rates 1 --seconds 2",
     "idle": "--block-times 0.2 --groups 1 --seconds 3",
