@@ -131,7 +131,7 @@ def _parse_diff(obj: Mapping[str, Any]) -> FlashblockDiff:
         to_bytes(obj.get("logs_bloom"), 256, "logs_bloom"),
         to_int(obj.get("gas_used"), "gas_used"),
         to_bytes(obj.get("block_hash"), 32, "block_hash"),
-        tuple(to_bytes(transaction, None, "transactions") for transaction in transactions),
+        tuple([to_bytes(transaction, None, "transactions") for transaction in transactions]),
         to_bytes(obj.get("withdrawals_root", "0x" + "00" * 32), 32, "withdrawals_root"),
         None if blob_gas_used is None else to_int(blob_gas_used, "blob_gas_used"),
         None if post_exec_tx is None else to_bytes(post_exec_tx, None, "post_exec_tx"),
@@ -185,7 +185,7 @@ def _parse_receipt(obj: Mapping[str, Any]) -> FlashblockReceipt:
         to_int(kind, "receipt type"),
         to_int(obj.get("status"), "receipt status"),
         to_int(obj.get("cumulativeGasUsed"), "cumulativeGasUsed"),
-        tuple(_parse_log(to_object(log, "log")) for log in logs),
+        tuple([_parse_log(to_object(log, "log")) for log in logs]),
         None if nonce is None else to_int(nonce, "depositNonce"),
         None if version is None else to_int(version, "depositReceiptVersion"),
     )
@@ -197,6 +197,6 @@ def _parse_log(obj: Mapping[str, Any]) -> FlashblockLog:
         raise WireError("log topics: expected an array of at most four")
     return FlashblockLog(
         to_bytes(obj.get("address"), 20, "log address"),
-        tuple(to_bytes(topic, 32, "log topic") for topic in topics),
+        tuple([to_bytes(topic, 32, "log topic") for topic in topics]),
         to_bytes(obj.get("data", "0x"), None, "log data"),
     )

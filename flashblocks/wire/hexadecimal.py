@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import reprlib
+from binascii import unhexlify
 from collections.abc import Mapping
 from typing import Any
 
@@ -52,11 +53,9 @@ def to_bytes(value: Any, length: int | None = None, name: str = "data") -> bytes
     if not isinstance(value, str) or value[:2] not in ("0x", "0X"):
         raise WireError(f"{name}: expected hex data, got {short_repr(value)}")
     try:
-        raw = bytes.fromhex(value[2:])
+        raw = unhexlify(value[2:])  # bytes.fromhex would skip whitespace, which DATA does not allow
     except ValueError:
         raise WireError(f"{name}: not hex data: {short_repr(value)}") from None
-    if 2 * len(raw) != len(value) - 2:  # bytes.fromhex skips whitespace, which DATA does not allow
-        raise WireError(f"{name}: not hex data: {short_repr(value)}")
     if length is not None and len(raw) != length:
         raise WireError(f"{name}: expected {length} bytes, got {len(raw)}")
     return raw
@@ -64,7 +63,7 @@ def to_bytes(value: Any, length: int | None = None, name: str = "data") -> bytes
 
 def to_object(value: Any, name: str) -> Mapping[str, Any]:
     """Return `value` if it is a JSON object; otherwise raise WireError."""
-    if not isinstance(value, Mapping):
+    if not isinstance(value, dict) and not isinstance(value, Mapping):  # the first check is much cheaper
         raise WireError(f"{name}: expected an object")
     return value
 
