@@ -109,9 +109,9 @@ def _parse_base(obj: Mapping[str, Any]) -> FlashblockBase:
         to_bytes(obj.get("parent_hash"), 32, "parent_hash"),
         to_bytes(obj.get("fee_recipient"), 20, "fee_recipient"),
         to_bytes(obj.get("prev_randao"), 32, "prev_randao"),
-        to_int(obj.get("block_number"), "block_number"),
-        to_int(obj.get("gas_limit"), "gas_limit"),
-        to_int(obj.get("timestamp"), "timestamp"),
+        to_int(obj.get("block_number"), "block_number", 64),
+        to_int(obj.get("gas_limit"), "gas_limit", 64),
+        to_int(obj.get("timestamp"), "timestamp", 64),
         to_bytes(obj.get("extra_data"), None, "extra_data"),
         to_int(obj.get("base_fee_per_gas"), "base_fee_per_gas"),
     )
@@ -129,11 +129,11 @@ def _parse_diff(obj: Mapping[str, Any]) -> FlashblockDiff:
         to_bytes(obj.get("state_root"), 32, "state_root"),
         to_bytes(obj.get("receipts_root"), 32, "receipts_root"),
         to_bytes(obj.get("logs_bloom"), 256, "logs_bloom"),
-        to_int(obj.get("gas_used"), "gas_used"),
+        to_int(obj.get("gas_used"), "gas_used", 64),
         to_bytes(obj.get("block_hash"), 32, "block_hash"),
         tuple([to_bytes(transaction, None, "transactions") for transaction in transactions]),
         to_bytes(obj.get("withdrawals_root", "0x" + "00" * 32), 32, "withdrawals_root"),
-        None if blob_gas_used is None else to_int(blob_gas_used, "blob_gas_used"),
+        None if blob_gas_used is None else to_int(blob_gas_used, "blob_gas_used", 64),
         None if post_exec_tx is None else to_bytes(post_exec_tx, None, "post_exec_tx"),
     )
 
@@ -182,12 +182,12 @@ def _parse_receipt(obj: Mapping[str, Any]) -> FlashblockReceipt:
     nonce = obj.get("depositNonce")
     version = obj.get("depositReceiptVersion")
     return FlashblockReceipt(
-        to_int(kind, "receipt type"),
-        to_int(obj.get("status"), "receipt status"),
-        to_int(obj.get("cumulativeGasUsed"), "cumulativeGasUsed"),
+        to_int(kind, "receipt type", 64),
+        to_int(obj.get("status"), "receipt status", 64),
+        to_int(obj.get("cumulativeGasUsed"), "cumulativeGasUsed", 64),
         tuple([_parse_log(to_object(log, "log")) for log in logs]),
-        None if nonce is None else to_int(nonce, "depositNonce"),
-        None if version is None else to_int(version, "depositReceiptVersion"),
+        None if nonce is None else to_int(nonce, "depositNonce", 64),
+        None if version is None else to_int(version, "depositReceiptVersion", 64),
     )
 
 

@@ -128,6 +128,9 @@ def test_decodes_legacy_receipts_and_metadata(third_text):
         (("diff", "transactions"), None),
         (("diff", "withdrawals"), [{}]),
         (("diff", "gas_used"), "0x"),
+        (("diff", "gas_used"), hex(2**64)),  # a body could not hold it
+        (("base", "timestamp"), hex(2**64)),
+        (("metadata", "receipts"), {"0x" + "11" * 32: {"type": 2, "status": 1, "cumulativeGasUsed": hex(2**64)}}),
         (("metadata", "block_number"), "0x64"),
         (("metadata", "receipts"), {"0x11": {}}),
     ],
