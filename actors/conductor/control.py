@@ -31,6 +31,7 @@ from flashblocks.conductor.catch_up import envelope_of
 from flashblocks.conductor.context import NEVER
 from flashblocks.conductor.control_table import Operation
 from flashblocks.conductor.core import ConductorCore
+from flashblocks.conductor.external_build import read_streamed
 from flashblocks.conductor.faults import FALLBACK_EL, OP_NODE, ROLLUP_BOOST, Fault
 from flashblocks.conductor.health import HealthLimits
 from flashblocks.conductor.health_poller import TICK_DELAY_S
@@ -43,7 +44,6 @@ from flashblocks.raft.node import LeadershipTransferred
 from flashblocks.replicated_state.commands import Accepted, ChainRewound, Claim, EpochClaimed, Rewind, StateChange
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.engine import Envelope, envelope_to_bytes
-from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.frames import CONNECTION_LOST, FlashblockFrame, Frame, HealthFrame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
@@ -99,7 +99,6 @@ class ControlLoop:
         self._settings = settings
         self._stream = stream
         self._stream_cut_off_s = stream_cut_off_s
-        self._json_decoder = ExternalStreamDecoder()
         self._trace = trace
         self._metrics = metrics
         self._log = log
@@ -528,7 +527,7 @@ class ControlLoop:
         if not message:
             return
         try:
-            frame = self._json_decoder.read(message).frame
+            frame = read_streamed(message, self._state_selector.replicated_state)
         except WireError as error:
             self._log.warning("rollup-boost sent a message that is not a flashblock", error=str(error))
         else:

@@ -18,6 +18,7 @@ from flashblocks.replicated_state.state import CommittedFlashblocks, ReplicatedS
 from flashblocks.wire.assembly import assemble, attributes_from_flashblock
 from flashblocks.wire.dialects import OMITTED_HASH, has_hashes
 from flashblocks.wire.engine import POST_EXEC_PREFIX, Envelope, PayloadAttributes
+from flashblocks.wire.external_stream import UNKNOWN_HASH, decompress_message, sort_receipts
 from flashblocks.wire.flashblock import (
     Flashblock,
     FlashblockBase,
@@ -26,6 +27,7 @@ from flashblocks.wire.flashblock import (
     decode_body,
     encode_body,
 )
+from flashblocks.wire.flashblock_json import decode_json
 from flashblocks.wire.frames import FlashblockFrame, build_frame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.keccak import keccak256
@@ -45,6 +47,19 @@ class PartialBlock(msgspec.Struct, frozen=True):
     diff: FlashblockDiff
     metadata: FlashblockMetadata
     flashblocks: int = 1
+
+
+def read_streamed(message: str | bytes, state: ReplicatedState) -> FlashblockFrame:
+    """Convert a message of the stream to a frame for the core. Raises WireError if it is not a flashblock.
+
+    Only what `next_frame` makes of it is proposed, so the frame needs no digest and no parent. Nor does it need the
+    receipts of committed transactions, all of which a build that resumes the open block repeats.
+    """
+    entries = () if state.open_block is None else state.open_block.entries
+    committed = {tx_hash for entry in entries for tx_hash in _decode(entry.body).metadata.receipts}
+    flashblock = decode_json(decompress_message(message), committed)
+    position = flashblock.number, flashblock.index, flashblock.payload_id
+    return FlashblockFrame(0, *position, UNKNOWN_HASH, flashblock.diff.block_hash, b"", "", encode_body(flashblock))
 
 
 def extend(block: PartialBlock | None, flashblock: Flashblock) -> PartialBlock | None:
@@ -100,8 +115,8 @@ def next_frame(state: ReplicatedState, block: PartialBlock) -> FlashblockFrame |
     if not has_hashes(block.diff.state_root):  # op-rbuilder still sends a hash, which belongs to no block
         block = replace(block, diff=replace(block.diff, block_hash=OMITTED_HASH))
     if open_block is None:
-        flashblock = Flashblock(
-            with_payload_era(block.payload_id, state.era), 0, block.base, block.diff, block.metadata
+        flashblock = sort_receipts(
+            Flashblock(with_payload_era(block.payload_id, state.era), 0, block.base, block.diff, block.metadata)
         )
     else:
         committed = _committed_transactions(open_block)

@@ -90,7 +90,7 @@ class ExternalFlashblock:
     @cached_property
     def flashblock(self) -> Flashblock:
         """The fully decoded flashblock. Raises WireError if a lazily decoded field is malformed."""
-        return _sort_receipts(decode_json(self.text))
+        return sort_receipts(decode_json(self.text))
 
     @cached_property
     def frame(self) -> FlashblockFrame:
@@ -144,14 +144,14 @@ class ExternalStreamDecoder:
         return ExternalFlashblock(text, partial, self._parents.get(payload_id, UNKNOWN_HASH))
 
 
-def _sort_receipts(flashblock: Flashblock) -> Flashblock:
+def sort_receipts(flashblock: Flashblock) -> Flashblock:
     """Sort a flashblock's receipts into transaction order.
 
     JSON maps are unordered but encoded bodies are not. Without sorting, a flashblock would have one digest when
     received from our stream and another when received from a third-party stream.
     """
     receipts = flashblock.metadata.receipts
-    hashes = [keccak256(transaction) for transaction in flashblock.diff.transactions]
+    hashes = map(keccak256, flashblock.diff.transactions if receipts else ())
     ordered = {tx_hash: receipts[tx_hash] for tx_hash in hashes if tx_hash in receipts}
     metadata = msgspec.structs.replace(flashblock.metadata, receipts=ordered | receipts)
     return msgspec.structs.replace(flashblock, metadata=metadata)

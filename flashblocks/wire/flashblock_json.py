@@ -6,7 +6,7 @@ absent, never null.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Any
 
 import orjson
@@ -77,12 +77,12 @@ def encode_json(flashblock: Flashblock, traceparent: str = "", previous: Flashbl
     return orjson.dumps(obj)
 
 
-def decode_json(text: bytes | str) -> Flashblock:
+def decode_json(text: bytes | str, omitted_receipts: Container[bytes] = ()) -> Flashblock:
     """Decode a flashblock from JSON. Raises WireError if it is invalid.
 
     Besides the current format, this accepts externally tagged receipts, metadata with only the block number, unknown
     keys, zero hashes (see `dialects`) and a missing blob_gas_used. Receipts keep their order in the text, which may
-    differ from the transaction order.
+    differ from the transaction order. Those of the transaction hashes in `omitted_receipts` are not decoded.
     """
     try:
         obj = orjson.loads(text)
@@ -97,7 +97,7 @@ def decode_json(text: bytes | str) -> Flashblock:
         index,
         None if top.get("base") is None else _parse_base(to_object(top["base"], "base")),
         _parse_diff(to_object(top.get("diff"), "diff")),
-        _parse_metadata(to_object(top.get("metadata"), "metadata")),
+        _parse_metadata(to_object(top.get("metadata"), "metadata"), omitted_receipts),
     )
     validate_shape(flashblock)
     return flashblock
@@ -138,7 +138,7 @@ def _parse_diff(obj: Mapping[str, Any]) -> FlashblockDiff:
     )
 
 
-def _parse_metadata(obj: Mapping[str, Any]) -> FlashblockMetadata:
+def _parse_metadata(obj: Mapping[str, Any], omitted_receipts: Container[bytes]) -> FlashblockMetadata:
     number = obj.get("block_number")
     if not isinstance(number, int) or isinstance(number, bool) or number < 0:
         raise WireError("metadata block_number: expected a JSON integer")
@@ -147,7 +147,11 @@ def _parse_metadata(obj: Mapping[str, Any]) -> FlashblockMetadata:
     return FlashblockMetadata(
         number,
         {to_bytes(a, 20, "new_account_balances"): to_int(v, "new_account_balances") for a, v in balances.items()},
-        {to_bytes(h, 32, "receipts"): _parse_receipt(to_object(r, "receipt")) for h, r in receipts.items()},
+        {
+            tx_hash: _parse_receipt(to_object(receipt, "receipt"))
+            for key, receipt in receipts.items()
+            if (tx_hash := to_bytes(key, 32, "receipts")) not in omitted_receipts
+        },
     )
 
 

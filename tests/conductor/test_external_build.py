@@ -3,7 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
-from flashblocks.conductor.external_build import extend, from_payload, next_frame, prefix_attributes, repeats_open_block
+from flashblocks.conductor.external_build import (
+    extend,
+    from_payload,
+    next_frame,
+    prefix_attributes,
+    read_streamed,
+    repeats_open_block,
+)
 from flashblocks.conductor.proposals import append_command, seal_command
 from flashblocks.replicated_state.commands import Accepted, Claim, Rewind, Seal
 from flashblocks.replicated_state.state_machine import StateMachine
@@ -17,7 +24,9 @@ from flashblocks.wire.flashblock import (
     FlashblockMetadata,
     FlashblockReceipt,
     decode_body,
+    encode_body,
 )
+from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.payload_id import payload_era
 
@@ -56,7 +65,7 @@ def stream(machine, flashblocks):
     """Commit what the conductor would, and return it."""
     block, committed = None, []
     for flashblock in flashblocks:
-        block = extend(block, flashblock)
+        block = extend(block, decode_body(read_streamed(encode_json(flashblock), machine.state).body))
         if block and not repeats_open_block(machine.state, block) and (frame := next_frame(machine.state, block)):
             committed.append(commit(machine, frame))
     return committed
@@ -65,6 +74,19 @@ def stream(machine, flashblocks):
 def test_undisturbed_build_is_committed_unchanged(machine):
     flashblocks = build([DEPOSIT], [b"a"], [], [b"b", b"c"])
     assert stream(machine, flashblocks) == flashblocks
+
+
+def test_receipts_are_committed_in_the_order_of_their_transactions(machine):
+    flashblocks = build([DEPOSIT, b"a", b"b"], [b"c", b"d", b"e"])
+    assert all([*each.metadata.receipts] != sorted(each.metadata.receipts) for each in flashblocks)  # as JSON has them
+    stream(machine, flashblocks)
+    assert [entry.body for entry in machine.open_block.entries] == [encode_body(each) for each in flashblocks]
+
+
+def test_resumed_build_keeps_the_receipts_of_what_its_first_flashblock_adds(machine):
+    stream(machine, build([DEPOSIT], [b"a"]))
+    (resumed,) = stream(machine, build([DEPOSIT, b"a", b"b"], payload_id=b"\x05" * 8))
+    assert resumed.metadata == build([b"b"])[0].metadata
 
 
 def test_build_that_starts_from_the_committed_transactions_continues_their_indices(machine):
