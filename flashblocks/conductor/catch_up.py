@@ -102,7 +102,7 @@ def envelope_of(block: SealedBlock) -> Envelope:
     if block.payload is not None:
         envelope = envelope_from_bytes(block.payload)
     else:
-        envelope = assemble([decode_body(entry.body) for entry in block.entries])
+        envelope = assemble([decode_body(entry.body, block_only=True) for entry in block.entries])
     if envelope.payload.block_hash != block.block_hash:
         raise WireError(f"sealed block {block.number} does not match the hash of its flashblocks")
     return envelope

@@ -125,7 +125,7 @@ def _matches_open_block(open_block: CommittedFlashblocks, envelope: Envelope) ->
     """Compare the payload with the committed flashblocks field by field, because a hash alone could be forged."""
     if envelope.payload.block_hash != open_block.block_hash:
         return False
-    return assemble([decode_body(entry.body) for entry in open_block.entries]) == envelope
+    return assemble([decode_body(entry.body, block_only=True) for entry in open_block.entries]) == envelope
 
 
 def seal_with_payload_command(envelope: Envelope, epoch: int, node: str) -> SealWithPayload:

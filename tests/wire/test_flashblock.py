@@ -85,6 +85,12 @@ def test_any_flashblock_round_trips_as_body_and_json(flashblock):
 
 
 @given(flashblocks)
+def test_a_body_can_be_decoded_without_receipts_and_balances(flashblock):
+    expected = msgspec.structs.replace(flashblock, metadata=FlashblockMetadata(flashblock.number))
+    assert decode_body(with_additions(encode_body(flashblock)), block_only=True) == expected
+
+
+@given(flashblocks)
 def test_a_body_is_plain_messagepack(flashblock):
     version, payload_id, index, *_ = msgpack.unpackb(encode_body(flashblock))
     assert (version, payload_id, index) == (1, flashblock.payload_id, flashblock.index)
