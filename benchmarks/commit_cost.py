@@ -255,7 +255,6 @@ class Group:
     def _start_sequencer(self, _: str) -> None:
         self.stop_sequencer()
         self.is_sequencing = True
-        self._cluster.starts += 1
         self._task = asyncio.create_task(self._sequence())
 
     def _import(self, envelope: dict[str, Any]) -> None:
@@ -350,7 +349,7 @@ class Cluster:
         self.committed = Route()
         self.relayed = Route()
         self.is_hurried = False
-        self.starts = 0
+        self.kills = 0
         self.cleanup = cleanup
 
     @property
@@ -358,8 +357,8 @@ class Cluster:
         """The block that the subscriber is receiving."""
         return self.committed.newest[0]
 
-    @property
-    def leader(self) -> Group:
+    async def find_leader(self) -> Group:
+        await wait_until(lambda: any(group.is_sequencing for group in self.groups))
         return next(group for group in self.groups if group.is_sequencing)
 
     async def start(self) -> None:
@@ -390,6 +389,9 @@ class Cluster:
         flags = [f"--{key.replace('_', '-')}={value}" for key, value in settings.items()]
         with (self.directory / f"{name}.log").open("a") as log:
             return await self._spawn(FLASHBLOCKS, "run", component, *flags, stdout=log, stderr=log)
+
+    async def read_epoch(self) -> int:
+        return max([(await group.conductor.call("flashblocks_status"))["epoch"] for group in self.groups])
 
     async def settle(self) -> None:
         """Wait until every group is healthy, and then until the next block begins."""
@@ -423,7 +425,7 @@ def summarise(label: str, values: list[float], *points: str) -> Figures:
 
 
 async def measure_delay(cluster: Cluster, seconds: float) -> Figures:
-    leader = cluster.leader
+    leader = await cluster.find_leader()
     pids = {
         "the leader": [leader.process.pid],
         "a follower": [group.process.pid for group in cluster.groups if group is not leader],
@@ -457,11 +459,11 @@ async def measure_failovers(cluster: Cluster, kills: int) -> Figures:
         position = cluster.number, KILLED_AFTER_INDEX
         await cluster.committed.wait_for(position)
         await asyncio.sleep(cluster.committed.sent_at[position] + INTERVAL_S / 2 - time.monotonic())
-        leader = cluster.leader
+        leader = await cluster.find_leader()
         killed_at = time.monotonic()
         leader.process.kill()
         leader.stop_sequencer()
-        cluster.starts -= 1  # the next start is expected
+        cluster.kills += 1
         await cluster.committed.wait_for((cluster.number + 1, 1))
         pauses_ms.append(1000 * max(end - start for start, end in cluster.committed.silences(killed_at)))
         await leader.start_conductor()
@@ -503,7 +505,7 @@ async def measure_compaction(cluster: Cluster, seconds: float) -> Figures:
     done: dict[Group, list[Compaction]] = {group: [] for group in cluster.groups}
     changed_at: list[float] = []
     cluster.cleanup.callback(asyncio.create_task(watch_snapshots(cluster, done, changed_at)).cancel)
-    leader = cluster.leader
+    leader = await cluster.find_leader()
 
     def is_compaction_near() -> bool:
         if len(done[leader]) < 2 or done[leader][-1].number < RECOVERABLE_BLOCKS:
@@ -554,9 +556,9 @@ async def measure_each(sizes: list[int], measure: Callable[[Cluster], Awaitable[
             directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="commit-cost-")))
             cluster = Cluster(kilobytes, directory, cleanup)
             await cluster.start()
-            starts = cluster.starts
+            epoch = await cluster.read_epoch()
             figures = await measure(cluster)
-            figures["leader changes without a kill"] = cluster.starts - starts
+            figures["leader changes without a kill"] = await cluster.read_epoch() - epoch - cluster.kills
         for label, value in figures.items():
             rows.setdefault(label, {})[subject] = value
     print_rows(rows, subjects)
