@@ -77,6 +77,8 @@ KILLED_AFTER_INDEX = 5
 FAILOVER_KILOBYTES = 700
 COMPACTION_MARGIN_S = 1.0
 """A silence counts as one with a compaction if a snapshot file changed within this time of it."""
+SETTLING_BLOCKS = 3
+"""In these, a hurried chain returns to its pace."""
 POLL_S = 0.05
 WAIT_S_MAX = 60.0
 FILL_S_MAX = 600.0
@@ -472,7 +474,7 @@ async def measure_failovers(cluster: Cluster, kills: int) -> Figures:
 
 
 class Compaction(NamedTuple):
-    """The block, and the bytes that a conductor had written, when its snapshot was replaced."""
+    """The block in which a conductor began a snapshot, and the bytes that it had written until then."""
 
     number: int
     written_bytes: int
@@ -481,6 +483,7 @@ class Compaction(NamedTuple):
 async def watch_snapshots(cluster: Cluster, done: dict[Group, list[Compaction]], changed_at: list[float]) -> None:
     """Record each group's compactions, and the times at which a snapshot file or its temporary file changed."""
     known: dict[Path, int] = {}
+    begun: dict[Group, Compaction] = {}
     while True:
         await asyncio.sleep(POLL_S)
         for group in cluster.groups:
@@ -489,8 +492,9 @@ async def watch_snapshots(cluster: Cluster, done: dict[Group, list[Compaction]],
                     if known.get(path) != (modified_ns := path.stat().st_mtime_ns):
                         known[path] = modified_ns
                         changed_at.append(time.monotonic())
+                        begun.setdefault(group, Compaction(cluster.number, group.read_counter("io", "write_bytes")))
                         if path.name == "snapshot":
-                            done[group].append(Compaction(cluster.number, group.read_counter("io", "write_bytes")))
+                            done[group].append(begun.pop(group))
 
 
 def count_sent_bytes(cluster: Cluster, sender: Group) -> int:
@@ -511,12 +515,12 @@ async def measure_compaction(cluster: Cluster, seconds: float) -> Figures:
         if len(done[leader]) < 2 or done[leader][-1].number < RECOVERABLE_BLOCKS:
             return False
         previous, last = (each.number for each in done[leader][-2:])
-        return cluster.number >= 2 * last - previous - seconds / BLOCK_TIME_S * 2 / 3
+        return cluster.number >= 2 * last - previous - SETTLING_BLOCKS - seconds / BLOCK_TIME_S / 2
 
     cluster.is_hurried = True
     await wait_until(is_compaction_near, FILL_S_MAX)
     cluster.is_hurried = False
-    await cluster.run_blocks(3 * BLOCK_TIME_S)  # the chain returns to its pace
+    await cluster.run_blocks(SETTLING_BLOCKS * BLOCK_TIME_S)
     sent_bytes = count_sent_bytes(cluster, leader)
     started_at = time.monotonic()
     compactions = len(done[leader])
