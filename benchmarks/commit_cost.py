@@ -185,6 +185,16 @@ async def run_subscriber(*ports: int) -> None:
     await asyncio.gather(*map(listen, ports))
 
 
+class StandInServer(RpcServer):
+    """A server that does not parse a payload's transactions, which would take the cores from the conductors."""
+
+    async def _handle_body(self, raw: bytes, *context: Any) -> bytes | None:
+        if b'"blockHash"' in raw:
+            start = raw.index(b"[", raw.index(b'"transactions"')) + 1
+            raw = raw[:start] + raw[raw.index(b"]", start) :]
+        return await super()._handle_body(raw, *context)
+
+
 class Group:
     """A conductor process, and the stand-ins for its op-node and rollup-boost, which share one RPC port."""
 
@@ -219,7 +229,7 @@ class Group:
             "engine_newPayloadV4": lambda *_: {"status": VALID},
         }
         methods = {name: partial(call, function) for name, function in functions.items()}
-        return RpcServer(HOST, self.stand_in_port, methods, name=self.name, log=structlog.get_logger())
+        return StandInServer(HOST, self.stand_in_port, methods, name=self.name, log=structlog.get_logger())
 
     async def start_conductor(self) -> None:
         groups = self._cluster.groups
