@@ -306,7 +306,7 @@ class Group:
             text = cluster.contents.text(base, index, range(last if index else 0, last + 1))
             position = base.block_number, last
             due_s = base.timestamp - (LAST_INDEX - last + 0.5) * INTERVAL_S
-            if index and time.time() < due_s - RELAY_LEAD_S:
+            if index and not forced_index and not is_hurried:
                 await sleep_until(due_s - RELAY_LEAD_S)
                 cluster.relayed.send(cluster.relay_stream, position, text)
             if index:
@@ -449,7 +449,7 @@ async def measure_delay(cluster: Cluster, seconds: float) -> Figures:
     count = LAST_INDEX * len(blocks)
     committed = cluster.committed.delays_ms(blocks)
     relayed = cluster.relayed.delays_ms(blocks)
-    relay_ms = statistics.median(relayed.values())  # for a flashblock that was too late to go to the relay first
+    relay_ms = statistics.median(relayed.values())  # for the flashblocks of a resumed block
     added = [delay_ms - relayed.get(position, relay_ms) for position, delay_ms in committed.items()]
     return {
         **summarise("plain relay", list(relayed.values()), "p50", "p99"),
@@ -573,6 +573,7 @@ async def measure_each(sizes: list[int], measure: Callable[[Cluster], Awaitable[
             epoch = await cluster.read_epoch()
             figures = await measure(cluster)
             figures["leader changes without a kill"] = await cluster.read_epoch() - epoch - cluster.kills
+        print(subject, {label: round(value, 2) for label, value in figures.items()}, file=sys.stderr)
         for label, value in figures.items():
             rows.setdefault(label, {})[subject] = value
     print_rows(rows, subjects)
