@@ -45,6 +45,11 @@ class Deadlines:
         finally:
             del self._due[future]
 
+    def postpone(self, future: asyncio.Future[Any], due: float) -> None:
+        """Move the deadline of a future that is being awaited to a later time."""
+        if future in self._due:
+            self._due[future] = due
+
     def _schedule_scan(self, loop: asyncio.AbstractEventLoop, due: float) -> None:
         if self._timer is not None:
             self._timer.cancel()

@@ -14,6 +14,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from flashblocks.actors.links.deadlines import Deadlines
+from flashblocks.actors.links.progress import ProgressMeter
 
 HEAD_BYTES_MAX: Final = 64 * 1024
 LINE_END: Final = b"\r\n"
@@ -65,7 +66,8 @@ class ConnectionPool:
         """Send a request and return the status code and body of the response.
 
         Raises:
-            TimeoutError: If no complete response arrives within `timeout_s`, including the wait for a connection.
+            TimeoutError: If no complete response arrives within `timeout_s`, including the wait for a connection. The
+                time starts again whenever the response makes progress.
             OSError: If the connection fails or the response is malformed.
             ResponseTooLarge: If the body exceeds `size_bytes_max`.
         """
@@ -78,7 +80,8 @@ class ConnectionPool:
             await self._semaphore.acquire()
         try:
             connection = self._pop_idle() or await self._connect(due)
-            return await self._round_trip(connection, b"%b%d\r\n\r\n%b" % (head, len(body), body), due, size_bytes_max)
+            request = b"%b%d\r\n\r\n%b" % (head, len(body), body)
+            return await self._round_trip(connection, request, due, timeout_s, size_bytes_max)
         finally:
             self._semaphore.release()
 
@@ -89,15 +92,20 @@ class ConnectionPool:
         self._idle.clear()
 
     async def _round_trip(
-        self, connection: _Connection, request: bytes, due: float, size_bytes_max: int
+        self, connection: _Connection, request: bytes, due: float, timeout_s: float, size_bytes_max: int
     ) -> tuple[int, bytes]:
         self._busy.add(connection)
         try:
-            response = await self._deadlines.wait(connection.send_request(request, size_bytes_max), due)
+            pending = connection.send_request(request, size_bytes_max)
+            connection.progress = ProgressMeter(
+                lambda: self._deadlines.postpone(pending, pending.get_loop().time() + timeout_s)
+            )
+            response = await self._deadlines.wait(pending, due)
         except BaseException:
             connection.abort()
             raise
         finally:
+            connection.progress = None
             self._busy.discard(connection)
         if connection.reusable:
             self._idle.append(connection)
@@ -124,6 +132,7 @@ class _Connection(asyncio.Protocol):
     """One HTTP client connection, which parses one response per request."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.progress: ProgressMeter | None = None
         self._loop = loop
         self._transport: asyncio.Transport | None = None
         self._response: asyncio.Future[tuple[int, bytes]] | None = None
@@ -175,6 +184,8 @@ class _Connection(asyncio.Protocol):
         if self._response is None or self._response.done():
             self.abort()  # unsolicited data
             return
+        if self.progress is not None:
+            self.progress.add(len(data))
         try:
             if self._body is None:
                 self._body = self._read_head()

@@ -16,12 +16,14 @@ import orjson
 from flashblocks.actors.links.http.client import IDLE_S_MAX, ConnectionPool, ResponseTooLarge, direct_address
 from flashblocks.actors.links.memory_budget import strip_exception
 from flashblocks.actors.links.other_chain import OtherChainLog
+from flashblocks.actors.links.progress import ProgressMeter
 from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.jwt import bearer_header
 from flashblocks.wire.keys import Secret
 
 CONNECTIONS_MAX = 32
 RESPONSE_SIZE_BYTES_MAX = 256 * 1024 * 1024  # eight full blocks in hex, which a syncing node requests in one batch
+NO_TIMEOUT = aiohttp.ClientTimeout()  # each request has its own
 
 
 class RpcRejected(Exception):
@@ -53,7 +55,8 @@ class RpcOtherChain(RpcNoResponse):
 class RpcClient:
     """JSON-RPC client for one server over keep-alive HTTP. With a JWT secret, each request carries a fresh token.
 
-    Each request names `chain`. A server of another chain refuses it, and counts as not responding.
+    Each request names `chain`. A server of another chain refuses it, and counts as not responding. A timeout starts
+    again whenever the response makes progress, so it does not limit the response's size.
     """
 
     def __init__(
@@ -149,9 +152,12 @@ class RpcClient:
                 return await self._pool.request(
                     method, _request_target(url), headers, body or b"", limit_s, size_bytes_max
                 )
-            limit = aiohttp.ClientTimeout(total=limit_s)
-            async with self._get_session().request(method, url, data=body, headers=headers, timeout=limit) as response:
-                return response.status, await _read_body(response, size_bytes_max)
+            async with (
+                asyncio.timeout(limit_s) as limit,
+                self._get_session().request(method, url, data=body, headers=headers) as response,
+            ):
+                progress = ProgressMeter(lambda: limit.reschedule(asyncio.get_running_loop().time() + limit_s))
+                return response.status, await _read_body(response, size_bytes_max, progress)
         except ResponseTooLarge:
             raise RpcResponseTooLarge(f"{url}: response has more than {size_bytes_max} bytes") from None
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
@@ -161,16 +167,17 @@ class RpcClient:
     def _get_session(self) -> aiohttp.ClientSession:
         if self._session is None:
             connector = aiohttp.TCPConnector(limit=self.connections_max, keepalive_timeout=IDLE_S_MAX)
-            self._session = aiohttp.ClientSession(connector=connector, auto_decompress=True)
+            self._session = aiohttp.ClientSession(connector=connector, auto_decompress=True, timeout=NO_TIMEOUT)
         return self._session
 
 
-async def _read_body(response: aiohttp.ClientResponse, size_bytes_max: int) -> bytes:
+async def _read_body(response: aiohttp.ClientResponse, size_bytes_max: int, progress: ProgressMeter) -> bytes:
     """Read a response body; raise ResponseTooLarge, which closes the connection, beyond `size_bytes_max`."""
     body = bytearray()
     try:
         async for chunk in response.content.iter_any():
             body += chunk
+            progress.add(len(chunk))
             if len(body) > size_bytes_max:
                 raise ResponseTooLarge
         return bytes(body)

@@ -38,7 +38,7 @@ class BroadcastGroup(Generic[C]):
         connection.mark_busy()
         self._slow_path.pop(connection, None)
 
-    def broadcast(self, message: bytes) -> list[C]:
+    def broadcast(self, message: bytes, *, is_overdue: bool = False) -> list[C]:
         """Send a serialised message to every connection, and return the connections that are too slow."""
         slow = []
         for connection in list(self._slow_path):
@@ -46,7 +46,7 @@ class BroadcastGroup(Generic[C]):
             if socket is not None:
                 del self._slow_path[connection]
                 self._fast_path[socket], connection.on_busy = connection, partial(self._leave_fast_path, socket)
-            elif not connection.try_send(message):
+            elif not connection.try_send(message, is_overdue=is_overdue):
                 slow.append(connection)
         sockets = list(self._fast_path)
         sent = _write_to_sockets(sockets, message)

@@ -27,6 +27,7 @@ from websockets.protocol import Event, State
 
 from flashblocks.actors.component.aligned_timers import aligned_delay_s
 from flashblocks.actors.links.memory_budget import strip_exception
+from flashblocks.actors.links.progress import PROGRESS_BYTES, ProgressMeter
 from flashblocks.wire.jwt import BEARER_PREFIX, REVOKED_MESSAGE, Authorization, TokenRenewal
 
 QUEUE_MESSAGES_DEFAULT = 256
@@ -42,6 +43,7 @@ FRAGMENTS_MAX = 4096
 READ_BYTES_MAX = 96 * 1024  # with asyncio's default of 256 KiB, libc maps fresh memory for every read
 ALIGNED_PING_INTERVAL_S_MAX = 1.0
 """Links with a short ping interval all ping at once, to share wake-ups. A proxy's many subscribers must not."""
+PROGRESS_INTERVAL_S_MIN = 0.1  # between a client's reports of progress; well below the time that any ping may take
 PING_TIMEOUT_REASON = "keepalive ping timeout"
 ACCEPT_LOOP_ITERATIONS = 3
 """Event loop iterations between accepting a socket and its `connection_made`, plus one as a margin."""
@@ -319,18 +321,30 @@ class LinkClientConnection(IdlePingConnection, ClientConnection):
     """
     renewal = TokenRenewal(None)
     """Its tokens are sent in unsolicited pongs, which other servers ignore (RFC 6455 §5.5.3)."""
-    reports_progress = False
-    """Whether to send pongs while reading much data, behind which the server's ping may be waiting."""
-    _unreported_bytes = 0
+    on_progress: Callable[[], None] | None = None
+    """Called now and then while much data arrives, even within one message."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._progress = ProgressMeter(self._report_progress)
+        self._reported_at = float("-inf")
 
     def data_received(self, data: bytes) -> None:
         """Process incoming data, and renew the token if that is due. Keepalives cause this on an idle connection."""
         super().data_received(data)
-        header = self.renewal.take(time.time())
-        self._unreported_bytes += len(data) if self.reports_progress else 0
-        if (header is not None or self._unreported_bytes >= READ_BYTES_MAX) and self.protocol.state is State.OPEN:
-            self._unreported_bytes = 0
-            self.protocol.send_pong((header or "").encode())
+        self._progress.add(len(data))
+        if (header := self.renewal.take(time.time())) is not None:
+            self.send_pong(header.encode())
+
+    def _report_progress(self) -> None:
+        if self.on_progress is not None and self.loop.time() >= self._reported_at + PROGRESS_INTERVAL_S_MIN:
+            self._reported_at = self.loop.time()
+            self.on_progress()
+
+    def send_pong(self, payload: bytes = b"") -> None:
+        """Send an unsolicited pong, if the connection is open."""
+        if self.protocol.state is State.OPEN:
+            self.protocol.send_pong(payload)
             self.send_data()
 
     def _check_idle(self, idle_s_max: float) -> None:
@@ -439,9 +453,10 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         self.send_timeout_s = SEND_TIMEOUT_S_DEFAULT
         self._queued: deque[Message] = deque()
         self._writing = False
-        self._backlog_queued = 0
+        self._allowed_lag = 0  # queued messages that do not count against the limit
         self._is_paced = False
-        self._paused_since: float | None = None
+        self._paused_since: float | None = None  # or since the full write buffer last shrank
+        self._buffered_bytes = 0  # at that time
         self._serving = False
         self._authorization: Authorization | None = None
         self._revocation_timer: asyncio.TimerHandle | None = None
@@ -514,10 +529,12 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         self.mark_busy()
         super().send_data()
 
-    def try_send(self, message: bytes) -> bool:
+    def try_send(self, message: bytes, *, is_overdue: bool = False) -> bool:
         """Write or queue one serialised message; return False if the subscriber is too slow and should be shed.
 
-        A closing or closed connection discards the message and returns True.
+        A subscriber is too slow if it reads nothing for `send_timeout_s`, or if its queue grows by
+        `queue_messages_max` from its shortest length. A message that `is_overdue` is part of a burst with which the
+        sender catches up, and does not count. A closing or closed connection discards the message and returns True.
         """
         self.mark_busy()
         if self.protocol.state is not State.OPEN or self.transport.is_closing():
@@ -525,12 +542,22 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         if self._paused_since is None and not self._queued:
             self.transport.write(message)
             return True
-        if len(self._queued) >= self.queue_messages_max + self._backlog_queued:
-            return False
-        if self._paused_since is not None and self.loop.time() - self._paused_since > self.send_timeout_s:
+        if len(self._queued) >= self.queue_messages_max + self._allowed_lag or self._is_stalled():
             return False
         self._queued.append(message)
+        self._allowed_lag += is_overdue
         return True
+
+    def _is_stalled(self) -> bool:
+        if self._paused_since is None:
+            return False
+        if self.transport.get_write_buffer_size() <= self._buffered_bytes - PROGRESS_BYTES:
+            self._restart_send_timeout()
+        return self.loop.time() - self._paused_since > self.send_timeout_s
+
+    def _restart_send_timeout(self) -> None:
+        self._paused_since = self.loop.time()
+        self._buffered_bytes = self.transport.get_write_buffer_size()
 
     def send_backlog(self, messages: Sequence[Message], *, is_paced: bool = False) -> None:
         """Send a new subscriber the backlog it requested, which does not count against its queue limit.
@@ -541,7 +568,7 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         self.mark_busy()
         self._is_paced = is_paced
         self._queued.extend(messages)
-        self._backlog_queued += len(messages)
+        self._allowed_lag += len(messages)
         self._write_queued()
 
     def shed(self, reason: str) -> asyncio.Task[None]:
@@ -571,7 +598,7 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
     def pause_writing(self) -> None:
         """Record when the socket's write buffer filled up."""
         super().pause_writing()
-        self._paused_since = self.loop.time()
+        self._restart_send_timeout()
 
     def resume_writing(self) -> None:
         """Resume writing, starting with the queued messages."""
@@ -588,8 +615,8 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
                 self._queued.clear()
             if not self._queued or self._paused_since is not None:
                 return
-            self._backlog_queued = max(0, self._backlog_queued - 1)
             queued = self._queued.popleft()
+            self._allowed_lag = min(self._allowed_lag, len(self._queued))
             if isinstance(queued, bytes):
                 self.transport.write(queued)
                 continue

@@ -45,6 +45,7 @@ class FrameClient:
         on_change: Called with True when the link comes up and False when it is lost.
         on_foreign: Called with each raw message (text or bytes) from a peer that does not support the frame
             subprotocol. Without it such messages count as malformed.
+        on_progress: Called now and then while much data arrives, even within one frame.
         start: Called before each connection attempt; returns the (block, index) to resume from, sent as `?from=`.
         chain: The client's chain. A connection to a server that names another is closed before anything is read.
         accepts_chain: Decides on the server's chain, if that does not conflict with `chain`.
@@ -58,6 +59,7 @@ class FrameClient:
         on_change: Callable[[bool], None] | None = None,
         *,
         on_foreign: Callable[[str | bytes], None] | None = None,
+        on_progress: Callable[[], None] | None = None,
         start: Callable[[], tuple[int, int] | None] | None = None,
         ping_interval_s: float = PING_INTERVAL_S,
         pong_timeout_s: float = PONG_TIMEOUT_S,
@@ -80,6 +82,7 @@ class FrameClient:
         self._on_frame = on_frame
         self._on_change = on_change
         self._on_foreign = on_foreign
+        self._on_progress = on_progress
         self._start_at = start
         self._ping_interval_s = ping_interval_s
         self._pong_timeout_s = pong_timeout_s
@@ -172,18 +175,18 @@ class FrameClient:
             connection.transport.abort()
             return
         connection.renewal = renewal
-        connection.reports_progress = bool(self._name_header)
         try:
             self._connection = connection
             self.counters.connects += 1
             if self._on_change is not None:
                 self._on_change(True)
             speaks_frames = connection.subprotocol in OFFERED_SUBPROTOCOLS
-            connection.on_message = partial(self._on_message, speaks_frames)
+            connection.on_message = partial(self._call_back, self._receive, speaks_frames)
+            connection.on_progress = partial(self._call_back, self._report_progress, connection)
             async for message in connection:
-                self._receive(message, speaks_frames)
+                self._receive(speaks_frames, message)
         finally:
-            self._connection = connection.on_message = None
+            self._connection = connection.on_message = connection.on_progress = None
             self.counters.losses += 1
             try:
                 if self._on_change is not None:
@@ -202,17 +205,23 @@ class FrameClient:
         separator = "&" if urlsplit(self.url).query else "?"
         return f"{self.url}{separator}{urlencode({'from': f'{start[0]}.{start[1]}'})}"
 
-    def _on_message(self, speaks_frames: bool, message: str | bytes) -> None:
-        """Handle a fast-path message as the reader task would: ignore it once cancelled, and stop on an exception."""
+    def _call_back(self, callback: Callable[..., None], *arguments: object) -> None:
+        """Run a connection's callback as the reader task would: skip it once cancelled, and stop on an exception."""
         task = self._task
         if task is not None and not task.cancelling():
             try:
-                self._receive(message, speaks_frames)
+                callback(*arguments)
             except Exception as bug:
                 self._tasks.fail(bug)
                 task.cancel()
 
-    def _receive(self, message: str | bytes, speaks_frames: bool) -> None:
+    def _report_progress(self, connection: LinkClientConnection) -> None:
+        if self.speaks_frames:
+            connection.send_pong()  # the server's ping may be waiting behind the data
+        if self._on_progress is not None:
+            self._on_progress()
+
+    def _receive(self, speaks_frames: bool, message: str | bytes) -> None:
         if not speaks_frames and self._on_foreign is not None:
             self.counters.received += 1
             self._on_foreign(message)
