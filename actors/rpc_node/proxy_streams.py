@@ -9,10 +9,11 @@ from functools import partial
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.platform import Platform
-from flashblocks.wire.frames import Frame
+from flashblocks.wire.frames import FlashblockFrame, Frame
 from flashblocks.wire.keys import Secret
 
 RESEND_LISTEN_S = 0.4
+"""How long a resend lasts. It goes on for as long as its first flashblock is arriving."""
 
 
 class ProxyStreams:
@@ -37,6 +38,7 @@ class ProxyStreams:
         platform: Platform,
     ) -> None:
         self._tasks = tasks
+        self._on_frame = on_frame
         self._create_client = partial(
             platform.frame_client, on_frame=on_frame, on_foreign=on_foreign, tasks=tasks, secret=secret
         )
@@ -72,9 +74,20 @@ class ProxyStreams:
         return True
 
     async def _listen_briefly(self, url: str, start: tuple[int, int]) -> None:
-        replay = self._create_client(url, start=lambda: start)
+        progressed = asyncio.Event()
+        completed = asyncio.Event()
+
+        def on_frame(frame: Frame) -> None:
+            if isinstance(frame, FlashblockFrame):
+                completed.set()
+            self._on_frame(frame)
+
+        replay = self._create_client(url, on_frame=on_frame, on_progress=progressed.set, start=lambda: start)
         try:
             await replay.start()
             await asyncio.sleep(RESEND_LISTEN_S)
+            while progressed.is_set() and not completed.is_set():
+                progressed.clear()
+                await asyncio.sleep(RESEND_LISTEN_S)
         finally:
             await replay.close()
