@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from itertools import accumulate
 from types import MappingProxyType
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
@@ -12,6 +14,8 @@ from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes
 
 WALK_BACK_BLOCKS_MAX = 64
 """The longest branch that is followed by parent hash. A deeper gap is filled by number."""
+BATCH_GAS_MAX = 30_000_000
+"""Keeps a batch of several blocks below 3 MB. Servers limit the size of a response, and the time to read it."""
 
 
 class BlockFetcher:
@@ -47,17 +51,27 @@ class BlockFetcher:
         return block
 
     async def batches(self, numbers: range, size: int, timeout_s: float | None = None) -> AsyncIterator[list[Block]]:
-        """Yield the canonical blocks with these numbers in order, up to the first that no peer has."""
+        """Yield the canonical blocks with these numbers in order, up to the first that no peer has.
+
+        A batch has at most `size` blocks, and fewer if their headers show that they may be large.
+        """
+        gas_used: list[int] = []  # by the first blocks of `numbers`
         while numbers:
+            names = list(map(quantity, numbers[:size]))
             try:
-                raws = await self._fetch("debug_getRawBlock", list(map(quantity, numbers[:size])), timeout_s)
+                if not gas_used and len(names) > 1:
+                    raws = await self._fetch("debug_getRawHeader", names, timeout_s)
+                    gas_used = [Header.from_rlp(raw).gas_used for raw in raws]
+                count = max(1, bisect_right(list(accumulate(gas_used[:size])), BATCH_GAS_MAX))
+                raws = await self._fetch("debug_getRawBlock", names[:count], timeout_s)
             except RpcRejected:
                 size = min(size, len(numbers)) // 2
                 if not size:
                     raise
                 continue
             yield list(map(Block.from_rlp, raws))
-            numbers = numbers[size:]
+            numbers = numbers[count:]
+            gas_used = gas_used[count:]
 
     async def branch(self, tip: Block, is_known: Callable[[bytes], Awaitable[bool]]) -> list[Block]:
         """Return `tip` and its ancestors after a known one, oldest first; at most `WALK_BACK_BLOCKS_MAX` blocks."""
