@@ -37,7 +37,8 @@ class HistoryFetcher:
         """Configure the fetch.
 
         `blocks` is the number of blocks to fetch. `wait_s` is the timeout per upstream, and `timeout_s` the overall
-        one. `upstreams()` returns the currently available upstreams as (number, URL).
+        one; both start again whenever a replay makes progress. `upstreams()` returns the currently available upstreams
+        as (number, URL).
         """
         self.done = asyncio.Event()
         self._own_secret = own_secret
@@ -62,6 +63,10 @@ class HistoryFetcher:
             self._blocks *= BLOCKS_IN_TWO_SECONDS
         self._deadline = asyncio.get_running_loop().time() + self._timeout_s
         self._try_next_upstream()
+
+    def reaches_back_to(self, position: tuple[int, int]) -> bool:
+        """Return whether the history that is being fetched starts at or before this position."""
+        return self._first is not None and HistoryCollector.start_before(self._first, self._blocks) <= position
 
     def on_rewind(self, number: int) -> None:
         """Stop fetching if a rewind to block `number` has discarded the flashblock to which the history leads."""
@@ -92,9 +97,22 @@ class HistoryFetcher:
         history = HistoryCollector(self._first, self._blocks)
         start = history.start
         on_frame = partial(self._on_frame, number, history)
-        secret = self._own_secret
-        self._link = self._frame_client(url, on_frame, start=lambda: start, tasks=self._tasks, secret=secret)
+        self._link = self._frame_client(
+            url,
+            on_frame,
+            on_progress=self._restart_timeouts,
+            start=lambda: start,
+            tasks=self._tasks,
+            secret=self._own_secret,
+        )
         self._tasks.spawn(self._link.start())
+
+    def _restart_timeouts(self) -> None:
+        if self._timer is not None:
+            loop = asyncio.get_running_loop()
+            self._deadline = loop.time() + self._timeout_s
+            self._timer.cancel()
+            self._timer = loop.call_later(self._wait_s, self._try_next_upstream)
 
     def _upstream_rank(self, upstream: tuple[int, str]) -> tuple[int, bool]:
         # Rotate through the upstreams, and prefer a follower to the busy leader, which sent the first flashblock.

@@ -32,7 +32,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     genesis_path: OptionalGenesisPath = ""
     upstream_ws: Annotated[list[str], Meta(description="WebSocket URLs of the upstream flashblock streams to merge")]
     message_buffer_size: Annotated[
-        int, Meta(description="Number of messages a subscriber may lag behind before it is closed with code 1013")
+        int, Meta(description="Number of messages a subscriber may fall behind before it is closed with code 1013")
     ] = 20
     instance_connection_limit: Annotated[
         int, Meta(description="Maximum number of subscriber connections, not counting the cluster's own components")
@@ -93,16 +93,17 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     ] = 30_000
     client_send_timeout_ms: Annotated[
         int,
-        Meta(description="Time a subscriber's send buffer may stay full before it is disconnected, in milliseconds"),
+        Meta(
+            description="Time a subscriber may read nothing of a full send buffer before it is closed, in milliseconds"
+        ),
     ] = 5_000
     gap_wait_ms: Annotated[
-        int, Meta(description="Time to wait for a missing flashblock before announcing a gap, in milliseconds")
+        int, Meta(description="Time without progress in filling a gap before it is announced, in milliseconds")
     ] = 1000
     gap_ask_interval_ms: Annotated[
         int,
         Meta(
-            description="Time one upstream has to replay a missing flashblock before the next is asked too, in "
-            "milliseconds"
+            description="Time without progress in filling a gap before the next upstream is asked too, in milliseconds"
         ),
     ] = 200
     restart_wait_ms: Annotated[
@@ -123,13 +124,17 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         int, Meta(description="Maximum size of the flashblocks kept for resuming subscribers, in bytes")
     ] = 64 * 1024 * 1024
     history_wait_ms: Annotated[
-        int, Meta(description="Time one upstream has to replay recent blocks after the proxy starts, in milliseconds")
+        int,
+        Meta(
+            description="Time without progress in fetching recent blocks, after the proxy starts, before the next "
+            "upstream is asked, in milliseconds"
+        ),
     ] = 500
     resume_wait_ms: Annotated[
         int,
         Meta(
-            description="Total time for fetching recent blocks after the proxy starts, and the longest a resuming "
-            "subscriber waits for them, in milliseconds"
+            description="Time without progress after which a new proxy stops fetching recent blocks, and a resuming "
+            "subscriber stops waiting for the proxy to catch up, in milliseconds"
         ),
     ] = 2_000
     jwt_secret_path: Annotated[

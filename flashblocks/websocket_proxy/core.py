@@ -5,7 +5,14 @@ The `ordering` module merges the streams. The core dispatches to it and records 
 
 from flashblocks.story import Story
 from flashblocks.websocket_proxy.actions import Action
-from flashblocks.websocket_proxy.events import Event, FlashblockEvent, TickEvent, UpstreamDownEvent, UpstreamUpEvent
+from flashblocks.websocket_proxy.events import (
+    Event,
+    FlashblockEvent,
+    ReplayProgressEvent,
+    TickEvent,
+    UpstreamDownEvent,
+    UpstreamUpEvent,
+)
 from flashblocks.websocket_proxy.ordering import OrderSettings, StreamMerger
 from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.frames import FlashblockFrame, RewindFrame, SealedFrame
@@ -44,6 +51,8 @@ class WebsocketProxyCore:
                 return ordering.tick(now)  # the new upstream may be able to fill an open gap
             case UpstreamDownEvent(upstream):
                 return ordering.on_upstream_down(upstream, now)
+            case ReplayProgressEvent(upstream):
+                return ordering.on_replay_progress(upstream, now)
             case TickEvent():
                 return ordering.tick(now)
 

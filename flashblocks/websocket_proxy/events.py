@@ -55,8 +55,16 @@ class UpstreamDownEvent(BaseEvent, frozen=True):
     upstream: int
 
 
+class ReplayProgressEvent(BaseEvent, frozen=True):
+    """More data arrived on a link that was opened to fill a gap, though perhaps not yet a whole flashblock."""
+
+    upstream: int
+
+
 class TickEvent(BaseEvent, frozen=True):
     """The time given by `StreamMerger.next_tick_at` has come."""
 
 
-Event = FlashblockEvent | RewindFrame | SealedFrame | UpstreamUpEvent | UpstreamDownEvent | TickEvent
+Event = (
+    FlashblockEvent | RewindFrame | SealedFrame | UpstreamUpEvent | UpstreamDownEvent | ReplayProgressEvent | TickEvent
+)

@@ -29,9 +29,9 @@ class OrderSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Timeouts and bounds of the stream merger. Times are in seconds of the caller's clock."""
 
     gap_wait_s: float = 1.0
-    """How long to wait for a missing flashblock before announcing the gap and continuing."""
+    """How long filling a gap may make no progress before the gap is announced and the stream continues."""
     replay_interval_s: float = 0.2
-    """How long one upstream has to fill a gap before a replay is also requested from the next."""
+    """How long filling a gap may make no progress before a replay is also requested from the next."""
     window_blocks: int = 16
     """The number of blocks before the newest one whose digests are remembered."""
     restart_wait_s: float = 5.0
@@ -61,6 +61,7 @@ class _Gap(msgspec.Struct):
     first_buffered: Key
     """The first buffered flashblock when the gap was detected. The gap is closed once that one is delivered."""
     since: float
+    """When the gap was detected, or a replay last made progress."""
     requested_at: float = 0.0
     requested: list[int] = []
     exhausted: set[int] = set()
@@ -129,6 +130,13 @@ class StreamMerger:
             return self._restart(arrival, now)
         elif not exhausted:
             return []
+        return self._advance(now)
+
+    def on_replay_progress(self, upstream: int, now: float) -> list[Action]:
+        """Restart the gap's timeouts while a replay arrives. Another replay would only take bandwidth from it."""
+        gap = self._gap
+        if gap is not None and upstream in gap.requested and upstream not in gap.exhausted:
+            gap.since = gap.requested_at = now
         return self._advance(now)
 
     def on_rewind(self, rewind: RewindFrame, now: float) -> list[Action]:

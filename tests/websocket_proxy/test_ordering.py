@@ -595,3 +595,20 @@ def test_announced_gap_follows_from_the_named_predecessor(number, previous, gap)
 def test_upstreams_with_and_without_epochs_and_parent_hashes_form_one_stream():
     merger = new_merger()
     assert feed(merger, arrival(7, 0), arrival(8, 0, epoch=None, parent=b""), arrival(8, 1)) == [(7, 0), (8, 0), (8, 1)]
+
+
+def test_progress_of_a_replay_restarts_the_timeouts_of_its_gap():
+    merger = new_merger(upstreams=2)
+    feed(merger, arrival(7, 0), arrival(8, 0))
+    assert merger.on_replay_progress(0, 0.15) == []
+    assert merger.next_tick_at == pytest.approx(0.35)
+    assert merger.on_replay_progress(1, 0.3) == [], "this upstream was not asked"
+    assert merger.tick(0.36) == [RequestReplayAction(1, (7, 1))]
+    assert merger.next_tick_at == pytest.approx(1.15)
+
+
+def test_replay_that_has_passed_a_gap_does_not_prolong_it():
+    merger = new_merger(upstreams=2)
+    feed(merger, arrival(7, 0), arrival(7, 2), arrival(7, 2, replay=True))
+    merger.on_replay_progress(0, 0.9)
+    assert merger.next_tick_at == pytest.approx(1.0)
