@@ -1,13 +1,14 @@
 """Minimal HTTP/1.1 client for calls inside the cluster: keep-alive, one request at a time per connection.
 
 A call through aiohttp's client costs an idle process twice as much, and an idle cluster makes a hundred calls a second.
-Plain HTTP to an IP address needs none of that client's features (DNS, TLS, redirects, compression).
+Plain HTTP to an IP address needs none of that client's features (DNS, TLS, redirects).
 """
 
 from __future__ import annotations
 
 import asyncio
 import ipaddress
+import zlib
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Final
@@ -20,6 +21,7 @@ HEAD_BYTES_MAX: Final = 64 * 1024
 LINE_END: Final = b"\r\n"
 HEAD_END: Final = b"\r\n\r\n"
 STATUSES_WITHOUT_BODY: Final = (204, 304)
+GZIP_WBITS: Final = 16 + zlib.MAX_WBITS
 HEAD_CACHE_SIZE: Final = 16
 IDLE_S_MAX: Final = 20.0
 """Idle time after which a connection is not reused.
@@ -209,7 +211,10 @@ class _Connection(asyncio.Protocol):
     def _finish(self) -> None:
         assert self._body is not None
         if self._response is not None and not self._response.done():
-            self._response.set_result((self._body.status, bytes(self._body.content)))
+            try:
+                self._response.set_result((self._body.status, self._body.decode(self._size_bytes_max)))
+            except (BadResponse, ResponseTooLarge) as error:
+                return self._fail(error)
             self._response, self._body, self._idle_since = None, None, self._loop.time()
 
     def _fail(self, error: Exception) -> None:
@@ -224,6 +229,7 @@ class _BodyParser:
     def __init__(self, status: int, headers: Mapping[str, str]) -> None:
         self.status = status
         self.content = bytearray()
+        self._is_gzip = headers.get("content-encoding") == "gzip"
         self._chunked = headers.get("transfer-encoding", "").endswith("chunked")
         length = None if self._chunked else headers.get("content-length")
         if status in STATUSES_WITHOUT_BODY:
@@ -244,6 +250,21 @@ class _BodyParser:
         if len(self.content) + (0 if self._chunked else self._remaining_bytes) > size_bytes_max:
             raise ResponseTooLarge
         return complete
+
+    def decode(self, size_bytes_max: int) -> bytes:
+        """Return the complete body, decompressed if necessary. Raise BadResponse or ResponseTooLarge."""
+        if not self._is_gzip:
+            return bytes(self.content)
+        stream = zlib.decompressobj(GZIP_WBITS)
+        try:
+            content = stream.decompress(self.content, size_bytes_max + 1)
+        except zlib.error as error:
+            raise BadResponse(f"response is not valid gzip: {error}") from None
+        if len(content) > size_bytes_max:
+            raise ResponseTooLarge
+        if not stream.eof:
+            raise BadResponse("gzip data is truncated")
+        return content
 
     def _feed_plain(self, received: bytearray) -> bool:
         piece = received if self.until_eof else received[: self._remaining_bytes]

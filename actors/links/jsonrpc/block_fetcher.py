@@ -16,6 +16,8 @@ WALK_BACK_BLOCKS_MAX = 64
 """The longest branch that is followed by parent hash. A deeper gap is filled by number."""
 BATCH_GAS_MAX = 30_000_000
 """Keeps a batch of several blocks below 3 MB. Servers limit the size of a response, and the time to read it."""
+ACCEPT_GZIP = {"Accept-Encoding": "gzip"}
+"""Hex doubles a block, and both clients of a group fetch it. Uncompressed, that may exceed the link's spare rate."""
 
 
 class BlockFetcher:
@@ -81,5 +83,6 @@ class BlockFetcher:
         return blocks[::-1]
 
     async def _fetch(self, method: str, names: list[str], timeout_s: float | None = None) -> list[bytes]:
-        results = await self._peers.call_many([(method, (name,)) for name in names], self._url, timeout_s)
+        calls = [(method, (name,)) for name in names]
+        results = await self._peers.call_many(calls, self._url, timeout_s, ACCEPT_GZIP)
         return [to_bytes(result, None, method) for result in results]

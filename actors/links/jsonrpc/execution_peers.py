@@ -103,7 +103,11 @@ class ExecutionPeers:
         return (await self.call_many([(method, params)]))[0]
 
     async def call_many(
-        self, calls: Sequence[tuple[str, Sequence[Any]]], only: str | None = None, timeout_s: float | None = None
+        self,
+        calls: Sequence[tuple[str, Sequence[Any]]],
+        only: str | None = None,
+        timeout_s: float | None = None,
+        headers: dict[str, str] | None = None,
     ) -> list[Any]:
         """Send all calls to a single peer, so that the results are consistent. Fail over and raise like `call`.
 
@@ -116,7 +120,7 @@ class ExecutionPeers:
             if asked - len(lagging) == TRIES_MAX:
                 break
             try:
-                responses = await call_batch(self._clients[url], calls, timeout_s)
+                responses = await call_batch(self._clients[url], calls, timeout_s, headers)
             except (RpcNoResponse, RpcRejected) as error:
                 self.deprioritize(url)
                 last = error

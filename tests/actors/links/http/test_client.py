@@ -1,6 +1,7 @@
 """The minimal HTTP client parses all common response formats, however they are split into packets."""
 
 import asyncio
+import gzip
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
@@ -62,6 +63,10 @@ async def server(responses: Sequence[bytes], piece_bytes: int = 1 << 20, *, ends
         client.close()
 
 
+def gzip_response(body: bytes) -> bytes:
+    return b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body)
+
+
 async def post(client: ConnectionPool, timeout_s: float = 10.0) -> tuple[int, bytes]:
     return await client.request("POST", "/a?b", {"X": "y"}, b"body", timeout_s, SIZE_BYTES_MAX)
 
@@ -72,6 +77,7 @@ async def post(client: ConnectionPool, timeout_s: float = 10.0) -> tuple[int, by
     [
         (PLAIN, (200, b"hello")),
         (b"HTTP/1.1 100 Continue\r\n\r\n" + PLAIN, (200, b"hello")),
+        (gzip_response(gzip.compress(b"hello", mtime=0)), (200, b"hello")),
         (b"HTTP/1.1 204 No Content\r\n\r\n", (204, b"")),
         (b"HTTP/1.1 503\r\ncontent-length:0\r\n\r\n", (503, b"")),
         (
@@ -105,6 +111,9 @@ async def test_response_body_may_end_at_eof() -> None:
         (b"HTTP/1.1 200 OK\r\nContent-Length: -1\r\n\r\n", BadResponse),
         (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n-3\r\nabc", BadResponse),
         (PLAIN[:-1], BadResponse),
+        (gzip_response(b"hello"), BadResponse),
+        (gzip_response(gzip.compress(b"hello", mtime=0)[:-1]), BadResponse),
+        (gzip_response(gzip.compress(bytes(101), mtime=0)), ResponseTooLarge),
         (b"HTTP/1.1 200 OK\r\nContent-Length: 101\r\n\r\n", ResponseTooLarge),
         (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n65\r\n" + bytes(101) + b"\r\n", ResponseTooLarge),
     ],

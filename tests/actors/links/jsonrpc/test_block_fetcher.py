@@ -2,11 +2,13 @@
 
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
+from random import Random
 
 import pytest
 import structlog
 
 from flashblocks.actors.execution.sync.backfill import BATCH_BLOCKS
+from flashblocks.actors.links.http import compression
 from flashblocks.actors.links.jsonrpc.block_fetcher import BlockFetcher
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.jsonrpc.server import RpcServer
@@ -19,9 +21,14 @@ from tests.narrow_link import NarrowLink
 
 
 def build_block(forge: BlockFactory, transactions: int) -> Block:
-    """Return a block with this many transactions of 100 kB."""
+    """Return a block with this many transactions of 100 kB that cannot be compressed."""
     sender = TEST_ACCOUNTS[0]
-    fields = {"to": sender.address, "data": b"\x01" * 100_000, "gas_limit": 4_100_000, "max_fee_per_gas": 10**10}
+    fields = {
+        "to": sender.address,
+        "data": Random(1).randbytes(100_000),
+        "gas_limit": 4_100_000,
+        "max_fee_per_gas": 10**10,
+    }
     raws = [
         sign_transaction(sender.private_key, chain_id=forge.spec.chain_id, nonce=nonce, **fields)
         for nonce in range(transactions)
@@ -30,7 +37,8 @@ def build_block(forge: BlockFactory, transactions: int) -> Block:
 
 
 @pytest.mark.extended
-async def test_full_blocks_after_empty_ones_cross_the_link_once(idle_clock):
+async def test_full_blocks_after_empty_ones_cross_the_link_once(idle_clock, monkeypatch):
+    monkeypatch.setattr(compression, "INLINE_BYTES_MAX", 1 << 30)  # waiting for a thread would advance the clock
     idle_clock.speed = 20
     forge = BlockFactory()
     blocks = [build_block(forge, 0)] * 40 + [build_block(forge, 10)] * 14
@@ -52,4 +60,4 @@ async def test_full_blocks_after_empty_ones_cross_the_link_once(idle_clock):
         batches = [batch async for batch in BlockFetcher(peers).batches(range(len(blocks)), BATCH_BLOCKS)]
     assert [block.hash for batch in batches for block in batch] == [block.hash for block in blocks]
     assert len(batches[0]) == BATCH_BLOCKS
-    assert link.received_bytes < 1.05 * sum(len(data(block.rlp())) for block in blocks)
+    assert link.received_bytes < 1.25 * sum(len(block.rlp()) for block in blocks)
