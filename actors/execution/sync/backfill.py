@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.sync.state_sync import StateSync
-from flashblocks.actors.links.jsonrpc.block_fetcher import BlockFetcher
+from flashblocks.actors.links.jsonrpc.block_fetcher import WALK_BACK_BLOCKS_MAX, BlockFetcher
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import NOT_FOUND, ExecutionPeers
 from flashblocks.execution.chain.chain import UnknownBlock
@@ -24,6 +24,8 @@ from flashblocks.wire.keys import Secret
 
 BATCH_BLOCKS = 32
 ORPHAN_BLOCKS_MAX = 64
+LONG_GAP_BLOCKS = 2 * WALK_BACK_BLOCKS_MAX
+"""A longer gap is closed from its old end first. Walking back shows op-node no progress, and a failure loses it."""
 RETRY_S = 0.5
 RETRIES_MAX = 20
 
@@ -135,6 +137,10 @@ class ChainBackfill:
         if self._live.persistence is not None and await self._forks_below_oldest_state(tip.header):
             self._live.persistence.repair_reason = REWOUND_BELOW_OLDEST_STATE
             return False
+        if tip.header.number - self._live.chain.head.number > LONG_GAP_BLOCKS:
+            has_imported = await self._import_by_number(tip.header.number - WALK_BACK_BLOCKS_MAX + 1)
+            if not has_imported or self._target != target:
+                return False  # the blocks below a newer target are more likely at hand
         missing = await self._fetcher.branch(tip, self._has_state)
         oldest = missing[0].header
         if not await self._has_state(oldest.parent_hash) and not await self._import_by_number(oldest.number):

@@ -13,6 +13,7 @@ from structlog.testing import capture_logs
 
 from flashblocks.actors.execution import time_slicing
 from flashblocks.actors.fallback_el.payloads import BUILDS_MAX, FILL_PAUSE_S
+from flashblocks.actors.links.jsonrpc import block_fetcher
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.payloads import block_from_envelope, envelope_from_block
@@ -22,6 +23,7 @@ from flashblocks.execution.chain.execution_result import ExecutionResult
 from flashblocks.execution.errors import InvalidBlock
 from flashblocks.execution.primitives.signing import address_of, sign_transaction
 from flashblocks.execution.primitives.transaction import decode_transaction
+from flashblocks.op_node.engine_sync import STALL_S_MAX
 from flashblocks.tracing import names
 from flashblocks.tracing.context import parse_frame_context, transaction_root
 from flashblocks.tracing.reader import read_files
@@ -480,6 +482,38 @@ async def test_deep_backfill_starts_at_the_common_ancestor(world: World, tmp_pat
         await behind.forkchoice_updated(envelope.payload.block_hash)
         await until(lambda: second.client.live.chain.head.hash == envelope.payload.block_hash, "backfill")
         assert len(second.client.live.pool) == 1
+
+
+@pytest.mark.extended
+@on_virtual_clock
+async def test_long_backfill_over_a_narrow_link_shows_op_node_its_progress(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(block_fetcher, "BATCH_GAS_MAX", 1)  # as if each block were full
+    directories = [tmp_path / "a", tmp_path / "b"]
+    for directory in directories:
+        directory.mkdir()
+    async with (
+        running_fallback_el(directories[0], FORGE, platform=world.platform) as (first, ahead),
+        running_fallback_el(directories[1], FORGE, peers=[first.client.rpc_server.url], platform=world.platform) as (
+            second,
+            behind,
+        ),
+    ):
+        methods = first.client.rpc_server.methods
+        read_block = methods["debug_getRawBlock"]
+
+        async def read_slowly(name: str) -> str:
+            await asyncio.sleep(1)
+            return await read_block(name)
+
+        methods["debug_getRawBlock"] = read_slowly
+        for _ in range(140):
+            head = (await ahead.build_block()).payload.block_hash
+        await behind.forkchoice_updated(head)
+        await asyncio.sleep(STALL_S_MAX)
+        assert (await behind.rpc.call("eth_syncing"))["currentBlock"] != "0x0"
+        await until(lambda: second.client.live.chain.head.hash == head, "backfill", wait_s_max=140)
 
 
 @on_virtual_clock
