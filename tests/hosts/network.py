@@ -1,4 +1,4 @@
-"""Test API for the network between hosts: attach, partition, delay and heal. See `switch_process`."""
+"""Test API for the network between hosts: attach, partition, delay, narrow and heal. See `switch_process`."""
 
 from __future__ import annotations
 
@@ -101,10 +101,18 @@ class Network:
         """Delay frames between two sets of hosts by `delay_s` each way, and drop the fraction `loss`."""
         self._update_conditions(hosts, others, both, delay_s=delay_s, loss=loss)
 
+    def narrow(self, host: str, mbit_per_s: float) -> None:
+        """Limit the total rate at which a host receives."""
+        self._update_conditions(self.hosts, [host], False, bytes_per_s=mbit_per_s * 125_000)
+
     def slow_everywhere(self, delay_s: float, loss: float = 0.0) -> None:
         """Apply the delay and loss between every pair of hosts."""
         for host in self.hosts:
             self._update_conditions([host], None, False, delay_s=delay_s, loss=loss)
+
+    def reconnect(self, hosts: Collection[str]) -> None:
+        """End the cuts between `hosts` and all other hosts, and keep the other conditions."""
+        self._update_conditions(hosts, None, True, cut=False)
 
     def heal(self) -> None:
         """Remove every condition."""

@@ -1,4 +1,4 @@
-"""A learning Ethernet switch whose links can be cut, delayed and made lossy in each direction.
+"""A learning Ethernet switch whose links can be cut, delayed, narrowed and made lossy in each direction.
 
 The switch does no I/O. The caller (`switch_process`) owns the devices and supplies `now` (monotonic seconds) and the
 randomness. A `Condition` applies to one direction between two ports; without one, frames pass immediately.
@@ -16,14 +16,19 @@ import msgspec
 MAC_BYTES = 6
 GROUP_BIT = 1  # the lowest bit of a MAC address's first byte: broadcast and multicast
 IN_FLIGHT_FRAMES_MAX = 20_000  # per switch: 50 ms of 400,000 frames/s, far above what the tests send
+QUEUE_S_MAX = 0.1  # of a narrow link; further frames are dropped
 
 
 class Condition(msgspec.Struct, frozen=True):
-    """The impairment of one direction of a link: cut entirely, delayed, or lossy with probability `loss`."""
+    """The impairment of one direction of a link: cut entirely, delayed, or lossy with probability `loss`.
+
+    With `bytes_per_s`, frames take time to send. All narrow links to one port share that time.
+    """
 
     cut: bool = False
     delay_s: float = 0.0
     loss: float = 0.0
+    bytes_per_s: float = 0.0
 
     def __post_init__(self) -> None:
         if self.delay_s < 0 or not 0 <= self.loss <= 1:
@@ -46,6 +51,7 @@ class Switch:
         self._port_by_address: dict[bytes, str] = {}
         self._conditions: dict[Direction, Condition] = {}
         self._in_flight: list[tuple[float, int, str, str, bytes]] = []
+        self._busy_until: dict[str, float] = {}  # by destination port
         self._sequence = 0  # preserves the order of frames that are due at the same time
 
     def plug(self, port: str) -> None:
@@ -103,12 +109,15 @@ class Switch:
         if condition.loss and self._random.random() < condition.loss:
             self.counts["lost"] += 1
             return False
-        if not condition.delay_s:
+        if not condition.delay_s and not condition.bytes_per_s:
             self.counts["passed"] += 1
             return True
-        if len(self._in_flight) >= self._in_flight_max:
+        sent_at = max(now, self._busy_until.get(to, now)) if condition.bytes_per_s else now
+        if len(self._in_flight) >= self._in_flight_max or sent_at > now + QUEUE_S_MAX:
             self.counts["overflowed"] += 1
             return False
+        if condition.bytes_per_s:
+            sent_at = self._busy_until[to] = sent_at + len(frame) / condition.bytes_per_s
         self._sequence += 1
-        heapq.heappush(self._in_flight, (now + condition.delay_s, self._sequence, port, to, frame))
+        heapq.heappush(self._in_flight, (sent_at + condition.delay_s, self._sequence, port, to, frame))
         return False

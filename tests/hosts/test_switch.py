@@ -142,3 +142,14 @@ def test_in_flight_frames_are_bounded() -> None:
 def test_rejects_invalid_condition(delay_s: float, loss: float) -> None:
     with pytest.raises(ValueError, match="the delay must not be negative"):
         Condition(delay_s=delay_s, loss=loss)
+
+
+def test_narrow_links_to_one_port_share_their_rate_and_a_short_queue() -> None:
+    switch = trained_switch()
+    narrow = Condition(bytes_per_s=len(frame(1, 3)) / 0.06)
+    switch.set_conditions({("a", "c"): narrow, ("b", "c"): narrow})
+    for port, source in (("a", 1), ("b", 2), ("a", 1)):
+        assert switch.on_frame(port, frame(source, 3), 0.0) == []
+    assert switch.pop_due(0.11) == [("c", frame(1, 3))]
+    assert switch.pop_due(10.0) == [("c", frame(2, 3))]
+    assert switch.counts["overflowed"] == 1
