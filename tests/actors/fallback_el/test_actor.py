@@ -484,7 +484,7 @@ async def test_deep_backfill_starts_at_the_common_ancestor(world: World, tmp_pat
         assert len(second.client.live.pool) == 1
 
 
-@pytest.mark.extended
+@pytest.mark.release
 @on_virtual_clock
 async def test_long_backfill_over_a_narrow_link_shows_op_node_its_progress(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -119,7 +119,7 @@ async def test_subscriber_is_not_closed_when_the_proxy_catches_up_faster_than_it
     await edge.expect_stream(subscriber)
 
 
-@pytest.mark.extended
+@pytest.mark.release
 async def test_subscriber_below_the_chains_rate_is_closed_after_a_burst_too(edge):
     await edge.start_proxy(1000)
     await edge.subscribe(1)
