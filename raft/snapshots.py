@@ -29,6 +29,7 @@ FREE_BYTES: Final = 4 * 1024 * 1024
 """The sizes of the steps in which a file is synced and freed."""
 PAUSE_FACTOR: Final = 7
 """How much longer a pause is than the step before it."""
+PAUSE_S_MAX: Final = 0.5
 RETRY_S: Final = 5.0
 """Delay before retrying after a snapshot could not be written."""
 
@@ -171,7 +172,7 @@ class SnapshotStore:
         started_at = self._clock()
         for number, step in enumerate(steps):
             if number:
-                self._is_awaited.wait(PAUSE_FACTOR * (self._clock() - started_at))
+                self._is_awaited.wait(min(PAUSE_FACTOR * (self._clock() - started_at), PAUSE_S_MAX))
                 started_at = self._clock()
             yield step
 

@@ -271,7 +271,7 @@ class TestRestart:
         epoch = await claim(leader)
         offline = next(node for node in group.nodes.values() if node is not leader)
         await offline.close()
-        await commit_blocks(leader, epoch, 60, body_bytes=20_000)
+        await commit_blocks(leader, epoch, 60, body_bytes=15_000)  # a state of over 1 MiB keeps a longer log
         await until(lambda: leader.status()["log_entries"] <= 40)
         segments = list((group.directory / leader.node_id).glob("log-*.segment"))
         assert len(segments) <= 3

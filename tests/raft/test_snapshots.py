@@ -67,6 +67,7 @@ def test_writer_pauses_between_its_steps_until_it_is_waited_for(tmp_path, monkey
         synced.set()
 
     monkeypatch.setattr(os, "fdatasync", sync_slowly)
+    monkeypatch.setattr(snapshots, "PAUSE_S_MAX", 1000)
     store = store_in(tmp_path, clock=clock)
     store.serialize()
     assert synced.wait(60) and store.checkSerializing() == (WRITING, None)

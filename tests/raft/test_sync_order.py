@@ -7,7 +7,7 @@ import pytest
 
 from flashblocks.raft.journal import SYNC_MARK_FILE, quarantine_journal
 from tests.raft.journals import SEGMENT_BYTES, filled_journal, open_journal
-from tests.raft.snapshot_stores import store_in, write
+from tests.raft.snapshot_stores import machine_with_blocks, store_in, write
 
 FIRST, SECOND = "log-00000001.segment", "log-00000002.segment"
 
@@ -74,7 +74,7 @@ def test_quarantine_marks_the_rejoin_durably_before_it_moves_a_file(tmp_path, st
 
 
 def test_written_and_received_snapshots_are_on_disk_before_they_get_their_name(tmp_path, steps):
-    store = store_in(tmp_path)
+    store = store_in(tmp_path, machine_with_blocks(1))  # a larger one is also synced in between
     write(store)
     content = (tmp_path / "snapshot").read_bytes()
     assert store.setTransmissionData((content, True, True))
