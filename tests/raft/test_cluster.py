@@ -140,6 +140,9 @@ async def test_previous_release_exchanges_entries_and_snapshots_with_this_one(tm
         del cluster.members[wiped]
         shutil.rmtree(cluster.data_dir(wiped))
         await commit(80)
+        for name in others:  # its snapshot may still be being written
+            while (status := await cluster.members[name].request("status"))["log_entries"] == status["last_index"]:
+                await current_leader(cluster)
         await cluster.start(wiped)
         await commit(10)
         state = await stop_load_and_sync(cluster)
