@@ -147,6 +147,7 @@ def test_large_message_arrives_intact_despite_partial_sends(harness):
     assert a.transport._links["b"].backlog_bytes == 0
 
 
+@pytest.mark.extended
 def test_link_stays_open_while_a_message_takes_longer_than_its_timeout(harness):
     a, b = harness.connect()
     b.transport.set_leader("a")

@@ -84,6 +84,7 @@ def test_any_flashblock_round_trips_as_body_and_json(flashblock):
     assert decode_json(encode_json(flashblock)) == flashblock
 
 
+@pytest.mark.extended
 @given(flashblocks)
 def test_a_body_can_be_decoded_without_receipts_and_balances(flashblock):
     expected = msgspec.structs.replace(flashblock, metadata=FlashblockMetadata(flashblock.number))
@@ -180,6 +181,7 @@ def test_frames_tolerate_fields_that_a_later_release_appends():
     assert decode_frame(msgpack.packb(["sealed", 100, b"\3" * 32, 7, {"new": 1}])) == SealedFrame(100, b"\3" * 32, 7)
 
 
+@pytest.mark.extended
 @given(flashblocks)
 def test_bodies_tolerate_appended_fields_and_lose_them_for_version_1(flashblock):
     body = encode_body(flashblock)

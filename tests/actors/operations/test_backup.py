@@ -217,6 +217,7 @@ async def test_interrupted_backup_leaves_nothing_and_can_be_repeated(stores, tmp
     assert (await back_up(cluster, tmp_path / "backup"))["number"] == 8
 
 
+@pytest.mark.extended
 async def test_restore_on_hosts_that_share_the_directory(stores, tmp_path: Path, monkeypatch):
     def call(addresses, function, *arguments):
         for _ in addresses:

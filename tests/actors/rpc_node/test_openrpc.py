@@ -158,6 +158,7 @@ def sample_requests(token: str, hashes: list[str]) -> Iterator[tuple[str, list[A
         yield "debug_traceBlockByNumber", [tag]
 
 
+@pytest.mark.extended
 async def test_every_response_matches_schema(sample_chain: SampleChain) -> None:
     names = itertools.count()
 
