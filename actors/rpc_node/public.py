@@ -34,7 +34,8 @@ from flashblocks.wire.jsonrpc import (
 )
 
 PUBLIC_PATH: Final = "/public"
-BROWSER_USER_AGENT: Final = "Mozilla/"
+NO_NONCE_CACHE_USER_AGENTS: Final = ("web3.py/", "foundry")
+"""Prefixes in lower case. Any other client may be ethers, which lets an app choose its User-Agent."""
 CLIENTS_MAX: Final = 256
 CLIENT_NAME_CHARACTERS_MAX: Final = 64
 CLIENT_IDLE_S_MAX: Final = 60.0
@@ -76,8 +77,8 @@ class PublicEndpoint:
                 raise _http_error(web.HTTPForbidden, NOT_AVAILABLE)
             key = caller.client_ip(self._trusted_proxies), request.query.get("client", ""), selection
             faults = self._faults_of(key) if request.method == "POST" else RpcFaults(selection)
-        # Without a User-Agent, a receipt waits until ethers' cached nonce has expired. Any browser may run ethers.
-        agent = "" if caller.user_agent.startswith(BROWSER_USER_AGENT) else caller.user_agent
+        # Without a User-Agent, a receipt waits until ethers' cached nonce has expired.
+        agent = caller.user_agent if caller.user_agent.lower().startswith(NO_NONCE_CACHE_USER_AGENTS) else ""
         CALLER.set(Caller(caller.address, caller.forwarded_for, caller.traceparent, user_agent=agent, is_public=True))
         return PublicCalls(None if faults is None else partial(self._call_with_faults, faults))
 

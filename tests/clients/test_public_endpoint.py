@@ -10,6 +10,7 @@ import pytest
 from web3 import Web3
 
 from flashblocks.network_faults.rpc import EXTRA_GAS, RPC_FAULTS
+from tests.clients.node_suite import needs_node
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "unreliable"
 RUN_S_MAX = 120
@@ -47,6 +48,14 @@ def test_naive_program_fails_under_its_fault_and_its_twin_does_not(flashblocks, 
     assert naive.returncode == 1 and any(text in naive.stderr for text in failure.split("|")), naive.stderr
     twin = run_example(f"{program}.py", flashblocks.public_url(fault, rate=1), funded_key(flashblocks))
     assert twin.returncode == 0, twin.stderr
+
+
+@needs_node
+def test_ethers_with_a_user_agent_never_reuses_a_nonce(flashblocks, suite):
+    url, key = flashblocks.public_url(), funded_key(flashblocks)
+    command = ["node", suite.with_name("waits.mjs"), "ethers", url, key, "10", "my-app/1.0"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=RUN_S_MAX, check=False)
+    assert (done.returncode, len(done.stdout.split())) == (0, 10), done.stderr
 
 
 def observe_with_web3(url, key):

@@ -59,8 +59,14 @@ async def test_latest_is_the_sealed_block_whatever_the_client_has_seen(session, 
     assert at_root == ("0x1" if receipt_path == "/" else "0x0")
 
 
-@pytest.mark.parametrize(("user_agent", "seen"), [("web3.py/8.0.0", "web3.py/8.0.0"), ("Mozilla/5.0", "")])
-async def test_only_a_client_that_may_be_ethers_loses_its_user_agent(session, node, user_agent, seen):
+@pytest.mark.parametrize(
+    ("user_agent", "seen"),
+    [
+        *((each, each) for each in ("web3.py/8.0.0", "Web3.py/6.20.0", "foundry/1.7.1")),
+        *((each, "") for each in ("Mozilla/5.0", "node", "Bun/1.3.0", "my-app/1.0")),
+    ],
+)
+async def test_client_that_may_be_ethers_loses_its_user_agent(session, node, user_agent, seen):
     """Without one, its receipts take at least 250 ms."""
 
     async def echo():
