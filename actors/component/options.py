@@ -18,12 +18,12 @@ FlashblockTimeMs = Annotated[int, Meta(description="Time between flashblocks, in
 KeepBlocks = Annotated[
     int, Meta(ge=0, description="Delete the finalized blocks that are more than this many behind the head; 0 keeps all")
 ]
-CALL_WAIT_S_DEFAULT = 4.0
+CALL_WAIT_S_DEFAULT = 600.0
 CallWaitS = Annotated[
     float,
     Meta(
         gt=0,
-        description="Seconds that an expensive read may wait in the queue before it is rejected; keep it below "
-        "half of the clients' timeout, or their retries prolong an overload",
+        description="Seconds that an expensive read may wait in the queue before it is rejected; a read "
+        "whose client has disconnected leaves the queue at once",
     ),
 ]

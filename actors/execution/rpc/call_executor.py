@@ -15,8 +15,10 @@ from collections.abc import Callable, Container
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
-from flashblocks.actors.execution.rpc.call_queue import BUSY_MESSAGE, INTERVAL_S, CallQueue, QueuedCall
+from flashblocks.actors.component.options import CALL_WAIT_S_DEFAULT
+from flashblocks.actors.execution.rpc.call_queue import CallQueue, QueuedCall
 from flashblocks.actors.execution.time_slicing import Steps
+from flashblocks.actors.links.jsonrpc.abandoned_reads import DISCONNECTED_MESSAGE
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
@@ -43,7 +45,7 @@ class CallExecutor:
         active_threads_max: int = ACTIVE_THREADS_MAX,
         throttled: bool = False,
         trusted_proxies: Container[str] = (),
-        wait_s_max: float = INTERVAL_S,
+        wait_s_max: float = CALL_WAIT_S_DEFAULT,
         platform: Platform = REAL_PLATFORM,
     ) -> None:
         self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="calls")
@@ -99,8 +101,8 @@ class CallExecutor:
     def _yield_to_loop(self, call: QueuedCall) -> None:
         """Block this thread until the event loop has caught up, if the executor is congested.
 
-        Beside executing threads, the loop waits for the GIL after each system call. It would need seconds to read and
-        reject a burst, which would meanwhile wait in the sockets, where no limit applies.
+        Beside executing threads, the loop waits for the GIL after each system call. It would need seconds to read a
+        burst, and newer requests would meanwhile wait behind it in the sockets.
         """
         if self._has_threads and self.queue.is_congested:
             caught_up = threading.Event()
@@ -151,7 +153,7 @@ class _RoundRobinScheduler:
 
     def _raise_if_stopped(self) -> None:
         if self._slice.call.must_stop:
-            raise RpcError(LIMIT_EXCEEDED, BUSY_MESSAGE)
+            raise RpcError(LIMIT_EXCEEDED, DISCONNECTED_MESSAGE)
 
     def _acquire(self) -> None:
         with self._lock:

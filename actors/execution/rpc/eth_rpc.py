@@ -47,7 +47,7 @@ class EthRpc:
         self._live = live
         self._backfill = backfill
         self._executor = executor
-        self._queries = CallQueue(QUERIES_MAX, QUERIES_PER_CALLER_MAX, executor.queue.interval_s)
+        self._queries = CallQueue(QUERIES_MAX, QUERIES_PER_CALLER_MAX, executor.queue.wait_s_max)
         historical_states = None if live.persistence is None else live.persistence.historical_states
         self._fork_loader = fork_loader = ForkStateLoader(live.reader)
         historical_reader = (

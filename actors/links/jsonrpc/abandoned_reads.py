@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
@@ -43,7 +45,10 @@ class RequestState:
     is_disconnected: Callable[[], bool] = lambda: False
     waiting_since: float | None = None
     """The event loop's time since which the request has made no progress, if it has already waited elsewhere."""
+    first_queued_at: float = math.inf
     is_reading: bool = False
+    queued: Callable[[], AbstractContextManager[None]] = nullcontext
+    """Entered while the request waits in a queue of expensive reads."""
 
 
 REQUEST: ContextVar[RequestState | None] = ContextVar("request", default=None)

@@ -64,7 +64,8 @@ class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
     calls_at_once_max: Annotated[
         int,
         Meta(
-            description="Maximum number of concurrent calls per WebSocket; further messages wait until a call finishes"
+            description="Maximum number of concurrent calls per WebSocket, not counting expensive reads that wait for "
+            "their turn; further messages wait until a call finishes"
         ),
     ] = 64
     session_unread_bytes_max: Annotated[

@@ -36,6 +36,7 @@ from flashblocks.actors.links.jsonrpc.caller import CALLER, EARLIER_CALLS, calle
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.parsing import HttpLogFilter, accepts_params, calls_only, parse_json, read_body
 from flashblocks.actors.links.jsonrpc.session import RpcSession, abort_transport
+from flashblocks.actors.links.jsonrpc.session_calls import QueuedReads, SessionCalls
 from flashblocks.actors.links.listening import listen_addresses
 from flashblocks.actors.links.memory_budget import MemoryBudget, strip_exception
 from flashblocks.tracing.exposition import encoder_for
@@ -268,6 +269,7 @@ class RpcServer(RpcDispatcher):
         self._limiter: ConnectionLimiter | None = None
         self._last_valid_host = "\n"  # matches no real Host header
         self._request_budget = MemoryBudget(limits.arriving_bytes_max)
+        self._queued_reads = QueuedReads(limits.connections_max)  # as many as HTTP clients can have
         self._response_budget = MemoryBudget(limits.unread_bytes_max)
         self._reads = ReadCanceller()
 
@@ -566,23 +568,20 @@ class RpcServer(RpcDispatcher):
     async def _serve_session(self, websocket: LimitedWebSocket, request: web.Request) -> None:
         session = RpcSession(websocket, request, self._limits, self._response_budget)
         writer = asyncio.create_task(session.write_loop())
-        calls: set[asyncio.Task[None]] = set()
+        calls = SessionCalls(self._limits.calls_at_once_max, self._queued_reads)
         authorization = authenticate(self._secret, request.headers.get("Authorization"), time.time())
         try:
             async for message in websocket:
                 if self._secret is not None and (authorization is None or authorization.revoked):
                     return  # the secret has been rotated since the upgrade
                 if message.type in (WSMsgType.TEXT, WSMsgType.BINARY):
-                    state = RequestState(session.is_disconnected, websocket.arrived_at)
-                    call = asyncio.create_task(self._handle_session_message(session, message.data, state))
-                    calls.add(call)
-                    call.add_done_callback(calls.discard)
-                if len(calls) >= self._limits.calls_at_once_max:
-                    await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
+                    state = RequestState(session.is_disconnected, websocket.arrived_at, queued=calls.queued)
+                    calls.start(self._handle_session_message(session, message.data, state))
+                await calls.wait_for_room()
         finally:
-            for task in (writer, *calls):
+            for task in (writer, *calls.tasks):
                 task.cancel()
-            await asyncio.gather(writer, *calls, return_exceptions=True)
+            await asyncio.gather(writer, *calls.tasks, return_exceptions=True)
             session.release()
             for callback in session.on_close:
                 callback()

@@ -135,7 +135,7 @@ async def running_fallback_el(
     data_dir: str = "",
     peers: Sequence[str] = (),
     platform: Platform = REAL_PLATFORM,
-    rewindable: bool = False,
+    **more_settings: Any,
 ) -> AsyncIterator[tuple[FallbackEl, Driver]]:
     """Run a fallback EL in this process, on free ports.
 
@@ -147,8 +147,8 @@ async def running_fallback_el(
         rpc_port=0,
         data_dir=data_dir,
         peer_urls=list(peers),
-        rewindable=rewindable,
         **write_files(directory, forge),
+        **more_settings,
     )
     component = FallbackEl(settings, structlog.get_logger(), platform)
     await component.start()

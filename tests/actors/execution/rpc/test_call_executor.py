@@ -21,8 +21,7 @@ from tests.waiting import until
 
 
 @pytest.fixture
-async def executor(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[CallExecutor]:
-    monkeypatch.setattr("flashblocks.actors.execution.rpc.call_queue.INTERVAL_S", 3600.0)
+async def executor() -> AsyncIterator[CallExecutor]:
     created = CallExecutor()
     yield created
     created.close()

@@ -61,10 +61,9 @@ async def test_log_queries_are_queued_and_block_fetches_are_not(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(eth_rpc, "QUERIES_PER_CALLER_MAX", 0)
-    monkeypatch.setattr(call_queue, "INTERVAL_S", 0)
     monkeypatch.setattr(call_queue, "BRIEF_S", 0)
     monkeypatch.setattr("flashblocks.actors.execution.rpc.reads.INLINE_FORMAT_TRANSACTIONS_MAX", -1)
-    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
+    async with running_fallback_el(tmp_path, FORGE, call_wait_s_max=0.01) as (_, driver):
         with pytest.raises(RpcRejected, match="the node is busy"):
             await driver.rpc.call("eth_getLogs", {})
         assert (await driver.rpc.call("eth_getBlockByNumber", "latest", True))["number"] == "0x0"
