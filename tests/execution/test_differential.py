@@ -1,4 +1,7 @@
-"""Random programs and transactions: revm, the interpreter and EELS agree on gas, output, logs and state root."""
+"""Random programs and transactions: revm, the interpreter and EELS agree on gas, output, logs and state root.
+
+Our two engines also agree on their traces.
+"""
 
 import random
 from typing import Any
@@ -17,11 +20,16 @@ from flashblocks.execution.evm.p256 import p256_verify
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot
 from flashblocks.execution.primitives.signing import sign_authorization, sign_transaction
+from flashblocks.execution.primitives.transaction import decode_transaction
+from flashblocks.execution.rpc.tracers.options import TracerFactory
+from flashblocks.execution.rpc.tracers.reexecution import trace_block
+from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget
 from flashblocks.execution.state.code import NO_CODE, Code
 from flashblocks.execution.state.trie import update
 from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.wire.engine import PayloadAttributes
 from tests.execution.eels import EelsFork, import_eels
+from tests.execution.traces import TRACERS, trace_in_interpreter, trace_in_revm
 from tests.seeds import seeds
 
 import_eels()
@@ -260,9 +268,7 @@ def random_transactions(rng: random.Random) -> list[bytes]:
 Outcome = tuple[list[bytes | str], bytes]
 
 
-def run_ours(
-    fork: EelsFork, world: dict[bytes, Any], raws: list[bytes], *, is_interpreted: bool = False
-) -> tuple[Outcome, Header]:
+def open_block(fork: EelsFork, world: dict[bytes, Any]) -> OpenBlock:
     accounts = {}
     for address, (nonce, balance, code, storage) in world.items():
         slots = update(None, {hashed_slot(slot): value for slot, value in storage.items()})
@@ -273,7 +279,13 @@ def run_ours(
     if fork is OSAKA:
         parent = msgspec.structs.replace(PARENT, extra_data=b"\1" + PARENT.extra_data[1:] + bytes(8))
         attributes = msgspec.structs.replace(ATTRIBUTES, min_base_fee=0)
-    block = OpenBlock.start(SPECS[fork], parent, state, attributes)
+    return OpenBlock.start(SPECS[fork], parent, state, attributes)
+
+
+def run_ours(
+    fork: EelsFork, world: dict[bytes, Any], raws: list[bytes], *, is_interpreted: bool = False
+) -> tuple[Outcome, Header]:
+    block = open_block(fork, world)
     block.state.force_interpreter = is_interpreted
     found: list[bytes | str] = []
     for raw in raws:
@@ -337,6 +349,20 @@ def assert_engines_agree(fork: EelsFork, seed: int) -> None:
     assert ours == run_eels(fork, world, raws, header), seed
 
 
+def assert_traces_agree(fork: EelsFork, seed: int) -> None:
+    rng = random.Random(seed)
+    world = random_world(rng)
+    raws = random_transactions(rng)
+    (receipts, _), _ = run_ours(fork, world, raws)
+    valid = [decode_transaction(raw) for raw, receipt in zip(raws, receipts, strict=True) if receipt != "invalid"]
+
+    def run(create_tracer: TracerFactory, budget: TraceSizeBudget) -> Any:
+        return trace_block(open_block(fork, world), valid, create_tracer, budget, deadline=1, clock=lambda: 0)
+
+    for create_tracer in TRACERS:
+        assert trace_in_revm(run, create_tracer) == trace_in_interpreter(run, create_tracer), seed
+
+
 @pytest.mark.parametrize("fork", [PRAGUE, OSAKA], ids=["isthmus", "karst"])
 class TestDifferential:
     @pytest.mark.release
@@ -355,6 +381,15 @@ class TestDifferential:
     def test_long(self, fork: EelsFork) -> None:
         for seed in seeds(10_000, 4_000):
             assert_engines_agree(fork, seed)
+
+    @pytest.mark.timeout(3600)
+    @pytest.mark.parametrize(
+        "count", [pytest.param(10, marks=pytest.mark.extended), pytest.param(500, marks=pytest.mark.release)]
+    )
+    def test_traces(self, fork: EelsFork, count: int) -> None:
+        pytest.importorskip("wasmtime")
+        for seed in seeds(20_000, count):
+            assert_traces_agree(fork, seed)
 
 
 def test_transaction_gas_cap_matches_eels() -> None:

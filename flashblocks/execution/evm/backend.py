@@ -1,4 +1,4 @@
-"""Select the EVM backend: revm if `wasmtime` is installed, otherwise (and for most tracing) the interpreter.
+"""Select the EVM backend: revm if `wasmtime` is installed, otherwise (and to trace opcodes) the interpreter.
 
 Idle revm instances are kept for the next transaction. Popping one from the list is thread-safe, and each instance runs
 one transaction at a time. An instance that is not kept is closed at once.
@@ -111,7 +111,7 @@ def run(state: BlockState, call: EvmCall) -> EvmResult:
     if (
         state.force_interpreter
         or state.logs_transfers
-        or (is_traced and not _traces_calls_only(state))
+        or (is_traced and not _can_trace_in_revm(state))
         or not _fits_revm_integers(state, call)
     ):
         return _interpret(state, call)
@@ -121,7 +121,7 @@ def run(state: BlockState, call: EvmCall) -> EvmResult:
     _check_value(state, call)
     try:
         if is_traced:
-            return instance.run_traced(state, call, state.tracer) or _interpret(state, call)
+            return instance.run_traced(state, call) or _interpret(state, call)
         return instance.run(state, call)
     except WasmTrap as error:
         # revm itself failed and left the state untouched, so run the transaction on the interpreter instead.
@@ -148,11 +148,11 @@ def _apply_precomputed(state: BlockState, call: EvmCall, precomputed: bytes) -> 
         raise InvalidTransaction(f"cannot decode the shared execution result: {error}") from error
 
 
-def _traces_calls_only(state: BlockState) -> bool:
-    """Return whether the tracer needs only call events and the fork's precompiles are not overridden."""
+def _can_trace_in_revm(state: BlockState) -> bool:
+    """Return whether the tracer needs no instruction events and the fork's precompiles are not overridden."""
     from flashblocks.execution.evm.traced_frame import TRACED_FRAMES
 
-    return state.frame_classes is TRACED_FRAMES and state.tracer.traces_calls_only
+    return state.frame_classes is TRACED_FRAMES and state.tracer.revm_details is not None
 
 
 def _fits_revm_integers(state: BlockState, call: EvmCall) -> bool:

@@ -29,7 +29,7 @@ from eth.vm.opcode import as_opcode
 from eth.vm.stack import Stack
 
 from flashblocks.execution.chain_spec import ALL_RULES, Rules
-from flashblocks.execution.errors import CallCannotStart, OutOfTime, geth_error_text
+from flashblocks.execution.errors import CallCannotStart, geth_error_text
 from flashblocks.execution.evm import interpreter, precompiles
 from flashblocks.execution.evm.gas_costs import expand_memory
 from flashblocks.execution.evm.message import TRANSFER_ADDRESS, TRANSFER_TOPIC, EvmCall, EvmResult
@@ -294,12 +294,12 @@ class Frame(PragueComputation):  # type: ignore[misc]
             precompile = cls._precompiles.get(message.code_address)
             if precompile is not None:
                 if not message.is_delegation:  # EIP-7702: a delegation to a precompile runs nothing
-                    frame.check_deadline()
+                    state.check_deadline()
                     if state.deadline is not None:
                         frame.consume_gas = frame.consume_gas_within_deadline
                     precompile(frame)
             elif message.code is not NO_CODE:
-                frame.check_deadline()
+                state.check_deadline()
                 frame.run()
         except VMError as error:
             frame.fail(error)
@@ -333,12 +333,6 @@ class Frame(PragueComputation):  # type: ignore[misc]
         if deployed:
             state.set_code(message.storage_address, deployed)
         return frame
-
-    def check_deadline(self) -> None:
-        """Abort the whole transaction with OutOfTime if the caller's deadline has passed."""
-        state = self.state
-        if state.deadline is not None and state.clock is not None and state.clock() >= state.deadline:
-            raise OutOfTime("execution deadline passed")
 
     def consume_gas_within_deadline(self, amount: int, reason: str = "") -> None:
         """Charge a precompile's gas, and raise OutOfTime if its work would not finish before the deadline."""

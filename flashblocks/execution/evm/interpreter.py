@@ -90,7 +90,7 @@ def run(frame: Any) -> None:
         steps_until_check -= 1
         if not steps_until_check:
             steps_until_check = DEADLINE_CHECK_STEPS
-            frame.check_deadline()
+            frame.state.check_deadline()
 
 
 def jump(stack: list[int], conditional: bool, destinations: bytes) -> int | None:

@@ -1,13 +1,24 @@
 """Reconstruct the error message and gas cost that geth reports in traces for a failed instruction.
 
-Geth checks before it executes: stack height, constant gas, memory size, then dynamic gas. The interpreter's frames know
+Geth checks before it executes: stack height, constant gas, memory size, then dynamic gas. The engines know
 only that gas ran out, and where. This code runs once per failing frame, and only while tracing.
 """
 
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from eth.exceptions import VMError
+from eth.exceptions import (
+    FullStack,
+    InsufficientStack,
+    InvalidInstruction,
+    InvalidJumpDestination,
+    OutOfBoundsRead,
+    OutOfGas,
+    VMError,
+    WriteProtection,
+)
 
+from flashblocks.execution.errors import geth_error_text
 from flashblocks.execution.evm import gas_costs
 from flashblocks.execution.evm import opcodes as op
 from flashblocks.execution.evm.assembler import opcode_name
@@ -39,6 +50,10 @@ _STACK_INPUTS = {
     **{op.SWAP1 + number: number + 2 for number in range(16)},
     **{op.LOG0 + number: number + 2 for number in range(5)},
 }
+# The stack words on which gas depends, of the opcodes that the interpreter can fail before it has popped them.
+_GAS_INPUTS = {**dict.fromkeys((op.EXP, *range(op.LOG0, op.LOG4 + 1)), 2), op.CREATE: 3, op.CREATE2: 3}
+_GAS_DEPENDENT_ERRORS = (OutOfGas, WriteProtection, OutOfBoundsRead)  # geth computes the gas first
+_WRITES = frozenset({op.SSTORE, op.TSTORE, *range(op.LOG0, op.LOG4 + 1), op.CREATE, op.CREATE2, op.SELFDESTRUCT})
 # Stack positions, from the top, of the (offset, size) arguments of each memory range that an opcode accesses.
 _MEMORY_RANGE_ARGUMENTS = {
     **dict.fromkeys((op.KECCAK256, op.RETURN, op.REVERT, *range(op.LOG0, op.LOG4 + 1)), ((0, 1),)),
@@ -78,41 +93,102 @@ class OpcodeFailure(NamedTuple):
     started: bool = False
 
 
-def explain_failure(frame: Any, opcode: int, before: PreStepState, error: VMError) -> OpcodeFailure | None:
-    """Return geth's cost and error for a failed instruction, or None if the frame's own values already match."""
-    kind = type(error).__name__
+class FailedStep(NamedTuple):
+    """An instruction that failed in revm, and its frame before it. `stack_words` is as in `PreStepState`."""
+
+    opcode: int
+    is_static: bool
+    targets_jumpdest_byte: bool
+    gas: int
+    stack_height: int
+    return_data_bytes: int
+    stack_words: list[int]
+
+
+def explain_failure(frame: Any, opcode: int, before: PreStepState, error: VMError) -> OpcodeFailure:
+    """Return geth's cost and error for an instruction that failed in the interpreter."""
+    failure = _early_failure(frame.opcodes, opcode, before, type(error))
+    if failure is not None:
+        return failure
+    text = geth_error_text(error)
+    if not isinstance(error, _GAS_DEPENDENT_ERRORS):
+        return OpcodeFailure(before.gas - frame._gas_meter.gas_remaining, text, started=True)
+    memory = _memory_gas(before.memory_bytes, _memory_end(opcode, before.stack_words))
+    cost = _constant_gas(frame.opcodes, opcode) + memory + _dynamic_gas(frame, opcode, before)
+    return OpcodeFailure(cost, text, started=not isinstance(error, OutOfGas))
+
+
+def failure_text(frame_class: Any, step: FailedStep) -> str:
+    """Return the error that `explain_failure` gives if the same instruction fails in the interpreter."""
+    kind = _interpreter_error(frame_class, step)
+    failure = _early_failure(frame_class.opcodes, step.opcode, step, kind)
+    return geth_error_text(kind()) if failure is None else failure.text
+
+
+def _interpreter_error(frame_class: Any, step: FailedStep) -> type[VMError]:
+    """Return the error of the interpreter's first check that fails. revm makes the same checks in another order."""
+    opcode = step.opcode
+    words = step.stack_words
     required = _STACK_INPUTS.get(opcode, 0)
-    definition = frame.opcodes.get(opcode)
-    constant = _CONSTANT_GAS.get(opcode, definition.gas_cost if definition else 0)
-    if kind == "InsufficientStack":
-        return OpcodeFailure(constant, f"stack underflow ({before.stack_height} <=> {required})")
-    if kind == "FullStack":
+    if opcode not in frame_class.opcodes or opcode == op.INVALID:
+        return InvalidInstruction
+    is_creation = opcode in (op.CREATE, op.CREATE2)
+    if not is_creation and step.gas < frame_class.opcodes[opcode].gas_cost:
+        return OutOfGas
+    if opcode == op.CLZ and not frame_class.rules.osaka:
+        return InvalidInstruction
+    if step.is_static and opcode in _WRITES:
+        return WriteProtection
+    if opcode == op.SSTORE and step.gas <= gas_costs.GAS_SSTORE_SENTRY:
+        return OutOfGas
+    if step.stack_height < required:
+        return InsufficientStack
+    if opcode == op.CALL and step.is_static and words[-3]:
+        return WriteProtection
+    if opcode == op.RETURNDATACOPY and words[-2] + words[-3] > step.return_data_bytes:
+        return OutOfBoundsRead
+    if opcode in (op.JUMP, op.JUMPI):
+        return InvalidInstruction if step.targets_jumpdest_byte else InvalidJumpDestination
+    return FullStack if not required or op.DUP1 <= opcode <= op.DUP16 else OutOfGas
+
+
+def _early_failure(
+    opcodes: Mapping[int, Any], opcode: int, before: PreStepState | FailedStep, kind: type[VMError]
+) -> OpcodeFailure | None:
+    """Return the failure that geth finds before it knows the dynamic gas, if there is one."""
+    constant = _constant_gas(opcodes, opcode)
+    underflow = f"stack underflow ({before.stack_height} <=> {_STACK_INPUTS.get(opcode, 0)})"
+    if kind is InsufficientStack:
+        return OpcodeFailure(constant, underflow)
+    if kind is FullStack:
         return OpcodeFailure(constant, "stack limit reached 1024 (1023)")
-    if kind == "InvalidInstruction":
+    if kind is InvalidInstruction:
         return OpcodeFailure(0, f"invalid opcode: {opcode_name(opcode)}", started=True)
-    if kind not in ("OutOfGas", "WriteProtection", "OutOfBoundsRead"):
+    if kind not in _GAS_DEPENDENT_ERRORS:
         return None
     if before.gas < constant:
         return OpcodeFailure(constant, OUT_OF_GAS)
+    if before.stack_height < _GAS_INPUTS.get(opcode, 0):
+        return OpcodeFailure(constant, underflow)
     end = _memory_end(opcode, before.stack_words)
     if end >= UINT64_END - 31:
         return OpcodeFailure(constant, "gas uint64 overflow")
-    protected = kind == "WriteProtection"
-    if protected and opcode in (op.SSTORE, op.CALL, op.SELFDESTRUCT):
+    if kind is WriteProtection and opcode in (op.SSTORE, op.CALL, op.SELFDESTRUCT):
         return OpcodeFailure(constant, WRITE_PROTECTION_ERROR)
     if end > MEMORY_END_BYTES:
         return OpcodeFailure(constant, f"{OUT_OF_GAS}: gas uint64 overflow")
     if opcode in op.CALL_ARGUMENTS:
         return OpcodeFailure(constant, f"{OUT_OF_GAS}: {OUT_OF_GAS}")
-    if opcode in (op.CREATE, op.CREATE2) and before.stack_words[-3] > INITCODE_SIZE_LIMIT_BYTES and kind == "OutOfGas":
+    if opcode in (op.CREATE, op.CREATE2) and before.stack_words[-3] > INITCODE_SIZE_LIMIT_BYTES and kind is OutOfGas:
         limit = f"code size {before.stack_words[-3]} limit {INITCODE_SIZE_LIMIT_BYTES}"
         return OpcodeFailure(constant, f"{OUT_OF_GAS}: max initcode size exceeded: {limit}")
     if opcode == op.SSTORE and before.gas <= gas_costs.GAS_SSTORE_SENTRY:
         return OpcodeFailure(0, REENTRANCY_SENTRY_ERROR)
-    cost = constant + _memory_gas(before.memory_bytes, end) + _dynamic_gas(frame, opcode, before)
-    if kind == "OutOfGas":
-        return OpcodeFailure(cost, OUT_OF_GAS)
-    return OpcodeFailure(cost, "write protection" if protected else "return data out of bounds", started=True)
+    return None
+
+
+def _constant_gas(opcodes: Mapping[int, Any], opcode: int) -> int:
+    return _CONSTANT_GAS.get(opcode, opcodes[opcode].gas_cost if opcode in opcodes else 0)
 
 
 def _memory_end(opcode: int, words: list[int]) -> int:

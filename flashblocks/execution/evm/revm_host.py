@@ -10,21 +10,16 @@ therefore keeps storage slots while only its own results change them, and a mess
 from collections.abc import Callable
 from functools import cache
 from struct import Struct
-from typing import TYPE_CHECKING
 
 from flashblocks.execution.chain_spec import Rules
-from flashblocks.execution.errors import OutOfTime, WasmTrap
+from flashblocks.execution.errors import StateNotFetched, WasmTrap
 from flashblocks.execution.evm.message import EvmCall, EvmResult
 from flashblocks.execution.evm.precompiles import run_without_frame
-from flashblocks.execution.evm.revm_call_trace import replay_call_trace
 from flashblocks.execution.evm.revm_result import SIZE_BYTES, apply_result, memory_pages
 from flashblocks.execution.evm.wasm import Instance, Module
 from flashblocks.execution.state.block_state import BlockState
 from flashblocks.execution.state.code import NO_CODE, Code
 from flashblocks.execution.state.journal import AccountRecord
-
-if TYPE_CHECKING:
-    from flashblocks.execution.evm.traced_frame import Tracer
 
 CANCUN, PRAGUE, OSAKA = range(3)
 LAST_PRECOMPILE_BEFORE_ISTHMUS, LAST_PRECOMPILE_SINCE_ISTHMUS, P256_VERIFY = (
@@ -39,7 +34,6 @@ ACCOUNT_EXISTS = 1
 STORAGE_EMPTY = 2
 CREATE_COLLIDES = 4
 STATUS_ABORT = 1
-FLAG_TRACE_CALLS = 2
 FLAG_KEEP_SLOTS = 4
 
 _BLOCK = Struct("<BHQQQQQQ20s32s")
@@ -114,26 +108,48 @@ class RevmInstance:
 
         Raises OutOfTime or any error from reading the state; nothing has been written in that case.
         """
-        flags = FLAG_KEEP_SLOTS if state.storage_version is self._storage_version else 0
-        state.last_revm_result = encoded = self._execute(state, call, flags)
-        result = apply_result(state, encoded)
+        encoded = self._execute(state, call, 0)
+        self._raise_host_error()
+        state.last_revm_result = encoded
+        return self._apply(state, encoded, SIZE_BYTES)
+
+    def run_traced(self, state: BlockState, call: EvmCall) -> EvmResult | None:
+        """Like `run`, and report the call to the state's tracer.
+
+        Return None, writing and reporting nothing, if the call needs the interpreter.
+        """
+        from flashblocks.execution.evm.revm_trace import replay_trace
+        from flashblocks.execution.evm.traced_frame import TRACE_ACCESSES
+
+        details = state.tracer.revm_details
+        encoded = self._execute(state, call, details)
+        at = SIZE_BYTES + _SIZE.unpack_from(encoded)[0]
+        trace = encoded[SIZE_BYTES:at]
+        try:
+            self._raise_host_error()
+        except StateNotFetched:
+            if details & TRACE_ACCESSES:  # a deposit that ends here is still included, and has a prestate
+                replay_trace(trace, state)
+            raise
+        return self._apply(state, encoded, at) if replay_trace(trace, state) else None
+
+    def _apply(self, state: BlockState, encoded: bytes, at: int) -> EvmResult:
+        result = apply_result(state, encoded, at)
         state.storage_version = self._storage_version
         return result
 
-    def run_traced(self, state: BlockState, call: EvmCall, tracer: "Tracer") -> EvmResult | None:
-        """Run a call and report its sub-calls to `tracer`.
-
-        Return None, writing nothing, if it needs the interpreter.
-        """
-        result = self._execute(state, call, FLAG_TRACE_CALLS)
-        at = SIZE_BYTES + _SIZE.unpack_from(result)[0]
-        if at == SIZE_BYTES:
-            return None
-        replay_call_trace(result[SIZE_BYTES:at], tracer)
-        return apply_result(state, result, at)
+    def _raise_host_error(self) -> None:
+        if self._host_error is not None:
+            host_error = self._host_error
+            self._host_error = None
+            raise host_error
 
     def _execute(self, state: BlockState, call: EvmCall, flags: int) -> bytes:
+        """Return revm's trace and result, or only the trace if a callback has set `_host_error`."""
+        if state.storage_version is self._storage_version:
+            flags |= FLAG_KEEP_SLOTS
         self._state = state
+        self._host_error = None
         self._storage_version = object()
         if not self._recent.records.items() <= state.accounts.items():
             self._recent = _RecentContracts()
@@ -146,14 +162,10 @@ class RevmInstance:
         finally:
             del self._state
             self._codes.clear()
-        if self._host_error is not None:
-            host_error = self._host_error
-            self._host_error = None
-            self.pages = self._instance.pages()
-            raise host_error
         result = self._read(location)
         # Asking wasmtime is slower, but a long result may itself have grown the memory.
-        self.pages = memory_pages(result) if len(result) <= MESSAGE_BUFFER_BYTES else self._instance.pages()
+        has_pages = self._host_error is None and len(result) <= MESSAGE_BUFFER_BYTES
+        self.pages = memory_pages(result) if has_pages else self._instance.pages()
         return result
 
     def fastlz_size(self, data: bytes) -> int:
@@ -227,7 +239,7 @@ class RevmInstance:
 
     def _precompile(self) -> None:
         number, gas, at, size = _PRECOMPILE_REQUEST.unpack_from(self._memory, self._exchange_buffer + 1)
-        self._check_deadline()  # revm counts a precompile as one instruction, but it may take milliseconds
+        self._state.check_deadline()  # revm counts a precompile as one instruction, but it may take milliseconds
         found = run_without_frame(self._state, number, gas, self._memory[at : at + size])
         if found is None:
             self._memory[self._exchange_buffer : self._exchange_buffer + 2] = b"\0\0"
@@ -236,13 +248,8 @@ class RevmInstance:
         _PRECOMPILE_RESPONSE.pack_into(self._memory, self._exchange_buffer, 0, 1, found.gas_left, len(found.output))
 
     def _clock(self) -> None:
-        self._check_deadline()
+        self._state.check_deadline()
         self._memory[self._exchange_buffer] = 0
-
-    def _check_deadline(self) -> None:
-        state = self._state
-        if state.deadline is not None and state.clock is not None and state.clock() >= state.deadline:
-            raise OutOfTime("execution deadline passed")
 
     def _fetch(self) -> None:
         at = int.from_bytes(self._memory[self._exchange_buffer + 1 : self._exchange_buffer + 5], "little")

@@ -39,7 +39,7 @@ _ERRORS = (
 
 
 def _trace_size_bytes(result: bytes) -> int:
-    """Return the size of the call trace that precedes the result."""
+    """Return the size of the trace that precedes the result."""
     return SIZE_BYTES + int(_SIZE.unpack_from(result)[0])
 
 

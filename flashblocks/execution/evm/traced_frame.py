@@ -8,7 +8,6 @@ from typing import Any
 
 from eth.exceptions import ContractCreationCollision, FullStack, Halt, InsufficientFunds, StackDepthLimit, VMError
 
-from flashblocks.execution.errors import geth_error_text
 from flashblocks.execution.evm import frame as evm
 from flashblocks.execution.evm import opcodes as op
 from flashblocks.execution.evm.frame import FRAME_CLASSES, CallOpcode, Frame, Message, TransactionContext
@@ -17,6 +16,12 @@ from flashblocks.execution.evm.opcode_failure import OpcodeFailure, PreStepState
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.state.block_state import BlockState
 
+# What revm can record (`engine/src/trace.rs`): the accesses, or any of the others.
+TRACE_TOP_CALL = 2
+TRACE_SUBCALLS = 8
+TRACE_LOGS = 16
+TRACE_ACCESSES = 32
+
 
 class Tracer:
     """Base class of tracers, which receive events while a transaction executes. Every hook is a no-op here.
@@ -24,8 +29,8 @@ class Tracer:
     `kind` is the opcode of a call or creation; the transaction itself is a CALL or a CREATE.
     """
 
-    traces_calls_only = False
-    """Whether the tracer needs no per-instruction events, which allows revm to run the transaction."""
+    revm_details: int | None = 0
+    """The `TRACE_…` flags of what revm records for this tracer, or None if it needs the interpreter's instructions."""
 
     def on_tx_start(self, state: BlockState, tx: Transaction) -> None:
         """Handle the start of the transaction, before it runs on `state`."""
@@ -44,6 +49,16 @@ class Tracer:
 
     def on_log(self, address: bytes, topics: tuple[int, ...], data: bytes) -> None:
         """Handle a log that a contract emitted."""
+
+    def on_subcall_logs(self, count: int) -> None:
+        """Handle the logs that remain of a sub-call that revm has omitted."""
+
+    def on_access(self, kind: int, account: bytes, slot: int = 0) -> None:
+        """Handle an access that revm has recorded. The state does not have the call's writes yet.
+
+        `kind` is SLOAD for a slot, BALANCE for an account, CALL for a callee, CREATE for a new contract, or
+        SELFDESTRUCT for a contract that executes it.
+        """
 
     def on_tx_end(self, gas_used: int, success: bool) -> None:
         """Handle the end of the transaction, after its fees are paid."""
@@ -134,8 +149,6 @@ class TracedFrame(Frame):
                 return
             except VMError as error:
                 failure = explain_failure(self, opcode, pre_step, error)
-                if failure is None:
-                    failure = OpcodeFailure(before - meter.gas_remaining, geth_error_text(error), started=True)
                 error.exact_text = failure.text
                 tracer.on_step_end(self, opcode, failure.cost, failure)
                 raise
@@ -147,7 +160,7 @@ class TracedFrame(Frame):
             steps_until_check -= 1
             if not steps_until_check:
                 steps_until_check = DEADLINE_CHECK_STEPS
-                self.check_deadline()
+                self.state.check_deadline()
 
     def _step(self, opcode: int, next_pc: int) -> None:
         message = self.msg

@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.execution.chain_spec import ChainSpec, Rules
+from flashblocks.execution.errors import OutOfTime
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.state.journal import Journal
 from flashblocks.execution.state.world import WorldState
@@ -85,6 +86,11 @@ class BlockState(Journal):
         self.tracer: Any = None  # receives the events of traced frames
         self.last_revm_result: bytes | None = None  # encoded result of the last call
         self.precomputed_result: bytes | None = None  # another node's encoded revm result for the next call
+
+    def check_deadline(self) -> None:
+        """Abort the whole transaction with OutOfTime if the caller's deadline has passed."""
+        if self.deadline is not None and self.clock is not None and self.clock() >= self.deadline:
+            raise OutOfTime("execution deadline passed")
 
     def get_ancestor_hash(self, number: int) -> bytes:
         """Return a block hash for BLOCKHASH, or empty bytes if it is unavailable (py-evm pushes zero)."""

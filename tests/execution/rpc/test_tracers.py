@@ -6,16 +6,15 @@ from typing import Any
 import orjson
 import pytest
 
-from flashblocks.execution.evm import backend
 from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.rpc.arguments import parse_state_overrides
-from flashblocks.execution.rpc.tracers.call_tree import CallTracer
 from flashblocks.execution.rpc.tracers.flat_calls import FlatCallTracer
 from flashblocks.execution.rpc.tracers.options import parse_trace_options
 from flashblocks.execution.rpc.tracers.reexecution import trace_call
 from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget, TraceTooLarge
 from flashblocks.wire.hexadecimal import WireError, to_bytes
 from tests.execution.block_factory import BlockFactory
+from tests.execution.traces import agreed_trace, tracer
 
 BLOCK_FACTORY = BlockFactory()
 CALLER, CONTRACT, OTHER = (f"0x{number:040x}" for number in (0xCC, 0xAA, 0xBB))
@@ -217,20 +216,11 @@ DELEGATING = "0xef0100" + CALLER[2:]
 
 @pytest.mark.parametrize("other", [LOGGING, REVERTS, DELEGATING], ids=["logging", "reverting", "delegating"])
 @pytest.mark.parametrize("source", CALLS.values(), ids=CALLS)
-def test_revm_call_trace_matches_interpreter(source: str, other: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_revm_call_trace_matches_interpreter(source: str, other: str) -> None:
     pytest.importorskip("wasmtime")
-    config = {"tracer": "callTracer", "tracerConfig": {"withLog": True}}
     code = "0x" + assemble(source).hex()
-    with monkeypatch.context() as patch:
-        patch.setattr(backend, "_interpret", None)
-        trace = run_trace(config, code=code, other=other, gas=500_000)
-    assert trace["calls"]
-    monkeypatch.setattr(CallTracer, "traces_calls_only", False)
-    assert run_trace(config, code=code, other=other, gas=500_000) == trace
-
-
-@pytest.mark.parametrize("source", ["0xbb selfdestruct", "push0 push0 push0 push0 push0 0xbb 5 call", "1 jump"])
-def test_call_tracer_falls_back_to_interpreter(source: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    trace = run_trace({"tracer": "callTracer"}, code="0x" + assemble(source).hex())
-    monkeypatch.setattr(CallTracer, "traces_calls_only", False)
-    assert run_trace({"tracer": "callTracer"}, code="0x" + assemble(source).hex()) == trace
+    trace = agreed_trace(
+        lambda create_tracer, _: run_trace(create_tracer, code=code, other=other, gas=500_000),
+        tracer("callTracer", withLog=True),
+    )
+    assert json.loads(trace)["calls"]

@@ -1,5 +1,6 @@
 """A state that is imported lazily from a forked chain gives the same results as that chain's full state."""
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,9 @@ from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.execution.replay import WitnessBlockHashes, load_fixture
+from flashblocks.execution.rpc.tracers.options import TracerFactory
+from flashblocks.execution.rpc.tracers.reexecution import trace_block
+from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget
 from flashblocks.execution.state import trie
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.fork_import import (
@@ -20,11 +24,14 @@ from flashblocks.execution.state.fork_import import (
     FetchedState,
     decode_import_deposit,
     encode_import_deposit,
+    is_import_deposit,
     with_fetched_state,
 )
 from flashblocks.execution.state.fork_markers import FORK_ADDRESS, FORK_KEY, unfetched_storage
 from flashblocks.execution.state.world import Account, StateDiff, WorldState
 from flashblocks.fork.genesis import SYSTEM_CONTRACTS
+from flashblocks.wire.hexadecimal import data
+from tests.execution.traces import DIFF, PRESTATE, agreed_trace
 from tests.execution.trie_database import trie_nodes
 
 CONTRACT, HOLDER, ABSENT = (bytes((n,)) * 20 for n in (1, 2, 3))
@@ -190,6 +197,38 @@ def test_forked_block_replays_from_witness(new_chain: Any):
         for raw in built.transactions:
             block.append(raw)
     assert blocks[0].assemble().header == blocks[1].assemble().header
+
+
+def test_engines_trace_a_forked_block_alike(new_chain: Any):
+    """The last deposit needs a slot that is not imported, so it fails there, and has the prestate up to that slot."""
+    pytest.importorskip("wasmtime")
+    code = Code.from_bytes(assemble("push0 5 sstore calldatasize sload"))
+    chain = new_chain({CONTRACT: Account(1, 0, code, trie.update(None, {hashed_slot(5): 9}))})
+
+    def start(state: WorldState) -> OpenBlock:
+        return OpenBlock.start(chain.spec, chain.head, state, chain.attributes())
+
+    built = execute_with_lazy_import(
+        chain.state, start, [chain.l1_deposit(), chain.send(0, CONTRACT, gas_limit=90_000)]
+    )
+    before = with_fetched_state(empty_fork_state(), fetch_from(chain.state, *map(StateNotFetched, SYSTEM_CONTRACTS)))
+    unfetched = chain.deposit(TEST_ACCOUNTS[0].address, CONTRACT, data=b"\1")
+
+    def run(create_tracer: TracerFactory, budget: TraceSizeBudget) -> Any:
+        transactions = [decode_transaction(raw) for raw in (*built.transactions, unfetched)]
+        block = start(before)
+        traces = []
+        for tx in transactions:
+            if is_import_deposit(tx):
+                block.append(tx)
+            else:
+                traces += trace_block(block, [tx], create_tracer, budget, deadline=1, clock=lambda: 0)
+        return traces
+
+    *_, sent, deposited = json.loads(agreed_trace(run, PRESTATE))
+    assert sent[data(CONTRACT)]["storage"] == {data(word(5)): data(word(9)), data(word(0)): data(word(0))}
+    assert deposited[data(CONTRACT)]["storage"] == {data(word(5)): data(word(0))}
+    agreed_trace(run, DIFF)
 
 
 def test_diff_preserves_zeroed_slots_and_removed_accounts():

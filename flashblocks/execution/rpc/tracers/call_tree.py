@@ -7,7 +7,7 @@ from eth.exceptions import VMError
 
 from flashblocks.execution.errors import geth_error_text
 from flashblocks.execution.evm import opcodes as op
-from flashblocks.execution.evm.traced_frame import Tracer
+from flashblocks.execution.evm.traced_frame import TRACE_LOGS, TRACE_SUBCALLS, TRACE_TOP_CALL, Tracer
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.reverts import revert_reason
 from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget
@@ -30,11 +30,10 @@ _KINDS = {
 class CallTracer(Tracer):
     """A tracer that builds the call tree. `first_log_index` is the number of logs emitted earlier in the block."""
 
-    traces_calls_only = True
-
     def __init__(
         self, budget: TraceSizeBudget, *, only_top_call: bool = False, with_log: bool = False, first_log_index: int = 0
     ) -> None:
+        self.revm_details = TRACE_TOP_CALL | (0 if only_top_call else TRACE_SUBCALLS) | (TRACE_LOGS if with_log else 0)
         self._budget = budget
         self._only_top_call = only_top_call
         self._with_log = with_log
@@ -119,6 +118,10 @@ class CallTracer(Tracer):
                 "position": quantity(len(call.get("calls", ()))),
             }
         )
+
+    def on_subcall_logs(self, count: int) -> None:
+        """Skip the indexes of these logs."""
+        self._log_index += count
 
     def on_tx_end(self, gas_used: int, success: bool) -> None:
         """Report the whole transaction's gas as that of the top-level call."""

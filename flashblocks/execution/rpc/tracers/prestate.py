@@ -8,7 +8,7 @@ from flashblocks.execution.block.fees import BASE_FEE_VAULT
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.evm import opcodes as op
 from flashblocks.execution.evm.opcode_failure import OpcodeFailure
-from flashblocks.execution.evm.traced_frame import TracedFrame, Tracer
+from flashblocks.execution.evm.traced_frame import TRACE_ACCESSES, TracedFrame, Tracer
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.rlp import encode, minimal_bytes
 from flashblocks.execution.primitives.transaction import Transaction
@@ -36,6 +36,8 @@ class PrestateConfig(msgspec.Struct, frozen=True):
 
 class PrestateTracer(Tracer):
     """A tracer that records each account and slot on first access, when it still has its original value."""
+
+    revm_details = TRACE_ACCESSES
 
     def __init__(self, config: PrestateConfig, budget: TraceSizeBudget) -> None:
         self._config = config
@@ -76,27 +78,39 @@ class PrestateTracer(Tracer):
         if delegate is not None:
             self._record_account(delegate)
 
+    def on_access(self, kind: int, account: bytes, slot: int = 0) -> None:
+        """Record a slot or an account. A new contract is still empty here, except for any prior balance."""
+        if kind == op.SLOAD:
+            self._record_slot(account, slot)
+        elif kind == op.SELFDESTRUCT:
+            if account in self._created:
+                self._destroyed.add(account)
+        else:
+            self._record_account(account)
+            if kind == op.CALL:
+                self._record_delegate(account)
+            elif kind == op.CREATE:
+                self._created.add(account)
+
     def on_enter(self, kind: int, sender: bytes, to: bytes, data: bytes, gas: int, value: int | None) -> None:
-        """Track creations and self-destructs. A new contract is still empty here, except for any prior balance."""
+        """Track the interpreter's creations and self-destructs."""
         if kind in (op.CREATE, op.CREATE2) and to:
-            self._record_account(to)
-            self._created.add(to)
-        elif kind == op.SELFDESTRUCT and sender in self._created:
-            self._destroyed.add(sender)
+            self.on_access(op.CREATE, to)
+        elif kind == op.SELFDESTRUCT:
+            self.on_access(op.SELFDESTRUCT, sender)
 
     def on_step(self, frame: TracedFrame, pc: int, opcode: int) -> None:
-        """Record the account or slot that the instruction is about to access."""
+        """Record the account or slot that the interpreter's instruction is about to access."""
         self._recorded_in_step.clear()
         stack = frame.stack_words
         if not stack:
             return
         if opcode in (op.SLOAD, op.SSTORE):
-            self._record_slot(frame.msg.storage_address, stack[-1])
+            self.on_access(op.SLOAD, frame.msg.storage_address, stack[-1])
         elif opcode in _ADDRESS_ON_TOP_OPCODES:
-            self._record_account(_address(stack[-1]))
+            self.on_access(op.BALANCE, _address(stack[-1]))
         elif opcode in _CALLS and len(stack) > 4:
-            self._record_account(_address(stack[-2]))
-            self._record_delegate(_address(stack[-2]))
+            self.on_access(op.CALL, _address(stack[-2]))
 
     def _record_slot(self, account: bytes, slot: int) -> None:
         slots = self._slots.setdefault(account, {})

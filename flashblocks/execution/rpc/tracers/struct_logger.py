@@ -27,6 +27,8 @@ class StructLoggerConfig(msgspec.Struct, frozen=True):
 class StructLogger(Tracer):
     """A tracer that encodes each instruction as JSON immediately, which needs a tenth of the memory of objects."""
 
+    revm_details = None
+
     def __init__(self, config: StructLoggerConfig, budget: TraceSizeBudget) -> None:
         self._config = config
         self._budget = budget

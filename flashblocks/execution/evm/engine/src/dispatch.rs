@@ -1,7 +1,10 @@
 //! The instruction loop. revm dispatches through a table of function pointers, which WebAssembly checks on every
 //! call. A `match` over the same table lets the compiler inline them, and simple code runs three times as fast.
 
-use crate::{Environment, keccak};
+use crate::{
+    Environment, keccak,
+    trace::{Tracer, saved_operands},
+};
 use revm::interpreter::{
     GasTable, Instruction, InstructionContext, InstructionExecResult, InstructionTable, Interpreter, InterpreterAction,
     InstructionResult, instruction_table,
@@ -34,8 +37,11 @@ const fn is_long(opcode: u8) -> bool {
 }
 
 macro_rules! in_place {
-    ($opcode:expr, $interpreter:expr, $host:expr, $work:expr; $($n:literal)*) => {
+    ($opcode:expr, $interpreter:expr, $host:expr, $work:expr, $tracer:expr; $($n:literal)*) => {
         match $opcode { $($n => {
+            if const { saved_operands($n) > 0 } && $tracer.is_active() {
+                $tracer.before_step($n, $interpreter, $host);
+            }
             let before = if const { is_long($n) } { $interpreter.gas.remaining() } else { 0 };
             let done = const { TABLE[$n] }.execute(InstructionContext { interpreter: $interpreter, host: $host });
             if const { is_long($n) } {
@@ -51,10 +57,11 @@ pub fn run(
     interpreter: &mut Interpreter<EthInterpreter>,
     gas_table: &GasTable,
     host: &mut Environment,
+    tracer: &mut Tracer,
 ) -> InterpreterAction {
     let mut work = host.journaled_state.database.work;
     let error = loop {
-        if let Err(error) = step(interpreter, gas_table, host, &mut work) {
+        if let Err(error) = step(interpreter, gas_table, host, &mut work, tracer) {
             break error;
         }
         work += 1;
@@ -69,7 +76,11 @@ pub fn run(
     host.journaled_state.database.work = work;
     if interpreter.bytecode.action().is_none() {
         let at = interpreter.bytecode.pc().saturating_sub(1);
-        host.journaled_state.database.last_opcode = interpreter.bytecode.bytecode_slice().get(at).copied().unwrap_or(0);
+        let opcode = interpreter.bytecode.bytecode_slice().get(at).copied().unwrap_or(0);
+        host.journaled_state.database.last_opcode = opcode;
+        if tracer.is_active() && error.is_halt() && error != InstructionResult::FatalExternalError {
+            tracer.fail_step(opcode, gas_table[opcode as usize].into(), interpreter);
+        }
         interpreter.halt(error);
     }
     interpreter.take_next_action()
@@ -81,13 +92,14 @@ fn step(
     gas_table: &GasTable,
     host: &mut Environment,
     work: &mut u64,
+    tracer: &mut Tracer,
 ) -> InstructionExecResult {
     let opcode = interpreter.bytecode.opcode();
     interpreter.bytecode.relative_jump(1);
     if interpreter.gas.record_cost_unsafe(gas_table[opcode as usize] as u64) {
         return Err(InstructionResult::OutOfGas);
     }
-    in_place!(opcode, interpreter, host, *work;
+    in_place!(opcode, interpreter, host, *work, tracer;
         0x00 0x01 0x02 0x03 0x04 0x05 0x06 0x07 0x08 0x09 0x0a 0x0b 0x0c 0x0d 0x0e 0x0f
         0x10 0x11 0x12 0x13 0x14 0x15 0x16 0x17 0x18 0x19 0x1a 0x1b 0x1c 0x1d 0x1e 0x1f
         0x20 0x21 0x22 0x23 0x24 0x25 0x26 0x27 0x28 0x29 0x2a 0x2b 0x2c 0x2d 0x2e 0x2f

@@ -6,15 +6,14 @@
 
 mod blake2f;
 mod bn254;
-mod calls;
 mod dispatch;
 mod fastlz;
 mod host;
 mod keccak;
 mod message;
 mod precompiles;
+mod trace;
 
-use calls::CallTracer;
 use host::{Host, Aborted};
 use message::{Message, Reader, Target};
 use precompiles::Precompiles;
@@ -29,6 +28,7 @@ use revm::{
     },
     primitives::{Address, constants::CALL_STACK_LIMIT, hardfork::SpecId},
 };
+use trace::Tracer;
 
 /// The context that instructions can access.
 pub type Environment = Context<BlockEnv, TxEnv, CfgEnv, Host, Journal<Host>, (), LocalContext>;
@@ -38,7 +38,7 @@ pub struct Engine {
     environment: Environment,
     frames: FrameStack<EthFrame>,
     precompiles: Precompiles,
-    calls: CallTracer,
+    tracer: Tracer,
     gas_table: GasTable,
     input: Vec<u8>,
     output: Vec<u8>,
@@ -62,7 +62,7 @@ pub extern "C" fn create() -> *mut Engine {
         environment: Context::new(Host::default(), spec),
         frames: FrameStack::new_prealloc(8),
         precompiles: Precompiles::default(),
-        calls: CallTracer::default(),
+        tracer: Tracer::default(),
         gas_table: gas_table_spec(spec),
         input: Vec::new(),
         output: Vec::new(),
@@ -90,7 +90,7 @@ pub unsafe extern "C" fn exchange_buffer(engine: *mut Engine) -> *mut u8 {
 }
 
 /// Run the message in the first `size` bytes of the buffer. Return the result's pointer (upper 32 bits) and length
-/// (lower 32 bits); the length is 0 if the host aborted the transaction.
+/// (lower 32 bits). If the host aborted the transaction, the result has only the trace so far.
 ///
 /// # Safety
 /// `engine` must be a pointer returned by `create`.
@@ -99,8 +99,10 @@ pub unsafe extern "C" fn run(engine: *mut Engine, size: usize) -> u64 {
     let engine = unsafe { &mut *engine };
     let input = std::mem::take(&mut engine.input);
     engine.output.clear();
-    if let Ok(result) = engine.execute(Message::read(&mut Reader(&input[..size]))) {
-        message::write(&mut engine.output, engine.calls.trace(), &result, &mut engine.environment);
+    let ended = engine.execute(Message::read(&mut Reader(&input[..size])));
+    message::blob(&mut engine.output, engine.tracer.trace());
+    if let Ok(result) = ended {
+        message::write(&mut engine.output, &result, &mut engine.environment);
     }
     engine.input = input;
     engine.environment.journaled_state.finalize();
@@ -122,7 +124,7 @@ pub unsafe extern "C" fn fastlz_size(engine: *mut Engine, size: usize) -> usize 
 impl Engine {
     fn execute(&mut self, mut message: Message) -> Result<FrameResult, ContextError<Aborted>> {
         self.prepare(&mut message);
-        self.calls.begin(message.trace_calls);
+        self.tracer.begin(message.trace_details);
         let first = self.first_frame(message)?;
         self.run_frames(first)
     }
@@ -181,10 +183,10 @@ impl Engine {
 
     /// Run revm's frame loop (`Handler::run_exec_loop`) with this crate's instruction dispatch.
     fn run_frames(&mut self, first: FrameInit) -> Result<FrameResult, ContextError<Aborted>> {
-        let Engine { environment, frames, precompiles, calls, gas_table, .. } = self;
+        let Engine { environment, frames, precompiles, tracer, gas_table, .. } = self;
         let mut next = first;
         loop {
-            calls.enter(&next, environment);
+            tracer.enter(&next, environment);
             let colliding = mark_collision(&next, environment)?;
             let payment = match &next.frame_input {
                 FrameInput::Call(call) => call.transfer_value().map(|value| (call.caller, value)),
@@ -196,6 +198,9 @@ impl Engine {
                 ItemOrResult::Item(token) => {
                     // SAFETY: the token belongs to the frame slot that was just requested.
                     unsafe { if is_first { frames.end_init(token) } else { frames.push(token) } };
+                    if let Some(contract) = frames.get().data.created_address() {
+                        tracer.start_creation(contract);
+                    }
                     None
                 }
                 ItemOrResult::Result(result) => Some(result),
@@ -211,16 +216,16 @@ impl Engine {
             }
             next = loop {
                 if let Some(result) = result.take() {
-                    calls.leave(&result, environment);
+                    tracer.leave(&result, environment);
                     if frames.index().is_none() {
                         return Ok(result);
                     }
                     frames.get().return_result::<_, ContextError<Aborted>>(environment, result)?;
                 }
                 let frame = frames.get();
-                let action = dispatch::run(&mut frame.interpreter, gas_table, environment);
+                let action = dispatch::run(&mut frame.interpreter, gas_table, environment, tracer);
                 std::mem::replace(&mut environment.error, Ok(()))?;
-                calls.record_logs(&action, environment);
+                tracer.suspend(&action, frame.interpreter.input.target_address, environment);
                 match frame.process_next_action::<_, ContextError<Aborted>>(environment, action)? {
                     ItemOrResult::Item(init) => break init,
                     ItemOrResult::Result(finished) => {

@@ -1,6 +1,6 @@
 //! Byte formats exchanged with the host. Integers are little-endian; EVM words, addresses and hashes are unchanged.
 
-use crate::{Environment, host::HostAccount};
+use crate::{Environment, host::HostAccount, trace};
 use revm::{
     context::{BlockEnv, JournalEntry},
     context_interface::block::BlobExcessGasAndPrice,
@@ -45,9 +45,9 @@ pub enum Target {
     Create { address: Address },
 }
 
-/// The block (see `block`), then: flags (1: creation, 2: trace calls, 4: keep slots), gas, gas price (16 bytes), value,
-/// sender, callee or new contract, code address, prefetched accounts (a later entry replaces an earlier one), additional
-/// warm addresses and slots, and the data.
+/// The block (see `block`), then: flags (1: creation, 4: keep slots, and `trace::DETAILS`), gas, gas price (16 bytes),
+/// value, sender, callee or new contract, code address, prefetched accounts (a later entry replaces an earlier one),
+/// additional warm addresses and slots, and the data.
 pub struct Message {
     pub spec: SpecId,
     pub precompiles: u16,
@@ -57,7 +57,7 @@ pub struct Message {
     pub gas_price: u128,
     pub value: U256,
     pub origin: Address,
-    pub trace_calls: bool,
+    pub trace_details: u8,
     /// Whether the storage is as the previous message left it.
     pub keeps_slots: bool,
     pub target: Target,
@@ -83,7 +83,7 @@ impl Message {
             gas_price,
             value,
             origin,
-            trace_calls: flags & 2 != 0,
+            trace_details: flags & trace::DETAILS,
             keeps_slots: flags & 4 != 0,
             target: if is_create { Target::Create { address: to } } else { Target::Call { to, code_address } },
             known: (0..reader.byte()).map(|_| (reader.address(), HostAccount::read(reader))).collect(),
@@ -121,11 +121,10 @@ fn warm(reader: &mut Reader<'_>) -> AddressMap<HashSet<StorageKey>> {
         .collect()
 }
 
-/// Encode the call trace (see `calls.rs`), then the result: status (`reason`), last opcode, gas left, gas refund, memory
+/// Encode the result, which follows the trace (`trace.rs`): status (`reason`), last opcode, gas left, gas refund, memory
 /// pages in use; output; logs (address, topics, data); written accounts (flags: 1 destroyed, 2 new code; nonce,
 /// balance, code, changed slots). The changed slots also go into the host's cache.
-pub fn write(out: &mut Vec<u8>, calls: &[u8], result: &FrameResult, environment: &mut Environment) {
-    blob(out, calls);
+pub fn write(out: &mut Vec<u8>, result: &FrameResult, environment: &mut Environment) {
     let (journal, before) = (&environment.journaled_state.inner, &environment.journaled_state.database.known);
     let (ended, gas) = (result.instruction_result(), result.gas());
     out.push(reason(ended));
@@ -170,7 +169,7 @@ pub fn write(out: &mut Vec<u8>, calls: &[u8], result: &FrameResult, environment:
 }
 
 /// Map a call's result to a stable code for geth's error messages; revm's own numbering may change between versions.
-fn reason(ended: InstructionResult) -> u8 {
+pub fn reason(ended: InstructionResult) -> u8 {
     use InstructionResult::*;
     match ended {
         _ if ended.is_ok() => 0,
@@ -215,7 +214,7 @@ pub fn log(out: &mut Vec<u8>, log: &Log) {
     blob(out, &log.data.data);
 }
 
-fn count(out: &mut Vec<u8>, number: usize) {
+pub fn count(out: &mut Vec<u8>, number: usize) {
     out.extend((number as u32).to_le_bytes());
 }
 
