@@ -151,5 +151,10 @@ async def run_with_timeout(
     try:
         return await executor.run(lambda: work(clock() + timeout_s, clock))
     except OutOfTime:
-        shown = f"{timeout_s:g}s" if timeout_s >= 1 else f"{timeout_s * 1000:g}ms"
-        raise RpcError(SERVER_ERROR, f"execution aborted (timeout = {shown})") from None
+        raise timeout_error(timeout_s) from None
+
+
+def timeout_error(timeout_s: float) -> RpcError:
+    """Return geth's error for an execution that took longer than `timeout_s`."""
+    shown = f"{timeout_s:g}s" if timeout_s >= 1 else f"{timeout_s * 1000:g}ms"
+    return RpcError(SERVER_ERROR, f"execution aborted (timeout = {shown})")

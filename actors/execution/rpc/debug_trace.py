@@ -1,19 +1,19 @@
 """The `debug_trace…` methods: re-execute the transactions of any block, including the open one, or trace a call.
 
-Tracing runs in worker threads with limits on time and size. Only the traced transactions run slowly. The first request
-takes a second longer, while py-evm is imported.
+Tracing runs in worker threads. The operator's limits on time and size apply to a whole request, and the caller's
+`timeout` to each traced transaction. The first request takes a second longer, while py-evm is imported.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import orjson
 
 from flashblocks.actors.execution.rpc.call_executor import CallExecutor
-from flashblocks.actors.execution.rpc.calls import RpcCalls, run_with_timeout
+from flashblocks.actors.execution.rpc.calls import RpcCalls, run_with_timeout, timeout_error
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.actors.links.jsonrpc.server import Method
@@ -113,15 +113,25 @@ class RpcDebugTrace:
         await asyncio.to_thread(backend.load_interpreter)
 
         def work(deadline: float, clock: Callable[[], float]) -> Any:
-            from flashblocks.execution.rpc.tracers.reexecution import trace_block
+            from flashblocks.execution.rpc.tracers.reexecution import TransactionTimeout, trace_block
 
             size_budget = TraceSizeBudget(self._limits.answer_size_bytes_max)
-            traces = trace_block(
-                opened(), transactions, options.create_tracer, size_budget, first=first, deadline=deadline, clock=clock
-            )
+            try:
+                traces = trace_block(
+                    opened(),
+                    transactions,
+                    options.create_tracer,
+                    size_budget,
+                    first=first,
+                    deadline=deadline,
+                    clock=clock,
+                    timeout_s=options.timeout_s,
+                )
+            except TransactionTimeout:
+                raise timeout_error(self._timeout_s(options)) from None
             return _encode_json(shape(traces))
 
-        return await self._run_with_limits(options, lambda limit_s: run_with_timeout(self._executor, limit_s, work))
+        return await _report_size_error(run_with_timeout(self._executor, self._limits.trace_s_max, work))
 
     async def _block_opener(self, block: RpcBlock) -> Callable[[], OpenBlock]:
         """Return a function that opens the block as it was before its first transaction."""
@@ -160,11 +170,9 @@ class RpcDebugTrace:
             size_budget = TraceSizeBudget(self._limits.answer_size_bytes_max)
             return _encode_json(trace_call(spec, call_header, call_state, options.create_tracer, size_budget, **call))
 
-        return await self._run_with_limits(
-            options,
-            lambda limit_s: self._calls.execute(
-                work, header, state, message, more.get("stateOverrides"), more.get("blockOverrides"), timeout_s=limit_s
-            ),
+        overrides = more.get("stateOverrides"), more.get("blockOverrides")
+        return await _report_size_error(
+            self._calls.execute(work, header, state, message, *overrides, timeout_s=self._timeout_s(options))
         )
 
     async def _state_before(self, block: RpcBlock, position: int) -> WorldState:
@@ -177,12 +185,17 @@ class RpcDebugTrace:
             lambda deadline, clock: _state_after(opened(), before, deadline, clock),
         )
 
-    async def _run_with_limits(self, options: TraceOptions, run: Callable[[float], Any]) -> Any:
+    def _timeout_s(self, options: TraceOptions) -> float:
+        """Return the time that one transaction or call may take."""
         limit_s = self._limits.trace_s_max
-        try:
-            return await run(limit_s if options.timeout_s is None else min(limit_s, options.timeout_s))
-        except TraceTooLarge as error:
-            raise RpcError(RESPONSE_TOO_LARGE, str(error)) from None
+        return limit_s if options.timeout_s is None else min(limit_s, options.timeout_s)
+
+
+async def _report_size_error(tracing: Awaitable[Any]) -> Any:
+    try:
+        return await tracing
+    except TraceTooLarge as error:
+        raise RpcError(RESPONSE_TOO_LARGE, str(error)) from None
 
 
 def _state_after(

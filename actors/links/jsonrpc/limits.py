@@ -93,6 +93,6 @@ class CallLimits(ServerLimits, frozen=True, kw_only=True):
         float,
         Meta(
             description="Seconds allowed for a debug_trace* call, including replay of the block's earlier "
-            "transactions; callers may set a lower timeout"
+            "transactions; callers may set a lower timeout for each transaction"
         ),
     ] = 10.0

@@ -5,6 +5,7 @@ from typing import Any
 
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain_spec import ChainSpec
+from flashblocks.execution.errors import ExecutionError, OutOfTime
 from flashblocks.execution.evm.traced_frame import TRACED_FRAMES, Tracer
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.transaction import Transaction
@@ -13,6 +14,10 @@ from flashblocks.execution.rpc.tracers.options import TracerFactory
 from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget
 from flashblocks.execution.state.block_state import BlockHashes, BlockState, Environment
 from flashblocks.execution.state.world import WorldState
+
+
+class TransactionTimeout(ExecutionError):
+    """One traced transaction ran for longer than the caller allows."""
 
 
 def trace_block(
@@ -24,20 +29,37 @@ def trace_block(
     first: int = 0,
     deadline: float,
     clock: Callable[[], float],
+    timeout_s: float | None = None,
 ) -> list[Any]:
     """Trace `transactions` from index `first` on; the earlier ones run untraced.
 
-    `block` must be the block that contains them, freshly opened. Raises OutOfTime or TraceTooLarge.
+    `block` must be the block that contains them, freshly opened.
+
+    Raises:
+        OutOfTime: If `deadline` passes, which bounds all the work.
+        TransactionTimeout: If a traced transaction takes longer than `timeout_s`. As in op-geth, each has that long.
+        TraceTooLarge: If the traces together exceed `budget`.
     """
     traces = []
     logs = 0
     for position, tx in enumerate(transactions):
+        now = clock()
+        if now >= deadline:  # a short transaction never reads the clock
+            raise OutOfTime("execution deadline passed")
+        tx_deadline = deadline
         tracer = create_tracer(budget, logs) if position >= first else None
         if tracer is not None:
+            if timeout_s is not None:
+                tx_deadline = min(deadline, now + timeout_s)
             block.state.frame_classes = TRACED_FRAMES
             block.state.tracer = tracer
             tracer.on_tx_start(block.state, tx)
-        receipt = block.append(tx, deadline=deadline, clock=clock)
+        try:
+            receipt = block.append(tx, deadline=tx_deadline, clock=clock)
+        except OutOfTime:
+            if tx_deadline < deadline:
+                raise TransactionTimeout(f"transaction {position} timed out") from None
+            raise
         logs += len(receipt.logs)
         if tracer is not None:
             tracer.on_tx_end(receipt.gas_used, receipt.status == 1)

@@ -4,6 +4,7 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from itertools import count
 from typing import Any
 
 import orjson
@@ -18,6 +19,7 @@ from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.chaos.clients import erc20
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.chain.chain import Chain
+from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.rpc.serialization import receipt_json
@@ -131,6 +133,52 @@ async def test_timeout_and_not_found_errors(harness: TraceHarness) -> None:
         with pytest.raises(RpcError, match=text) as rejected:
             await harness.call(*params)
         assert rejected.value.code == -32000
+
+
+def slow_platform() -> Platform:
+    """Return a platform on which each reading of the clock takes a millisecond, so that time follows the work done."""
+    readings = count()
+    return replace(REAL_PLATFORM, monotonic=lambda: next(readings) / 1000)
+
+
+def busy_harness(**limits: Any) -> TraceHarness:
+    """Return a harness whose latest block has eight transactions that run out of gas in revm, each after 12 ms."""
+    pytest.importorskip("wasmtime")
+    harness = TraceHarness(slow_platform(), **limits)
+    harness.extend([signed(4 + at, data=assemble("again: @again jump"), gas_limit=1_500_000) for at in range(8)])
+    return harness
+
+
+@pytest.mark.parametrize("config", [CALLS, CHANGES], ids=["calls", "changes"])
+async def test_timeout_applies_to_each_traced_transaction(config: dict[str, Any]) -> None:
+    harness = busy_harness()
+    enough, too_short = ({**config, "timeout": timeout} for timeout in ("30ms", "5ms"))
+    traces = await harness.call("debug_traceBlockByNumber", "latest", enough)
+    assert len(traces) == 9
+    assert await harness.call("debug_traceTransaction", traces[-1]["txHash"], enough) == traces[-1]["result"]
+    for method, target in (("debug_traceBlockByNumber", "latest"), ("debug_traceTransaction", traces[-1]["txHash"])):
+        with pytest.raises(RpcError, match=r"execution aborted \(timeout = 5ms\)") as aborted:
+            await harness.call(method, target, too_short)
+        assert aborted.value.code == -32000
+    harness.executor.close()
+
+
+@pytest.mark.parametrize("timeout", [None, "30ms", "1h"])
+async def test_operators_limit_applies_to_the_whole_request(timeout: str | None) -> None:
+    harness = busy_harness(trace_s_max=0.06)
+    last = data(harness.chain.head.transactions[-1].hash)
+    for method, target in (("debug_traceBlockByNumber", "latest"), ("debug_traceTransaction", last)):
+        with pytest.raises(RpcError, match=r"execution aborted \(timeout = 60ms\)"):
+            await harness.call(method, target, {**CALLS, "timeout": timeout})
+    harness.executor.close()
+
+
+async def test_operators_limit_applies_to_transactions_that_run_no_code() -> None:
+    harness = TraceHarness(slow_platform(), trace_s_max=0.01)
+    harness.extend([signed(4 + at, to=BOB.address) for at in range(20)])
+    with pytest.raises(RpcError, match=r"execution aborted \(timeout = 10ms\)"):
+        await harness.call("debug_traceBlockByNumber", "latest", CALLS)
+    harness.executor.close()
 
 
 async def test_oversized_trace_is_aborted() -> None:
