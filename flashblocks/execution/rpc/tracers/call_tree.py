@@ -133,7 +133,9 @@ class CallTracer(Tracer):
 
     def result(self) -> orjson.Fragment:
         """Return the top-level call as encoded JSON."""
-        return orjson.Fragment(_encode_call_tree(self._top_call))
+        encoded = _encode_call_tree(self._top_call)
+        self._budget.settle(len(encoded))
+        return orjson.Fragment(encoded)
 
 
 def _encode_call_tree(top: dict[str, Any]) -> bytes:

@@ -3,6 +3,7 @@
 from typing import Any
 
 import msgspec
+import orjson
 
 from flashblocks.execution.block.fees import BASE_FEE_VAULT
 from flashblocks.execution.errors import InvalidTransaction
@@ -126,10 +127,13 @@ class PrestateTracer(Tracer):
                 del container[key]
             self._recorded_in_step.clear()
 
-    def result(self) -> dict[str, Any]:
-        """Return the prestate by address or, in diff mode, `pre` and `post`."""
-        if self._config.diff:
-            return self._diff_json()
+    def result(self) -> orjson.Fragment:
+        """Return the prestate by address or, in diff mode, `pre` and `post`, as encoded JSON."""
+        encoded = msgspec.json.encode(self._diff_json() if self._config.diff else self._prestate_json())
+        self._budget.settle(len(encoded))
+        return orjson.Fragment(encoded)
+
+    def _prestate_json(self) -> dict[str, Any]:
         return {
             data(account): self._account_json(record, self._slots.get(account, {}))
             for account, record in self._accounts.items()

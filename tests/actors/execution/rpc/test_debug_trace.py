@@ -189,6 +189,22 @@ async def test_oversized_trace_is_aborted() -> None:
     harness.executor.close()
 
 
+@pytest.mark.parametrize("config", [CALLS, CHANGES], ids=["calls", "changes"])
+async def test_size_limit_counts_only_the_json_of_finished_transactions(config: dict[str, Any]) -> None:
+    async def trace_transfers(size_bytes_max: int) -> Any:
+        harness = TraceHarness(answer_size_bytes_max=size_bytes_max)
+        harness.extend([signed(4 + at, to=BOB.address) for at in range(20)])
+        try:
+            return await harness.call("debug_traceBlockByNumber", "latest", config)
+        finally:
+            harness.executor.close()
+
+    size_bytes = len(orjson.dumps(await trace_transfers(10**6)))
+    assert len(await trace_transfers(size_bytes)) == 21
+    with pytest.raises(RpcError, match="trace too large"):
+        await trace_transfers(size_bytes // 2)
+
+
 async def test_tracing_does_not_block_the_event_loop() -> None:
     """The trace's clock stands still until the event loop has run while the trace is executing."""
     reads = 0
