@@ -125,8 +125,8 @@ def failure_text(frame_class: Any, step: FailedStep) -> str:
     return geth_error_text(kind()) if failure is None else failure.text
 
 
-def _interpreter_error(frame_class: Any, step: FailedStep) -> type[VMError]:
-    """Return the error of the interpreter's first check that fails. revm makes the same checks in another order."""
+def _interpreter_error(frame_class: Any, step: FailedStep) -> Any:
+    """Return the error type of the interpreter's first check that fails. revm checks in another order."""
     opcode = step.opcode
     words = step.stack_words
     required = _STACK_INPUTS.get(opcode, 0)

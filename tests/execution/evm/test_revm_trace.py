@@ -14,7 +14,7 @@ pytest.importorskip("wasmtime")
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.evm import opcodes as op
-from flashblocks.execution.evm.assembler import assemble
+from flashblocks.execution.evm.assembler import OPCODES, assemble
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.rlp import encode
 from flashblocks.execution.primitives.signing import sign_authorization
@@ -43,6 +43,11 @@ CHAIN = Chain.new()
 OUTER, INNER, THIRD, DELEGATING, RICH = (number.to_bytes(20) for number in (0xAA, 0xBB, 0xCC, 0xDD, 0xEE))
 WORD_MAX = 2**256 - 1
 LOG = "7 push0 push0 log1"
+INSTRUCTIONS_WITH_SEVERAL_CHECKS = (
+    "call callcode delegatecall staticcall create create2 selfdestruct return revert sload sstore tload tstore "
+    "log0 log1 log4 balance extcodesize extcodehash extcodecopy returndatacopy calldatacopy codecopy mcopy "
+    "mload mstore mstore8 keccak256 exp jump jumpi"
+)
 
 
 def call_to(target: int, *, gas: int = 50_000, value: int = 0, size: int = 0) -> str:
@@ -189,20 +194,27 @@ def test_omitted_calls_take_no_room_in_the_trace() -> None:
         assert len(trace_in_revm(run, create_tracer)) < 2_000
 
 
+def code_with_stack(stack: list[int], opcode: int) -> bytes:
+    return b"".join(bytes((op.PUSH32,)) + word.to_bytes(32) for word in stack) + bytes((opcode,))
+
+
 @pytest.mark.release
-@pytest.mark.timeout(1800)
-@pytest.mark.parametrize("forks", [{}, {"karst_time": 0, "jovian_time": 0}], ids=["default", "karst"])
-def test_every_instruction_fails_alike(forks: dict[str, int]) -> None:
+@pytest.mark.parametrize("name", INSTRUCTIONS_WITH_SEVERAL_CHECKS.split())
+def test_instruction_with_several_checks_fails_alike(name: str) -> None:
+    stacks = [[], [1], [1] * 2, [1] * 3, [0xCC] * 6, [0xCC] * 7, [0] * 7, [2**33] * 7, [2**40] * 7, [WORD_MAX] * 7]
+    for stack, gas, is_static in product(stacks, (0, 99, 400, 2_400, 6_000, 60_000), (False, True)):
+        run = nested(code_with_stack(stack, OPCODES[name]), gas=3 * len(stack) + gas, is_static=is_static)
+        agreed_trace(run, CALLS)
+        agreed_trace(run, PRESTATE)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("forks", [{}, {"karst_time": 0, "jovian_time": 0}], ids=["isthmus", "karst"])
+def test_every_opcode_fails_alike_for_lack_of_gas_or_stack(forks: dict[str, Any]) -> None:
     chain = Chain.new(**forks)
-    stacks = [[], [1], [1] * 2, [1] * 3, [0xCC] * 6, [0xCC] * 17, [0] * 7, [2**33] * 7, [2**40] * 7, [WORD_MAX] * 7]
-    for opcode in range(256):
-        is_plain = op.PUSH0 + 1 < opcode < op.SWAP16 and opcode not in (op.DUP1, op.DUP16, op.SWAP1)
-        cases = [] if is_plain else product(stacks, (0, 4, 99, 400, 2_400, 6_000, 60_000), (False, True))
-        for stack, gas, is_static in [*cases, ([1] * 1_024, 60_000, False)]:
-            code = b"".join(bytes((op.PUSH32,)) + word.to_bytes(32) for word in stack) + bytes((opcode,))
-            run = nested(code, gas=3 * len(stack) + gas, is_static=is_static, chain=chain)
-            for create_tracer in (CALLS, PRESTATE):
-                agreed_trace(run, create_tracer)
+    for opcode, (height, gas) in product(range(256), [(0, 0), (0, 4), (1, 99), (2, 99), (17, 1), (1_024, 99)]):
+        code = bytes((op.PUSH0,)) * height + bytes((opcode,))
+        agreed_trace(nested(code, gas=2 * height + gas, chain=chain), CALLS)
 
 
 def test_block_with_deposits_and_delegations() -> None:
