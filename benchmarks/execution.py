@@ -2,10 +2,11 @@
 
 Figures are medians of CPU time on one core. Sections: real blocks (one, plus those in the directory
 FLASHBLOCKS_VECTORS), building flashblocks of mixed plain and ERC-20 transfers, state root and memory with 100,000
-accounts, and worst-case code.
+accounts, traces of a full block of swaps, and worst-case code.
 """
 
 import argparse
+import asyncio
 import gc
 import json
 import math
@@ -15,12 +16,14 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from hashlib import sha3_256
 from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+import orjson
 from execution_workloads import (
     HOSTILE_CONTRACTS,
     TOKEN,
@@ -29,8 +32,10 @@ from execution_workloads import (
     erc20_transfer,
     hostile_transaction,
 )
+from swap_blocks import BLOCK_TIME_S, block_attributes, create_swap_chain
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain_spec import TRANSACTION_GAS_MAX
 from flashblocks.execution.errors import OutOfTime
@@ -39,6 +44,9 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.rlp import encode_uint
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
 from flashblocks.execution.replay import load_fixture, rebuild_block
+from flashblocks.execution.rpc.tracers.options import parse_trace_options
+from flashblocks.execution.rpc.tracers.reexecution import trace_block
+from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget
 from flashblocks.execution.state.code import NO_CODE
 from flashblocks.execution.state.ordered_trie import ordered_root
 from flashblocks.execution.state.world import Account, WorldState
@@ -51,6 +59,13 @@ LONG_HASH_BYTES = 100_000
 KECCAK_WORD_GAS = 6
 TRIES = 3
 TRANSACTION_S = 0.15  # the part of a flashblock interval available to one transaction
+FULL_FLASHBLOCK_SWAPS = 100
+TRACE_CONFIGS = {
+    "callTracer": {"tracer": "callTracer"},
+    "callTracer, withLog": {"tracer": "callTracer", "tracerConfig": {"withLog": True}},
+    "prestateTracer": {"tracer": "prestateTracer"},
+    "prestateTracer, diffMode": {"tracer": "prestateTracer", "tracerConfig": {"diffMode": True}},
+}
 
 
 def cpu_seconds(run: Callable[[], Any]) -> float:
@@ -177,6 +192,44 @@ def resident_bytes() -> int:
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
+def traces(repeats: int) -> dict[str, Any]:
+    """Measure tracing a full block of swaps, with the JSON encoding, against executing it in the same round.
+
+    The execution is the least possible: the senders are known, and no root is computed.
+    """
+    chain = asyncio.run(create_swap_chain(1, FULL_FLASHBLOCK_SWAPS))
+    spec, genesis, state = load_genesis(chain.genesis)
+    attributes = block_attributes(1, genesis.header.timestamp + BLOCK_TIME_S)
+    transactions = [*map(decode_transaction, attributes.transactions), *chain.blocks[0].swaps]
+    open_block = partial(OpenBlock.start, spec, genesis.header, state, attributes)
+    sizes = {}
+
+    def execute() -> None:
+        block = open_block()
+        for tx in transactions:
+            block.append(tx)
+
+    def trace(name: str) -> None:
+        create_tracer = parse_trace_options(TRACE_CONFIGS[name]).create_tracer
+        budget = TraceSizeBudget(sys.maxsize)
+        found = trace_block(open_block(), transactions, create_tracer, budget, deadline=math.inf, clock=time.monotonic)
+        sizes[name] = len(orjson.dumps(found))
+
+    executions = []
+    ratios: dict[str, list[float]] = {name: [] for name in TRACE_CONFIGS}
+    for _ in range(repeats):
+        executions.append(cpu_seconds(execute))
+        for name in TRACE_CONFIGS:
+            ratios[name].append(cpu_seconds(partial(trace, name)) / executions[-1])
+    found: dict[str, Any] = {
+        "Mgas": round(sum(each.gas_used for each in chain.blocks[0].flashblocks) / 1e6, 1),
+        "execution ms": round(statistics.median(executions) * 1e3),
+    }
+    for name, each in ratios.items():
+        found[name] = {"ratio to execution": round(statistics.median(each), 2), "MB": round(sizes[name] / 1e6, 1)}
+    return found
+
+
 def hostile_code() -> dict[str, Any]:
     """Measure worst-case code at the per-transaction gas limit (EIP-7825), under Karst rules.
 
@@ -240,6 +293,7 @@ SECTIONS: dict[str, Callable[[], dict[str, Any]]] = {
     "real blocks": lambda: real_blocks(3),
     "flashblocks": flashblocks,
     "state root": state_root,
+    "traces": lambda: traces(7),
     "hostile": hostile_code,
 }
 
