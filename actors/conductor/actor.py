@@ -38,6 +38,7 @@ from flashblocks.actors.conductor.problems import (
     RefusedCallers,
     describe_cut,
     describe_group,
+    describe_open_block,
     describe_reset,
     describe_voters,
     explain_stay,
@@ -472,7 +473,10 @@ class Conductor:
         voters = describe_voters({each.id for each in self.raft.members() if each.voter}, configured, self.clock)
         configuration = [*self._start_check.problems, *self.neighbours.problems]
         reset = describe_reset(self.op_node.reset_awaited_s)
-        return [*configuration, *self._refused_callers.problems(), *voters, *reset, *group]
+        block = describe_open_block(
+            self.control.core, self.settings.block_time_s, is_dev_chain=self.settings.rewindable
+        )
+        return [*configuration, *self._refused_callers.problems(), *voters, *reset, *block, *group]
 
     def check(self) -> None:
         """Assert the invariants that hold between events."""

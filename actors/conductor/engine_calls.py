@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from msgspec.structs import replace
+
 from flashblocks.actors.conductor.op_node_client import OpNodeClient
 from flashblocks.actors.conductor.op_node_repair import ZERO_HASH
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
@@ -53,9 +55,13 @@ class EngineCalls:
     async def _start_build(self, request: StartBuildAction) -> StartBuildResultEvent:
         block = request.block
         event = "sealing only the published transactions" if request.no_tx_pool else "finishing the open block"
-        self._log.info(event, block=block.number, flashblocks=len(block.entries))
+        if request.unpublished:
+            self._log.warning("the streamed block is too large; sealing its first transactions", block=block.number)
+        else:
+            self._log.info(event, block=block.number, flashblocks=len(block.entries))
         try:
             attributes = prefix_attributes(block, no_tx_pool=request.no_tx_pool)
+            attributes = replace(attributes, transactions=attributes.transactions + request.unpublished)
             forkchoice = ForkchoiceState(block.parent_hash, ZERO_HASH, ZERO_HASH)
             payload_id = await self._engine.start_build(forkchoice, attributes)
         except (EngineRejected, EngineNoResponse, WireError) as error:

@@ -11,6 +11,7 @@ from typing import Any
 from flashblocks.actors.component.switches import CONDUCTOR_USER_AGENT
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcOtherChain, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import BatchResponse, call_batch
+from flashblocks.conductor.block_size import OP_NODE_BODY_BYTES_MAX, fits
 from flashblocks.conductor.events import OpNodeStatus
 from flashblocks.conductor.operations import is_stopped
 from flashblocks.conductor.successors import format_fork_schedule
@@ -192,6 +193,8 @@ class OpNodeClient:
         except (RpcRejected, RpcNoResponse) as error:
             if ancestor_payloads and isinstance(error, RpcRejected) and error.code == METHOD_NOT_FOUND:
                 return all([await self.push_block(each) for each in (*ancestors, envelope)])
+            if self.is_too_large(envelope):
+                return True  # gossip usually brings it; otherwise the op-node stalls, and the backfill inserts it
             fields = {"block": envelope.payload.block_number, "error": str(error), **(headers or {})}
             self._log.warning("failed to push payload to op-node", **fields)
             return False
@@ -200,6 +203,10 @@ class OpNodeClient:
         else:
             self._on_imported(envelope.payload.block_number)
         return True
+
+    def is_too_large(self, envelope: Envelope) -> bool:
+        """Return whether the op-node may refuse a block because of its size."""
+        return self.is_upstream and not fits(envelope.payload.transactions, OP_NODE_BODY_BYTES_MAX)
 
     @property
     def reset_awaited_s(self) -> float:

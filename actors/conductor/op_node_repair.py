@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -66,6 +67,8 @@ class OpNodeRepair:
         self.failure = ""
         status = await self._op_node.status()
         head = None if status is None else status.head_number
+        if status is not None and status.is_upstream and await self._insert_large(status, below_number, read_block):
+            return
         if status is not None and await self._needs_reset(status) and await self._op_node.reset(status.head_hash):
             self._reset_from_hash = status.head_hash
             head = await self._head_number()
@@ -87,6 +90,37 @@ class OpNodeRepair:
                     self.failure = f"it refuses block {number}"
                     return
             head = await self._wait_for_import(last)
+
+    async def _insert_large(self, status: OpNodeStatus, below_number: int, read_block: BlockReader) -> bool:
+        """Return whether the op-node's next block is too large for a push. If so, give it to the engine instead.
+
+        The op-node finds the block there after a reset. That is slow, so the engine gets the later blocks too.
+        """
+        first = status.head_number + 1
+        read = partial(self._read_committed, below_number, read_block)
+        if (block := await read(first)) is None or not self._op_node.is_too_large(block):
+            return False
+        if block.payload.parent_hash != status.head_hash:
+            return False
+        self._log.warning("the block is too large to be posted to op-node; inserting it into the engine", block=first)
+        try:
+            while block is not None and (number := block.payload.block_number) < first + BACKFILL_BATCH_BLOCKS:
+                if await self.execution_hash_at(number) != block.payload.block_hash:
+                    await self._switch_to(block)
+                    self._reset_from_hash = b""
+                block = await read(number + 1)
+        except CALL_ERRORS as error:
+            self.failure = (
+                f"block {first} is too large for op-node's RPC, and its engine failed too ({error}); give the "
+                "execution client peers, or use this project's rollup-boost"
+            )
+            return True
+        if status.head_hash != self._reset_from_hash and await self._op_node.reset(status.head_hash):
+            self._reset_from_hash = status.head_hash
+        return True
+
+    async def _read_committed(self, below_number: int, read_block: BlockReader, number: int) -> Envelope | None:
+        return await (self._blocks.fetch(number) if number < below_number else read_block(number))
 
     async def _needs_reset(self, status: OpNodeStatus) -> bool:
         """Return whether the op-node must reread its engine's head.

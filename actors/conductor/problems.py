@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import wraps
 from typing import Any, Final
@@ -11,12 +12,14 @@ from flashblocks.actors.conductor.clock_guard import ClockGuard
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.operator_methods import FOR_OPERATORS
 from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.conductor.block_size import ROLLUP_BOOST_BODY_BYTES_MAX, fits
 from flashblocks.conductor.core import ConductorCore
 from flashblocks.conductor.edge import EdgeCut, EdgePort
+from flashblocks.conductor.external_build import committed_transactions
 from flashblocks.conductor.health import UnhealthyReason
 from flashblocks.conductor.sealing_strategies import UpstreamStrategy
 from flashblocks.conductor.transfers import Stay, StayReason
-from flashblocks.replicated_state.state import ReplicatedState
+from flashblocks.replicated_state.state import CommittedFlashblocks, ReplicatedState
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import RpcError
@@ -25,6 +28,9 @@ LASTING_S: Final = 10.0
 """How long a group is unhealthy before that is a problem. It usually catches up sooner."""
 RESET_S: Final = 5.0
 """How long a reset is awaited before that is a problem. No call shows whether op-node will ever carry it out."""
+OVERDUE_S: Final = 3.0
+"""How long a block stays open beyond the block time before that is a problem. A failover takes less."""
+ENGINE_TIMEOUT: Final = re.compile(r"engine_.*(timeout|timed out)", re.IGNORECASE)
 REFUSAL_S: Final = 300.0
 """How long a refused caller is listed. op-batcher repeats a failed call every ten seconds."""
 REFUSED_CALLERS_MAX: Final = 8
@@ -63,6 +69,37 @@ def describe_group(core: ConductorCore, unhealthy_s: float, repair_failure: str,
         if strategy.execution_mode in ("", "enabled"):
             cause = "it prefers the fallback EL's blocks, as it does in dry_run or with --block-selection-policy"
         yield f"only sealed blocks are published from rollup-boost, because {cause}"
+
+
+def describe_open_block(core: ConductorCore, block_time_s: float, *, is_dev_chain: bool) -> Iterator[str]:
+    """Yield a sentence if the open block is overdue, and this conductor has failed to seal it or should seal it."""
+    state = core.context.raft_status.replicated_state
+    block, progress, control = state.open_block, core.sealer.progress, core.control
+    if block is None or progress.block_id != (block.number, block.payload_id):
+        return
+    is_responsible = control.leader and (control.active or not (control.paused or control.stopped)) and not is_dev_chain
+    if (progress.failure or is_responsible) and core.context.now - progress.opened_at >= block_time_s + OVERDUE_S:
+        yield (
+            f"open block {block.number} cannot be sealed: {_explain_open_block(core, block)}, or rewind the chain to "
+            f"block {state.head_number}, which withdraws the open block's flashblocks"
+        )
+
+
+def _explain_open_block(core: ConductorCore, block: CommittedFlashblocks) -> str:
+    """Return the cause, and the cure that loses nothing."""
+    failure = core.sealer.progress.failure
+    is_upstream = isinstance(core.sealer.strategy, UpstreamStrategy)
+    if is_upstream and not fits(committed_transactions(block), ROLLUP_BOOST_BODY_BYTES_MAX):
+        return (
+            f"it is too large for the {ROLLUP_BOOST_BODY_BYTES_MAX >> 20} MiB calls of upstream's rollup-boost; use "
+            "this project's rollup-boost"
+        )
+    if ENGINE_TIMEOUT.search(failure):
+        return f"{failure}; raise rollup-boost's {'--l2-timeout' if is_upstream else '--l2-timeout-ms'}"
+    cause = failure or ("op-node has not submitted it" if core.control.active else "the sequencer has not started")
+    if not core.control.health.healthy:
+        cause += f" ({core.control.health.unhealthy_reason.value})"
+    return f"{cause}; restart the program that fails according to the logs of op-node and rollup-boost"
 
 
 def describe_reset(awaited_s: float) -> Iterator[str]:

@@ -72,10 +72,15 @@ class AnnounceHeadAction(BaseAction, frozen=True):
 
 
 class StartBuildAction(BaseAction, frozen=True):
-    """Start a build whose forced transactions are those of the open block. `no_tx_pool` allows no others."""
+    """Start a build whose forced transactions are those of the open block. `no_tx_pool` allows no others.
+
+    Attributes:
+        unpublished: Further forced transactions, from a streamed block that is too large to be sealed whole.
+    """
 
     block: CommittedFlashblocks
     no_tx_pool: bool
+    unpublished: tuple[bytes, ...] = ()
 
 
 class GetPayloadAction(BaseAction, frozen=True):

@@ -466,6 +466,8 @@ class ConductorCore:
         status = event.status
         if self._has_upstream_boost:
             status = self._upstream_health.interpret(event, partial(self.observed.is_recent, now))
+            if self._upstream_health.has_call_failed and (op_node := self.observed.op_node_status) is not None:
+                self.sealer.on_rollup_boost_call_failed(op_node.head_timestamp)
         if event.request is None:
             self.observed.has_lost_client = event.lost_client
         if event.no_flashblocks:
@@ -479,6 +481,7 @@ class ConductorCore:
     def _advance(self, now: float) -> None:
         control = self.control
         self._evaluated_at = now
+        self.sealer.track_open_block()
         self._resume_after_rewind()
         self._update_observations(now)
         health = self._faults.update(now, find_faults(self.context, self.observed, control, self.watchdog))
@@ -487,7 +490,8 @@ class ConductorCore:
         self._operations.advance_transfers()
         if self._running:
             self._run_control_loop()
-        if control.paused and not control.active and control.in_progress is None:
+        is_abandoned = self.sealer.progress.has_get_payload_failed if control.active else control.paused
+        if is_abandoned and control.in_progress is None:
             self.sealer.seal_abandoned_block()
         if (finished := self.sealer.advance()) is not None:  # a conductor that is shutting down still seals
             self._operations.on_open_block_finished(finished.error)

@@ -48,6 +48,12 @@ class PartialBlock(msgspec.Struct, frozen=True):
     metadata: FlashblockMetadata
     flashblocks: int = 1
 
+    @property
+    def payload_transactions(self) -> tuple[bytes, ...]:
+        """The transactions of the block's payload, which end with the refunds if it has any."""
+        refunds = self.diff.post_exec_tx
+        return self.diff.transactions if refunds is None else (*self.diff.transactions, refunds)
+
 
 def read_streamed(message: str | bytes, state: ReplicatedState) -> FlashblockFrame:
     """Convert a message of the stream to a frame for the core. Raises WireError if it is not a flashblock.
@@ -119,12 +125,8 @@ def next_frame(state: ReplicatedState, block: PartialBlock) -> FlashblockFrame |
             Flashblock(with_payload_era(block.payload_id, state.era), 0, block.base, block.diff, block.metadata)
         )
     else:
-        committed = _committed_transactions(open_block)
-        if block.base != _decode(open_block.entries[0].body).base:
+        if (added := added_transactions(open_block, block)) is None:
             return None
-        if block.diff.transactions[: len(committed)] != committed:
-            return None
-        added = block.diff.transactions[len(committed) :]
         known = block.metadata.receipts
         receipts = {each: known[each] for each in map(keccak256, added if known else ()) if each in known}
         diff, metadata = replace(block.diff, transactions=added), replace(block.metadata, receipts=receipts)
@@ -133,20 +135,29 @@ def next_frame(state: ReplicatedState, block: PartialBlock) -> FlashblockFrame |
     return replace(frame, single_flashblock=False)  # only a validated payload seals a block
 
 
+def added_transactions(open_block: CommittedFlashblocks, block: PartialBlock) -> tuple[bytes, ...] | None:
+    """Return the transactions of `block` after the committed ones, or None if it does not continue the open block."""
+    committed = committed_transactions(open_block)
+    if block.base != _decode(open_block.entries[0].body).base or block.diff.transactions[: len(committed)] != committed:
+        return None
+    return block.diff.transactions[len(committed) :]
+
+
 def repeats_open_block(state: ReplicatedState, block: PartialBlock) -> bool:
     """Return whether `block` is only the start of a build that resumes the open block."""
     if block.flashblocks > 1 or state.open_block is None:
         return False
-    return block.diff.transactions == _committed_transactions(state.open_block)
+    return block.diff.transactions == committed_transactions(state.open_block)
 
 
 def prefix_attributes(open_block: CommittedFlashblocks, *, no_tx_pool: bool) -> PayloadAttributes:
     """Return the open block's attributes with its transactions forced. Raises WireError if its base is invalid."""
     flashblocks = [_decode(entry.body) for entry in open_block.entries]
     # The refunds must be the last transaction, so a block that goes on gets new ones.
-    forced = assemble(flashblocks).payload.transactions if no_tx_pool else _committed_transactions(open_block)
+    forced = assemble(flashblocks).payload.transactions if no_tx_pool else committed_transactions(open_block)
     return replace(attributes_from_flashblock(flashblocks[0]), transactions=forced, no_tx_pool=no_tx_pool)
 
 
-def _committed_transactions(open_block: CommittedFlashblocks) -> tuple[bytes, ...]:
+def committed_transactions(open_block: CommittedFlashblocks) -> tuple[bytes, ...]:
+    """Return the transactions of the open block, without its refunds."""
     return tuple(raw for entry in open_block.entries for raw in _decode(entry.body).diff.transactions)

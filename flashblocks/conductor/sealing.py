@@ -7,7 +7,9 @@ finished before the sequencer starts. A step that has nothing to do is skipped:
     (a block that the conductor builds begins here)  (a submitted payload begins here)
 
 A payload that is invalid, or lacks committed transactions, is replaced by a block of only the committed transactions.
-If those cannot be executed either, a rewind to the head withdraws them (WITHDRAWING).
+If those cannot be executed either, a rewind to the head withdraws them (WITHDRAWING). No other failure does:
+the next job tries again. rollup-boost stops waiting for its client after a second, but the client goes on executing, so
+a later attempt finds the result.
 
 A `SealingStrategy` supplies the rules that depend on the kind of rollup-boost.
 """
@@ -64,6 +66,8 @@ SEALING_S: Final = 0.08
 STREAM_WAIT_S_MAX: Final = 0.05
 """How long a payload waits for its last flashblocks, which travel on another connection."""
 PREFIX_BUILDS_MAX: Final = 2  # a client that restarts between two calls also reports an unknown payload
+FETCH_DELAY_S_MAX: Final = 8.0  # op-reth drops a build after 12 s
+BLOCK_TOO_LARGE: Final = "prefix mismatch: the streamed block is too large, so only its first transactions are sealed"
 ENGINE_BEHIND: Final = "the engine lacks the committed head"
 TOO_MANY_REQUESTS: Final = "too many commit requests are waiting"
 WITHDRAWAL_REASON: Final = "the flashblocks of the open block cannot be executed"
@@ -96,13 +100,33 @@ class _Job:
     deadline: float = 0.0
     built_on: CommittedFlashblocks | None = None
     """The open block from which the conductor is having the payload built; None for the op-node's payload."""
+    no_tx_pool: bool = False
     prefix_builds: int = 0
+    """How often a block of only the committed transactions was requested."""
     fetch: GetPayloadAction | None = None
+    fetched_at: float = 0.0
     has_appended: bool = False
     rejection: str | None = None
     """Why the op-node's payload is being replaced."""
     is_abandoned: bool = False
-    """Whether an operator has stopped the sequencer inside this block, so that it gets no more transactions."""
+    """Whether the op-node will not submit this block, so that it gets no more flashblocks from the stream."""
+
+
+@dataclass(slots=True)
+class OpenBlockProgress:
+    """What this conductor has seen of one open block. It outlasts jobs and leader epochs."""
+
+    block_id: tuple[int, bytes] | None = None
+    """The number and the payload id; None while no block is open."""
+    opened_at: float = 0.0
+    failure: str = ""
+    """Why the latest attempt to seal the block failed."""
+    has_get_payload_failed: bool = False
+    """Whether a call of upstream's rollup-boost failed when the op-node was due to fetch the payload."""
+    has_build_failed: bool = False
+    """Whether a build of the conductor has failed, so that further ones have only the committed transactions."""
+    fetch_delay_s: float = 0.0
+    """How long a build is left to run. op-reth discards it if `getPayload` times out, so asking again is useless."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +151,8 @@ class Sealer:
         self.finalized_number = 0
         """The finalized block number to record in seals."""
         self.abandoned_head: tuple[int, bytes] | None = None
-        """The newest block that was sealed because an operator had stopped the sequencer inside it."""
+        """The newest block that was sealed because the op-node would not submit it."""
+        self.progress = OpenBlockProgress()
         self._context = context
         self._upstream_health = upstream_health
         self._router = router
@@ -172,7 +197,7 @@ class Sealer:
     def on_rollup_boost_connected(self, *, is_upstream: bool) -> None:
         """Choose the strategy for the rollup-boost that has connected. It may have been replaced by the other kind."""
         if is_upstream:
-            self.strategy = UpstreamStrategy(self._context, self._upstream_health)
+            self.strategy = UpstreamStrategy(self._context, self._upstream_health, self._sync)
         else:
             self.strategy = BuiltInStrategy(self._router)
 
@@ -198,8 +223,13 @@ class Sealer:
             self._jobs.remove(self._awaited_job)
         self._awaited_job = self._finish_result = None
 
+    def on_rollup_boost_call_failed(self, head_timestamp: float) -> None:
+        """Note a failure of `getPayload`, as for a fallback EL's block that is too large. The op-node starts anew."""
+        if self._context.now >= head_timestamp + self._block_time_s - SEALING_S:
+            self.progress.has_get_payload_failed = True
+
     def seal_abandoned_block(self) -> None:
-        """Seal the published part of an open block whose sequencer was stopped, if it cannot be resumed."""
+        """Seal the published part of an open block that the op-node has given up, if it cannot be resumed."""
         is_due = not self._jobs and self._context.now >= self._abandoned_retry_at
         if is_due and self.strategy.builder_resumes and self.epoch is not None and self._state.open_block is not None:
             self._jobs.append(_Job(self.epoch, None, None, is_abandoned=True))
@@ -213,7 +243,9 @@ class Sealer:
             self._on_engine_failure(job, event.failure)
         elif isinstance(event, StartBuildResultEvent):
             job.fetch = GetPayloadAction(event.payload_id, event.timestamp)
-            job.deadline = min(event.due_at, self._context.now + self._block_time_s) - SEALING_S
+            now = self._context.now
+            due_at = min(event.due_at, now + self._block_time_s) - SEALING_S
+            job.deadline = now + self.progress.fetch_delay_s if job.no_tx_pool else due_at
             job.phase = Phase.AWAITING_TIMESTAMP
         elif isinstance(event, GetPayloadResultEvent):
             job.payload = event.payload
@@ -234,6 +266,13 @@ class Sealer:
         elif job.built_on is not None:
             job.built_on = self._state.open_block
         return True
+
+    def track_open_block(self) -> None:
+        """Start a new `progress` if another block is open, or none."""
+        block = self._state.open_block
+        block_id = None if block is None else (block.number, block.payload_id)
+        if block_id != self.progress.block_id:
+            self.progress = OpenBlockProgress(block_id, self._context.now)
 
     def advance(self) -> FinishResult | None:
         """Take every step that need not wait, and return the result of `finish_open_block` once it has one."""
@@ -269,23 +308,23 @@ class Sealer:
         elif job.phase is Phase.QUEUED and job.is_abandoned and self._is_proposing:
             return False
         elif job.phase is Phase.QUEUED and job.request is None:
-            self._build(job, no_tx_pool=job.is_abandoned or not self.strategy.builder_resumes)
+            may_resume = self.strategy.builder_resumes and not self.progress.has_build_failed
+            self._build(job, no_tx_pool=job.is_abandoned or not may_resume)
         elif job.phase is Phase.QUEUED:
             self._await_stream(job)
         elif job.phase is Phase.AWAITING_TIMESTAMP:
-            if not job.prefix_builds and self._waits_until(job.deadline):
+            if self._waits_until(job.deadline):
                 return False
             assert job.fetch is not None
             job.phase = Phase.FETCHING
+            job.fetched_at = self._context.now
             self._engine_call.send(job.fetch)
         elif job.phase is Phase.AWAITING_STREAM:
             assert job.payload is not None
-            is_streaming = not job.prefix_builds and not self.strategy.has_streamed(job.payload)
+            is_streaming = not job.no_tx_pool and not self.strategy.has_streamed(job.payload)
             if is_streaming and self._waits_until(job.deadline):
                 return False
-            if job.built_on is None:
-                self.strategy.on_payload(job.payload)
-            self._validate(job, job.payload, epoch)
+            self._on_payload(job, job.payload, epoch)
         elif job.phase is Phase.PROPOSING and not self._is_proposing:
             assert job.payload is not None
             self._propose(job, job.payload, epoch)
@@ -299,21 +338,37 @@ class Sealer:
         return self._context.now < deadline
 
     def _build(self, job: _Job, *, no_tx_pool: bool) -> None:
-        """Have a block built from the open block's transactions; with `no_tx_pool`, from those alone."""
+        """Have a block built from the open block's transactions; with `no_tx_pool`, without the pool's."""
         block = self._state.open_block
         if block is None:
             self._end(job, None)
             return
+        is_first_try = no_tx_pool and not job.no_tx_pool and not self.progress.has_build_failed
+        unpublished = self.strategy.fitting_transactions() if is_first_try else ()
         job.phase = Phase.BUILDING
         job.built_on = block
         job.payload = None
         job.has_appended = False
-        job.prefix_builds += no_tx_pool
-        self._engine_call.send(StartBuildAction(block, no_tx_pool))
+        job.no_tx_pool = no_tx_pool
+        job.prefix_builds += no_tx_pool and not unpublished
+        self._engine_call.send(StartBuildAction(block, no_tx_pool, unpublished))
 
     def _await_stream(self, job: _Job) -> None:
         job.phase = Phase.AWAITING_STREAM
         job.deadline = self._context.now + STREAM_WAIT_S_MAX
+
+    def _on_payload(self, job: _Job, payload: Payload, epoch: int) -> None:
+        """Validate a payload, unless a block with the streamed transactions that fit must replace it."""
+        self._upstream_health.on_payload_returned()
+        if job.built_on is None:
+            self.strategy.on_payload(payload)
+            is_replaced = bool(self.strategy.fitting_transactions())
+        else:
+            is_replaced = not job.no_tx_pool and not self.strategy.can_hand_over(payload)
+        if is_replaced:
+            self._on_unfit(job, BLOCK_TOO_LARGE)
+        else:
+            self._validate(job, payload, epoch)
 
     def _validate(self, job: _Job, payload: Payload, epoch: int) -> None:
         """Have the engine execute a payload unless it is known to be valid. An invalid block would halt the chain."""
@@ -358,10 +413,29 @@ class Sealer:
 
     def _on_engine_failure(self, job: _Job, failure: EngineFailure) -> None:
         message = f"payload validation failed: {failure.message}" if job.built_on is None else failure.message
-        if failure.kind is FailureKind.INVALID:
-            self._on_unfit(job, message)
+        progress = self.progress
+        if failure.kind is FailureKind.SYNCING:
+            self._end(job, ENGINE_BEHIND if job.request is None else message)
+        elif failure.kind is FailureKind.UNKNOWN:
+            self._on_call_failed(job, message)
+        elif job.phase is Phase.FETCHING and progress.fetch_delay_s:  # the build may have expired during the delay
+            progress.fetch_delay_s = 0.0
+            self._end(job, progress.failure or message)
         else:
-            self._end(job, ENGINE_BEHIND if job.request is None and failure.kind is FailureKind.SYNCING else message)
+            self._on_unfit(job, message)
+
+    def _on_call_failed(self, job: _Job, message: str) -> None:
+        """Handle a failure that says nothing about the block's validity, such as a limit of size or time."""
+        progress = self.progress
+        if job.phase is Phase.FETCHING:
+            waited_s = self._context.now - job.fetched_at
+            progress.fetch_delay_s = min(2 * progress.fetch_delay_s + waited_s, FETCH_DELAY_S_MAX)
+        progress.has_build_failed |= job.built_on is not None
+        if job.built_on is not None and not job.prefix_builds:
+            progress.failure = message
+            self._build(job, no_tx_pool=True)
+        else:
+            self._end(job, message)
 
     def _on_unfit(self, job: _Job, message: str) -> None:
         """Handle a payload that is invalid or lacks committed transactions."""
@@ -388,6 +462,8 @@ class Sealer:
     def _end(self, job: _Job, error: str | None) -> None:
         self._jobs.popleft()
         self._engine_call.abandon()
+        if error not in (None, NOT_LEADER):
+            self.progress.failure = error
         if job.is_abandoned:
             if job.payload is not None:
                 self.abandoned_head = job.payload.number, job.payload.block_hash

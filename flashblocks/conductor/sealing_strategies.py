@@ -6,6 +6,11 @@
 | a payload | is exactly the committed flashblocks | may add transactions, or be the fallback EL's block |
 | after a failover | resumes the open block | starts a new build, so the conductor finishes the open block |
 | a block without flashblocks | is announced | is not, and sets the health status to 206 |
+| a block's size | is bounded by its gas | is bounded by the calls that carry it |
+
+Behind upstream's, flashblocks are published only while the conductor could have them rebuilt and hand the result to the
+op-node. Later ones wait for the op-node's payload. If that has them, the op-node has the block and gossips it, so they
+are published. Otherwise the block is sealed with the streamed transactions that fit.
 """
 
 from __future__ import annotations
@@ -14,11 +19,19 @@ from collections import deque
 from typing import Final
 
 from flashblocks.conductor.actions import Payload, QueryRollupBoostAction
+from flashblocks.conductor.block_size import OP_NODE_BODY_BYTES_MAX, ROLLUP_BOOST_BODY_BYTES_MAX, count_fitting, fits
 from flashblocks.conductor.context import RequestSlot, StepContext
 from flashblocks.conductor.events import RollupBoostHealthEvent
-from flashblocks.conductor.external_build import PartialBlock, extend, next_frame, repeats_open_block
+from flashblocks.conductor.external_build import (
+    PartialBlock,
+    added_transactions,
+    extend,
+    next_frame,
+    repeats_open_block,
+)
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.health import ROLLUP_BOOST_HEALTHY
+from flashblocks.conductor.op_node_sync import OpNodeSync
 from flashblocks.conductor.upstream_health import UpstreamHealth
 from flashblocks.replicated_state.state import CommittedFlashblocks
 from flashblocks.replicated_state.state_machine import FLASHBLOCKS_PER_BLOCK_MAX
@@ -76,6 +89,14 @@ class BuiltInStrategy:
         """Return whether no flashblock of this payload is still on its way."""
         return True
 
+    def can_hand_over(self, payload: Payload) -> bool:
+        """Return whether a block that the conductor has had built is small enough to reach the op-node."""
+        return True
+
+    def fitting_transactions(self) -> tuple[bytes, ...]:
+        """Return the transactions that still fit into the open block, if the streamed block is too large."""
+        return ()
+
     def is_trusted(self, payload: Payload, block: CommittedFlashblocks | None, epoch: int | None) -> bool:
         """Return whether comparing the op-node's payload with the open block is enough.
 
@@ -97,15 +118,20 @@ class UpstreamStrategy:
     may_extend = True
     builder_resumes = True
 
-    def __init__(self, context: StepContext, health: UpstreamHealth) -> None:
+    def __init__(self, context: StepContext, health: UpstreamHealth, sync: OpNodeSync) -> None:
         self._context = context
         self._health = health
+        self._sync = sync
         self._streamed: PartialBlock | None = None
         self._epoch: int | None = None
         """The epoch in which the streamed build began. A build from before a failover or a rewind is stale."""
         self._waiting: deque[PartialBlock] = deque(maxlen=WAITING_FLASHBLOCKS_MAX)
         self._fitted_index: int | None = None
         """The index in the open block of the streamed build's first proposed flashblock."""
+        self._oversized_on: bytes | None = None
+        """The parent of the streamed block, once that is too large to be published."""
+        self._submitted: tuple[bytes, ...] = ()
+        """The transactions of the op-node's payload, if that has all streamed ones."""
         self._verdict_query: RequestSlot[QueryRollupBoostAction] = RequestSlot(context)
         self.execution_mode = ""
         """What rollup-boost's debug port reports; empty if unknown."""
@@ -119,10 +145,22 @@ class UpstreamStrategy:
 
     @property
     def is_stream_idle(self) -> bool:
-        """Whether no flashblock of the current build has been committed. It may have none, as with `noTxPool`."""
+        """Whether the current build has no committed flashblock, as with `noTxPool`, or has no room for more."""
         block = self._context.raft_status.replicated_state.open_block
         is_streaming = block is not None and self._fitted_index is not None and block.last_index >= self._fitted_index
-        return self.withholds_flashblocks or not is_streaming
+        return self.withholds_flashblocks or self._is_oversized or not is_streaming
+
+    @property
+    def _is_oversized(self) -> bool:
+        return self._oversized_on == self._context.raft_status.replicated_state.head_hash
+
+    @property
+    def _body_bytes_max(self) -> int:
+        return OP_NODE_BODY_BYTES_MAX if self._sync.pushes_are_queued else ROLLUP_BOOST_BODY_BYTES_MAX
+
+    def _may_publish(self, block: PartialBlock) -> bool:
+        is_submitted = self._submitted[: len(block.diff.transactions)] == block.diff.transactions
+        return is_submitted or fits(block.payload_transactions, self._body_bytes_max)
 
     def on_execution_mode(self, mode: str) -> None:
         """Record a new execution mode."""
@@ -146,7 +184,11 @@ class UpstreamStrategy:
         block = self._streamed
         is_streamed = block is not None and block.base.parent_hash == payload.parent_hash
         streamed = block.diff.transactions if block is not None and is_streamed else ()
-        if transactions[: len(streamed)] != streamed:
+        has_stream = transactions[: len(streamed)] == streamed
+        self._submitted = transactions if has_stream else ()
+        if self._is_oversized:
+            return  # the size explains another block, so the builder is not at fault
+        if not has_stream:
             self._verdict_query.send(QueryRollupBoostAction())  # 200 means that getPayload had the builder's block
         elif not is_streamed and not has_only_deposits(transactions):
             self._health.trust_partial()
@@ -158,7 +200,8 @@ class UpstreamStrategy:
         """Add a flashblock to the streamed block, and queue the result."""
         if frame.index == 0:
             self._epoch = epoch
-            self._fitted_index = None
+            self._fitted_index = self._oversized_on = None
+            self._submitted = ()
             self._waiting.clear()
         is_current = epoch is not None and epoch == self._epoch
         try:
@@ -167,12 +210,14 @@ class UpstreamStrategy:
             self._streamed = None
         if self._streamed is not None and not self.withholds_flashblocks:
             self._waiting.append(self._streamed)
+            if not self._may_publish(self._streamed):
+                self._oversized_on = self._streamed.base.parent_hash
         return bool(self._waiting)
 
     def next_flashblock(self, epoch: int) -> FlashblockFrame | None:
         """Return what the oldest waiting block adds to the open block. Blocks that do not continue it are dropped."""
         state = self._context.raft_status.replicated_state
-        while self._waiting:
+        while self._waiting and self._may_publish(self._waiting[0]):
             block = self._waiting.popleft()
             is_wanted = epoch == self._epoch and not repeats_open_block(state, block)
             frame = next_frame(state, block) if is_wanted else None
@@ -186,7 +231,22 @@ class UpstreamStrategy:
         block = self._streamed
         if block is None or block.base.parent_hash != payload.parent_hash:
             return False
-        return len(block.diff.transactions) + (block.diff.post_exec_tx is not None) >= payload.transaction_count
+        return len(block.payload_transactions) >= payload.transaction_count
+
+    def can_hand_over(self, payload: Payload) -> bool:
+        """Return whether the payload is within the bound on published flashblocks."""
+        return fits(envelope_from_bytes(payload.body).payload.transactions, self._body_bytes_max)
+
+    def fitting_transactions(self) -> tuple[bytes, ...]:
+        """Return the next streamed transactions. If a flashblock never fits, they would otherwise stay in the pool."""
+        block, open_block = self._streamed, self._context.raft_status.replicated_state.open_block
+        if block is None or open_block is None or not self._is_oversized or self._may_publish(block):
+            return ()
+        added = added_transactions(open_block, block)
+        if not added or block.diff.post_exec_tx is not None:  # refunds are valid only for a whole flashblock
+            return ()
+        transactions = block.diff.transactions
+        return transactions[len(transactions) - len(added) : count_fitting(transactions, self._body_bytes_max)]
 
     def is_trusted(self, payload: Payload, block: CommittedFlashblocks | None, epoch: int | None) -> bool:
         """Return False: this rollup-boost validates no flashblock, and does not know which were committed."""

@@ -38,7 +38,7 @@ ROUTINE_TYPES: Final = (
     ScheduleTickAction,
 )
 """Routine events and actions. Such an event is shown only if it caused a non-routine action."""
-OMITTED_FIELDS: Final = ("body", "digest", "traceparent", "timeout_s")
+OMITTED_FIELDS: Final = ("body", "digest", "traceparent", "timeout_s", "unpublished")
 NEGATABLE_FLAGS: Final = ("leading", "up", "ok", "running")
 UNLABELLED_FIELDS: Final = (
     *("request", "frame", "change", "command", "planned", "health", "report", "status", "outcome"),
