@@ -4,6 +4,7 @@ It has upstream's defaults, and `tests/upstream/test_contract.py` compares it wi
 
 It validates no flashblock, starts anew with every forkchoice update, and drops our extensions of the Engine API.
 `getPayload` returns what it has streamed if the execution client accepts that, and otherwise that client's own block.
+Every request and response of the Engine API is limited to 10 MiB, and every call of a client to one second.
 """
 
 from __future__ import annotations
@@ -18,10 +19,10 @@ import msgspec
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.actors.links.jsonrpc.server import CallRules, Probes
+from flashblocks.actors.links.jsonrpc.server import CallRules, Method, Probes
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rollup_boost.settings import Settings
-from flashblocks.chaos.simulation.upstream_client import FORKCHOICE, ZERO_HASH
+from flashblocks.chaos.simulation.upstream_client import FORKCHOICE, NEW_PAYLOAD, ZERO_HASH, body_bytes
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.dialects import as_subblock
 from flashblocks.wire.engine import INVALID, VALID, Envelope, ForkchoiceState, PayloadAttributes
@@ -33,10 +34,12 @@ from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, RpcError
 from flashblocks.wire.payload_id import payload_id
 
 CLIENT_ERROR: Final = 13
+REQUEST_TOO_BIG: Final = -32007
+RESPONSE_TOO_BIG: Final = -32008
+BODY_BYTES_MAX: Final = 10 * 1024 * 1024
 HEALTH_CHECK_INTERVAL_S: Final = 60.0
 HEAD_AGE_S_MAX: Final = 10.0
 SEND_TRANSACTION: Final = "eth_sendRawTransaction"
-NEW_PAYLOAD: Final = "engine_newPayloadV4"
 
 
 class UpstreamRollupBoost:
@@ -58,7 +61,7 @@ class UpstreamRollupBoost:
         self._server = unchecked.rpc_server(
             "",
             settings.engine_port,
-            methods,
+            {name: partial(_serve, name, method) for name, method in methods.items()},
             probes=lambda: Probes(health=(self._health, "")),
             rules=CallRules(fallback=self._forward),
         )
@@ -171,13 +174,28 @@ class UpstreamRollupBoost:
             raise
 
 
+async def _serve(name: str, method: Method, *params: Any) -> Any:
+    if body_bytes(name, params) > BODY_BYTES_MAX:
+        raise RpcError(REQUEST_TOO_BIG, "Request is too big")
+    if body_bytes("", response := await method(*params)) > BODY_BYTES_MAX:
+        raise RpcError(RESPONSE_TOO_BIG, "Response is too big")
+    return response
+
+
+def _check_size(method: str, size_bytes: int) -> None:
+    if method.startswith("engine_") and size_bytes > BODY_BYTES_MAX:  # other calls are only proxied
+        raise RpcError(CLIENT_ERROR, "The request body was too large")
+
+
 async def _call(client: RpcClient, method: str, *params: Any) -> Any:
+    _check_size(method, body_bytes(method, params))
     try:
         response = await client.call(method, *params)
     except RpcRejected as error:
         raise RpcError(error.code, error.message, error.data) from None
     except RpcNoResponse as error:
         raise RpcError(CLIENT_ERROR, str(error)) from None
+    _check_size(method, body_bytes("", response))
     if method in (FORKCHOICE, NEW_PAYLOAD) and response.get("payloadStatus", response)["status"] == INVALID:
         raise RpcError(CLIENT_ERROR, f"Invalid payload: {INVALID}")
     return response

@@ -12,6 +12,7 @@ from http import HTTPStatus
 from typing import Any, Final, Literal
 
 import msgspec
+import orjson
 
 from flashblocks.actors.builder.actor import Builder
 from flashblocks.actors.execution.client import ExecutionClient
@@ -27,11 +28,15 @@ from flashblocks.wire.hexadecimal import to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 FORKCHOICE: Final = "engine_forkchoiceUpdatedV3"
+NEW_PAYLOAD: Final = "engine_newPayloadV4"
 GET_PAYLOAD_METHODS: Final = ("engine_getPayloadV4", "engine_getPayloadV5")
 ZERO_HASH: Final = bytes(32)
 REMOVAL_S: Final = 0.015
 """How long op-reth takes to remove reorganised blocks from its disk, where it has all but the newest."""
 RESOLVE_S: Final = 0.001
+BUILD_S_MAX: Final = 12.0
+"""How long op-reth keeps a build for a block that is already due."""
+CALL_FRAMING_BYTES: Final = len('{"jsonrpc":"2.0","id":1,"method":"","params":}')
 
 
 class UpstreamPrograms(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,6 +52,14 @@ class UpstreamPrograms(msgspec.Struct, frozen=True, kw_only=True):
     """How long an op-node's reset takes. A real one's grows with the chain, up to a sequencing window."""
     has_req_resp: bool = True
     """Whether op-node fetches missing blocks from its peers. Since v1.16.13, it leaves that to its execution client."""
+    slow_transaction: str = ""
+    """A raw transaction that takes the client `slow_s` seconds when it is forced or imported. Others take no time."""
+    slow_s: float = 0.0
+
+
+def body_bytes(method: str, content: Any) -> int:
+    """Return the size of a JSON-RPC message with these parameters, or with this result and no method."""
+    return CALL_FRAMING_BYTES + len(method) + len(orjson.dumps(content))
 
 
 def forkchoice(block_hash: bytes) -> ForkchoiceState:
@@ -60,6 +73,8 @@ class UpstreamClient(FallbackEl):
     def __init__(self, programs: UpstreamPrograms, settings: Settings, log: Logger, platform: Platform) -> None:
         super().__init__(settings, log, platform)
         _EnginePort(self.client, programs.client_apis, is_reth=programs.client == "op-reth").install()
+        if programs.slow_transaction:
+            _SlowExecution(programs).install(self.client.engine_server)
 
 
 def imitate_op_rbuilder(builder: Builder) -> None:
@@ -142,3 +157,52 @@ class _EnginePort:
         if block_hash is None or block_hash == chain.head.hash:
             raise RpcError(SERVER_ERROR, "not allowed to rewind to a future block")
         await self._move_head(block_hash)
+
+
+class _SlowExecution:
+    """Delays the calls that execute the slow transaction. The work goes on when the caller stops waiting.
+
+    op-geth builds a block with `noTxPool` within the forkchoice update, and keeps every build. op-reth builds in the
+    background, but `getPayload` takes the build with it, so it is lost if that call times out.
+    """
+
+    def __init__(self, programs: UpstreamPrograms) -> None:
+        self._transaction = programs.slow_transaction
+        self._slow_s = programs.slow_s
+        self._is_reth = programs.client == "op-reth"
+        self._started_at: dict[str, float] = {}  # by payload id or block hash
+        self._taken: set[str] = set()
+
+    def install(self, server: Any) -> None:
+        delayed: dict[str, Any] = {FORKCHOICE: self._forkchoice_updated, NEW_PAYLOAD: self._new_payload}
+        delayed |= dict.fromkeys(GET_PAYLOAD_METHODS, self._get_payload)
+        server.methods = server.methods | {name: partial(each, server.methods[name]) for name, each in delayed.items()}
+
+    def _elapsed_s(self, work: str) -> float:
+        now = asyncio.get_running_loop().time()
+        return now - self._started_at.setdefault(work, now)
+
+    async def _forkchoice_updated(self, method: Method, state: Any, attributes: Any = None) -> Any:
+        response = await method(state, attributes)
+        if attributes and self._transaction in attributes["transactions"] and (identifier := response["payloadId"]):
+            self._taken.discard(identifier)
+            remaining_s = self._slow_s - self._elapsed_s(identifier)
+            if attributes["noTxPool"] and not self._is_reth:
+                await asyncio.sleep(remaining_s)
+        return response
+
+    async def _get_payload(self, method: Method, identifier: str) -> Any:
+        is_lost = identifier in self._taken
+        elapsed_s = self._elapsed_s(identifier) if identifier in self._started_at else self._slow_s
+        if self._is_reth and self._started_at.pop(identifier, None) is not None:
+            self._taken.add(identifier)
+            is_lost = elapsed_s > BUILD_S_MAX
+        if is_lost:
+            raise RpcError(UNKNOWN_PAYLOAD, "Unknown payload")
+        await asyncio.sleep(self._slow_s - elapsed_s)
+        return await method(identifier)
+
+    async def _new_payload(self, method: Method, payload: Any, *others: Any) -> Any:
+        if self._transaction in payload["transactions"]:
+            await asyncio.sleep(self._slow_s - self._elapsed_s(payload["blockHash"]))
+        return await method(payload, *others)

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -21,7 +22,7 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
 from flashblocks.actors.links.platform import Platform
-from flashblocks.chaos.simulation.upstream_client import ZERO_HASH, UpstreamPrograms, forkchoice
+from flashblocks.chaos.simulation.upstream_client import ZERO_HASH, UpstreamPrograms, body_bytes, forkchoice
 from flashblocks.execution.block.payloads import envelope_from_block
 from flashblocks.execution.primitives.header import Block
 from flashblocks.op_node.attributes import next_attributes
@@ -42,6 +43,9 @@ COMMIT_RETRY_S: Final = 0.05
 BACKOFF_S: Final = 1.0
 SYNCING_BACKOFF_S: Final = 30.0
 GOSSIP_AGE_S_MAX: Final = 60.0
+REQUEST_BYTES_MAX: Final = 5 * 1024 * 1024
+GOSSIP_METHOD: Final = "p2p_gossip"
+"""Stands in for the peer-to-peer network, whose limit of 10 MiB is for the binary encoding."""
 QUEUED_BLOCKS_MAX: Final = 4096
 """Upstream's limit is 500 MiB."""
 LOOP_S: Final = 0.01
@@ -141,6 +145,7 @@ class UpstreamOpNode:
             "optimism_rollupConfig": partial(_constant, config.to_json()),
             "optimism_outputAtBlock": self._output_at_block,
             "opp2p_peerStats": partial(_constant, {"connected": len(self._peers)}),
+            GOSSIP_METHOD: self._receive_payload,
         }
         if programs.has_admin_api:
             methods |= {
@@ -198,6 +203,12 @@ class UpstreamOpNode:
         return self.resets[-1]
 
     async def _post_payload(self, posted: Any) -> None:
+        if (size := body_bytes("admin_postUnsafePayload", [posted])) > REQUEST_BYTES_MAX:
+            text = f"content length too large ({size}>{REQUEST_BYTES_MAX})"
+            raise RpcError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, text)
+        await self._receive_payload(posted)
+
+    async def _receive_payload(self, posted: Any) -> None:
         envelope = Envelope.from_json(posted)
         async with self._importing:
             self._enqueue(envelope)
@@ -427,4 +438,4 @@ async def _read_payload(client: RpcClient, block: str) -> Envelope:
 
 async def _gossip(peer: RpcClient, envelope: Envelope) -> None:
     with suppress(*RPC_ERRORS):
-        await peer.call("admin_postUnsafePayload", envelope.to_json())
+        await peer.call(GOSSIP_METHOD, envelope.to_json())

@@ -20,7 +20,7 @@ from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.chaos.simulation.raft_node import SimulatedRaftNode
 from flashblocks.chaos.simulation.upstream_boost import UpstreamRollupBoost
 from flashblocks.chaos.simulation.upstream_client import UpstreamClient, imitate_op_rbuilder
-from flashblocks.chaos.simulation.upstream_op_node import OpNodeAddresses, ReorganisingL1, UpstreamOpNode
+from flashblocks.chaos.simulation.upstream_op_node import ReorganisingL1, UpstreamOpNode
 from tests.upstream.stack import L1_BLOCK_TIME_S, REMOTE_ADDRESS, VERIFIER, Stack
 from tests.virtual_clock import LOCALHOST
 
@@ -90,7 +90,6 @@ class DoubleStack(Stack):
         network = self._world.network
         platform = create_platform(network, process, [self.now() - self._world.clock.now])
         owner, _, component = name.partition("/")
-        client = f"{owner}/client"
         match component:
             case "conductor":
                 settings = conductor.Settings(**self.conductor_settings(owner))
@@ -115,10 +114,5 @@ class DoubleStack(Stack):
                 if self.options.has_own_rollup_boost:
                     return RollupBoost(settings, structlog.get_logger().bind(rollup_boost=owner), platform)
                 return UpstreamRollupBoost(settings, platform, hides_hashes=not self.options.has_state_roots)
-        others = [each for each in (*self.groups, VERIFIER) if each != owner]
-        peers = [[self.url(f"{each}/{program}") for each in others] for program in ("op-node", "client")]
-        engine = self.url(client, "engine") if owner == VERIFIER else self.url(f"{owner}/rollup-boost")
-        conductor_url = None if owner == VERIFIER else self.url(f"{owner}/conductor")
-        addresses = OpNodeAddresses(PORTS["rpc"], engine, conductor_url, *peers)
         options = structs.replace(self.options, follows_source=self.options.follows_source and owner != VERIFIER)
-        return UpstreamOpNode(options, addresses, self.config, self._l1, platform)
+        return UpstreamOpNode(options, self.op_node_addresses(owner), self.config, self._l1, platform)

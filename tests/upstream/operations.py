@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import re
 import shutil
 
 from flashblocks.wire.hexadecimal import to_int
@@ -89,3 +90,16 @@ async def bootstrap_op_conductor(stack, flags=""):
     for group in stack.groups:
         await stack.call(f"{group}/conductor", "conductor_resume")
     stack.op_conductor_flags = flags
+
+
+async def wait_for_problem(stack, group, pattern, seconds=10):
+    async def find():
+        return re.search(pattern, "\n".join((await stack.status(group))["problems"]))
+
+    return await stack.until(find, f"{group} reports {pattern!r}", seconds)
+
+
+async def assert_recovers(stack):
+    await stack.wait_until_steady()
+    await stack.assert_nothing_lost()
+    assert not [each for group in stack.groups for each in (await stack.status(group))["problems"]]

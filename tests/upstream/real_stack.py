@@ -237,6 +237,7 @@ class RealStack(Stack):
                 return [self._ours(component, self.rollup_boost_settings(owner))]
             case "rollup-boost":
                 flags = [] if self.options.has_state_roots else ["--external-state-root"]
+                flags += self.options.rollup_boost_flags
                 return [self._known(component, "rollup-boost", name, self.rollup_boost_settings(owner)) + flags]
         return [self._op_node_command(owner, name)]
 

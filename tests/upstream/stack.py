@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
+from flashblocks.chaos.simulation.upstream_op_node import OpNodeAddresses
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import DEFAULT_CHAIN_ID, default_genesis, load_genesis
 from flashblocks.execution.block.payloads import envelope_from_block
@@ -61,6 +62,10 @@ class Options(UpstreamPrograms, frozen=True):
     """Whether the conductors get `--builder-url` for our builder too."""
     has_own_rollup_boost: bool = False
     has_state_roots: bool = True
+    rollup_boost_flags: tuple[str, ...] = ()
+    """Further flags of the real rollup-boost."""
+    block_time_s: int = BLOCK_TIME_S
+    """With another than the default, `wait_until_steady` is of no use."""
     blocks_in_memory: int = 0
     """How many of its newest blocks op-reth always loses when it is killed. The doubles lose every block."""
     has_reth_peers: bool = True
@@ -95,7 +100,8 @@ class Stack:
     def create_chain(self, timestamp, l1_genesis):
         karst_time = 0 if self.options.client == "op-reth" else None  # op-geth's last upgrade is Jovian
         genesis = default_genesis(timestamp=timestamp, jovian_time=0, karst_time=karst_time)
-        self.config = rollup_config_from_genesis(genesis, load_genesis(genesis)[1].hash, l1_genesis, BLOCK_TIME_S)
+        genesis_hash = load_genesis(genesis)[1].hash
+        self.config = rollup_config_from_genesis(genesis, genesis_hash, l1_genesis, self.options.block_time_s)
         (self.directory / "genesis.json").write_text(json.dumps(genesis))
         (self.directory / "rollup.json").write_text(json.dumps(self.config.to_json() | {"seq_window_size": 3600}))
         (self.directory / "raft-password").write_text(keccak256(b"raft").hex())
@@ -114,6 +120,12 @@ class Stack:
 
     def port(self, name, port="rpc"):
         return int(self.address(name, port).rpartition(":")[2])
+
+    @property
+    def cadence(self):
+        block_time_s = self.options.block_time_s
+        is_default = block_time_s == BLOCK_TIME_S
+        return {} if is_default else {"block_time_s": block_time_s, "flashblock_time_ms": 100 * block_time_s}
 
     def conductor_settings(self, group):
         name = f"{group}/conductor"
@@ -138,6 +150,7 @@ class Stack:
             "builder_url": self.url(f"{group}/builder", "engine") if watches_builder else None,
             "operator_addresses": [REMOTE_ADDRESS] if self.options.has_batcher else None,
             "reorg_recovery_enabled": "true" if self.options.has_batcher else None,
+            **self.cadence,
         }
         return {key: value for key, value in (settings | self.options.conductor).items() if value is not None}
 
@@ -152,6 +165,7 @@ class Stack:
             "engine_port": self.port(name, "engine"),
             "ws_port": self.port(name, "ws"),
             "peer_urls": [self.url(f"{group}/client"), *(self.url(f"{each}/builder") for each in others)],
+            **self.cadence,
         }
 
     def rollup_boost_settings(self, group):
@@ -166,6 +180,13 @@ class Stack:
             "builder_ws_url": self.url(f"{group}/builder", "ws", "ws"),
             "jwt_secret_path": self.secret_path(name),
         }
+
+    def op_node_addresses(self, owner):
+        others = [each for each in (*self.groups, VERIFIER) if each != owner]
+        peers = [[self.url(f"{each}/{program}") for each in others] for program in ("op-node", "client")]
+        engine = self.url(f"{owner}/client", "engine") if owner == VERIFIER else self.url(f"{owner}/rollup-boost")
+        conductor_url = None if owner == VERIFIER else self.url(f"{owner}/conductor")
+        return OpNodeAddresses(self.port(f"{owner}/op-node"), engine, conductor_url, *peers)
 
     def rpc_node_settings(self, name):
         return {

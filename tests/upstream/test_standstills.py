@@ -1,31 +1,17 @@
 """The chain recovers from what stops upstream's programs, or `problems` names a cure that works."""
 
 import asyncio
-import re
 
 import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.replicated_state import state_machine
 from flashblocks.wire.hexadecimal import quantity, to_int
-from tests.upstream.operations import lose_power, wait_for_blocks
+from tests.upstream.operations import assert_recovers, lose_power, wait_for_blocks, wait_for_problem
 from tests.upstream.runner import DOUBLES, REAL, on_stacks
 from tests.upstream.stack import SPARE_ACCOUNT, VERIFIER, transfer
 
 pytestmark = pytest.mark.extended
-
-
-async def wait_for_problem(stack, group, pattern, seconds=10):
-    async def find():
-        return re.search(pattern, "\n".join((await stack.status(group))["problems"]))
-
-    return await stack.until(find, f"{group} reports {pattern!r}", seconds)
-
-
-async def assert_recovers(stack):
-    await stack.wait_until_steady()
-    await stack.assert_nothing_lost()
-    assert not [each for group in stack.groups for each in (await stack.status(group))["problems"]]
 
 
 async def restart(stack, *names):
