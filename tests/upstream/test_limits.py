@@ -75,11 +75,11 @@ async def wait_until_published(stack, transactions, number):
 
 async def wait_until_sealed(stack, transactions):
     async def are_sealed():
-        receipts = [await stack.call(f"{VERIFIER}/client", "eth_getTransactionReceipt", each) for each in hashes]
+        receipts = [await stack.call("a/client", "eth_getTransactionReceipt", each) for each in hashes]
         return all(receipts)
 
     hashes = hashes_of(transactions)
-    await stack.until(are_sealed, "the verifier has the transactions")
+    await stack.until(are_sealed, "the transactions are sealed")
     await stack.assert_nothing_lost()
     assert not stack.rewinds
 
@@ -298,9 +298,7 @@ async def test_large_transactions_are_sealed_behind_the_real_rollup_boost(stack)
     await wait_until_sealed(stack, transactions)
 
 
-@on_stacks(
-    REAL_BOOST, groups="a", builder="built-in", block_time_s=LONG_BLOCK_TIME_S, slow_transaction=SLOW, slow_s=1.3
-)
+@on_stacks(REAL_BOOST, groups="a", builder="built-in", slow_transaction=SLOW, slow_s=1.3)
 async def test_slow_block_is_rebuilt_behind_the_real_rollup_boost(stack):
     await send(stack, ["a/builder"], [SLOW])
     await stack.start("a/conductor")
