@@ -29,6 +29,7 @@ from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.size import StoredSize
 from flashblocks.actors.cluster.storage.stored_cluster import NOTE_EVENT, StoredCluster, merge_hosts, reconcile
+from flashblocks.actors.cluster.storage.stored_history import check_history
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, SPEC_FILE, ClusterSpec, JoinRequest
 from flashblocks.wire.durable import write_file
@@ -92,6 +93,18 @@ def find_stored_cluster(request: JoinRequest, hosts: Sequence[Host]) -> StoredCl
     addresses = [] if request.temporary_data else [host.address for host in hosts if host.sequencer or host.edge]
     is_dev = request.options.rewindable
     return merge_hosts(ray_cluster.read_stored_clusters(addresses, request.data_dir, is_dev, STORED_SIZE_S_MAX))
+
+
+def check_stored_history(spec: ClusterSpec, hosts: Sequence[Host]) -> list[str]:
+    """Raise `OptionsError` if a host shows blocks that the groups cannot recover. Return notes for the operator."""
+    if spec.temporary_data:
+        return []
+    addresses = [host.address for host in hosts if host.sequencer or host.edge]
+    return check_history(
+        spec.options,
+        spec.placement.groups,
+        lambda with_logs: ray_cluster.read_stored_histories(addresses, spec.data_dir, with_logs, STORED_SIZE_S_MAX),
+    )
 
 
 def with_every_edge_host(request: JoinRequest, hosts: Sequence[Host]) -> ClusterOptions:
@@ -170,7 +183,7 @@ def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter
     check_name_is_free(request)  # again, because the wait for hosts takes minutes
     check_data_directory_is_free(spec)
     check_controller_port_is_free(spec)
-    for warning in describe_collector_problems(spec):
+    for warning in (*check_stored_history(spec, hosts), *describe_collector_problems(spec)):
         progress.emit(NOTE_EVENT, text=warning)
     progress.emit("placed", hosts=list(placement.hosts()), remarks=list(placement.remarks))
     write_file(directory.path / SPEC_FILE, msgspec.json.encode(spec), private=True)

@@ -31,6 +31,7 @@ from flashblocks.actors.cluster.ray_actor import actor_class
 from flashblocks.actors.cluster.ray_environment import NAMESPACE, namespace_of
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY, RunDirectory
 from flashblocks.actors.cluster.storage.stored_cluster import StoredCluster, read_stored_cluster
+from flashblocks.actors.cluster.storage.stored_history import StoredHistory, read_stored_history
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, SPEC_FILE, ClusterSpec
 from flashblocks.actors.local.ray_cluster import component_job_config
@@ -336,6 +337,20 @@ def read_stored_clusters(
     """Return what the hosts *addresses* store in *data_dir*, as far as they respond in time."""
     found = _ask_hosts(addresses, lambda path: read_stored_cluster(path, wants_dev_chain), Path(data_dir), timeout_s)
     return list(found.values())
+
+
+def read_stored_histories(
+    addresses: Collection[str], data_dir: str, with_logs: bool, timeout_s: float
+) -> dict[str, StoredHistory | None]:
+    """Return what *data_dir* shows of the chain on each of the hosts *addresses* that responds in time."""
+    # The worker exits afterwards, so that no actor inherits the memory of a replayed log.
+    return _ask_hosts(
+        addresses,
+        lambda path: read_stored_history(path, with_logs),
+        Path(data_dir),
+        timeout_s,
+        max_calls=int(with_logs),
+    )
 
 
 def list_data_directories(addresses: Collection[str], data_dir: str, timeout_s: float) -> dict[str, list[str]]:

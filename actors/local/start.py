@@ -66,6 +66,7 @@ from flashblocks.actors.cluster.storage.stored_cluster import (
     read_stored_cluster,
     reconcile,
 )
+from flashblocks.actors.cluster.storage.stored_history import check_local_history
 from flashblocks.actors.component.dev_chain import is_dev_genesis
 from flashblocks.tracing.cluster_variables import cluster_variables
 from flashblocks.tracing.collector_variables import TRACES_PATH, collector_variables, jaeger_v1_variables
@@ -164,6 +165,8 @@ def start(
         if custom is not None and is_dev_genesis(custom.genesis):
             stored = msgspec.structs.replace(stored, is_dev_chain=True)
         options, notes = reconcile(options, omitted, stored)
+        if data_dir is not None:
+            notes += check_local_history(options, data_dir)
         check_host(options.host)
         check_external_binaries(options)
         claim = claim_name(options.name)

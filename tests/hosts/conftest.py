@@ -7,7 +7,12 @@ import pytest
 from tests.hosts.deployment import MEASUREMENTS, Deployment, deployed
 from tests.hosts.machines import missing_requirement
 
-FIRST_FILES = ("test_installation.py", "test_documented_commands.py", "test_second_day.py")
+FIRST_FILES = (
+    "test_installation.py",
+    "test_documented_commands.py",
+    "test_second_day.py",
+    "test_replaced_sequencers.py",
+)
 """They have hosts of their own, which should not compete with the shared deployment for the cores."""
 LAST_FILES = ("test_ray_head_failure.py", "test_host_power_loss.py", "test_with_a_spare_host.py")
 """They change the shared deployment for good: hosts are rebooted, and a replaced one stays off."""

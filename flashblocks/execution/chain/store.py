@@ -465,6 +465,27 @@ def read_frame(file: int, offset: int, size: int) -> tuple[int, bytes, int] | No
     return kind, payload, next_offset
 
 
+def scan_segment(path: Path, offset: int) -> Iterator[tuple[int, BlockKey | StoredForkchoice | None]]:
+    """Read a segment of a log that is not open, from a record's offset up to the first bad record. Raises OSError.
+
+    Yields:
+        The offset after each record, with its block's key, its forkchoice, or None for KIND_HEAD.
+    """
+    size = path.stat().st_size
+    with path.open("rb") as file:
+        while (frame := read_frame(file.fileno(), offset, size)) is not None:
+            kind, payload, offset = frame
+            if kind in (KIND_FORKCHOICE, KIND_HEAD):
+                yield offset, None if kind == KIND_HEAD else _decode_forkchoice(payload)
+            elif len(payload) >= _BLOCK_KEY.size:
+                yield offset, BlockKey(*_BLOCK_KEY.unpack_from(payload))
+
+
+def position_in(segment: Path, offset: int) -> int:
+    """Return the position in the log of an offset in one of its segments."""
+    return int(segment.stem.removeprefix("blocks-")) << _OFFSET_BITS | offset
+
+
 def sync_path(path: Path) -> None:
     """Flush a file, or the entries of a directory, to disk. Raises OSError."""
     file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
