@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from flashblocks.actors.component.tasks import Tasks
@@ -20,6 +21,7 @@ from flashblocks.actors.links.jsonrpc.execution_peers import (
 from flashblocks.actors.rpc_node.local_chain import LocalChain
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
 from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
+from flashblocks.execution.chain.sync_pivot import PIVOT_DEPTH_BLOCKS_MIN
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import Block
 from flashblocks.rpc_node.actions import BackfillAction
@@ -98,6 +100,27 @@ class ClientSync:
         else:
             self._on_heads(ClientHeads(url, latest, *others))
 
+    async def infer_rewind(self) -> None:
+        """Release the protected blocks if most clients have left them, and still have the newest one.
+
+        That is the only sign of a rewind while no proxy can announce it. A client that lost its data lacks the block.
+        """
+        protected = self._local.protected
+        urls = self._peers.urls
+        block_hash = self._local.chain.canonical_hash(protected.number)
+        if block_hash is None or not protected.is_contradicted(urls):
+            return
+
+        async def has_left(url: str) -> bool:
+            with suppress(RpcNoResponse, RpcRejected):
+                return await self._peers.client(url).call("eth_getBlockByHash", data(block_hash), False) is not None
+            return False
+
+        if 2 * sum(await asyncio.gather(*(has_left(url) for url in urls if url in protected.contradicting))) > len(
+            urls
+        ):
+            protected.on_rewind(0)
+
     # Execution results
 
     async def fetch_execution_result(self, flashblock: Flashblock) -> ExecutionResult:
@@ -121,10 +144,12 @@ class ClientSync:
 
     async def _backfill(self, request: BackfillAction) -> None:
         """Try the execution clients in turn until one has the block range, and import it, oldest first."""
-        if await self._sync_state_if_needed():
+        if not await self._would_jump_to_other_history() and await self._sync_state_if_needed():
             return
         for url in self._peers.round_robin()[:BACKFILL_TRIES_MAX]:
             try:
+                if url in self._local.protected.contradicting and await self._has_other_history(url):
+                    continue
                 if await self._fetch_from(url, request) or await self._leave_deep_fork(url, request):
                     self._backfill_timeout_s = RESPONSE_S_MAX
                     return
@@ -133,6 +158,23 @@ class ClientSync:
             except (WireError, ExecutionError) as error:
                 self._log.warning("backfill returned invalid data", url=url, error=str(error))
                 self._peers.deprioritize(url)
+
+    async def _would_jump_to_other_history(self) -> bool:
+        """Return whether a state sync, which imports no block in between, could replace protected blocks."""
+        behind = 0 if self.committed is None else self.committed.number - self._local.chain.head.number
+        if self._local.protected.number and behind > PIVOT_DEPTH_BLOCKS_MIN:
+            for url in self._peers.round_robin():
+                with suppress(RpcNoResponse, RpcRejected, WireError, ExecutionError):
+                    return await self._has_other_history(url)
+            return True  # no client has responded, so a sync could not begin either
+        return False
+
+    async def _has_other_history(self, url: str) -> bool:
+        """Ask a client for the newest protected block, and return whether its chain is known to contradict it."""
+        protected = self._local.protected
+        if (number := protected.number) and (found := await self._hash_at(url, number)) is not None:
+            protected.compare(url, BlockRef(number, found))
+        return url in protected.contradicting
 
     async def _sync_state_if_needed(self) -> bool:
         if self._state_sync is None or self.committed is None:
@@ -183,7 +225,7 @@ class ClientSync:
             return await self._hash_at(url, number) not in (None, chain.canonical_hash(number))
 
         high = min(chain.head.number, committed.number)
-        if chain.canonical_hash(high) is None or not await differs(high):
+        if chain.canonical_hash(high) is None or not await differs(high) or await self._has_other_history(url):
             return False
         if await self._hash_at(url, committed.number) != committed.hash:  # the client is the one on the wrong branch
             return False
@@ -222,6 +264,8 @@ class ClientSync:
             return await self._local.can_build_on(block_hash) or block_hash in self._local.chain
 
         branch = await BlockFetcher(self._peers, url).branch(block, is_known)
+        if self._local.protected.compare(url, BlockRef(branch[0].header.number, branch[0].hash)):
+            return False
         if not await self._local.can_build_on(branch[0].header.parent_hash):
             return False
         for each in branch:

@@ -248,6 +248,16 @@ class PendingDriver:
             await self._clients.poll_heads()
         return await self.sync.eth_syncing()
 
+    def describe_divergence(self) -> str:
+        """Return why the node does not follow the groups' chain and what to do, or an empty string if it does."""
+        protected = self._local.protected
+        if not protected.is_contradicted(self.peers.urls) or not self.machine.is_stale(self._now()):
+            return ""
+        return (
+            f"the groups have replaced its sealed block {protected.number} without a rewind, so it keeps its own "
+            "chain; stop the cluster and bring back the groups' data, or empty this node's directory to follow them"
+        )
+
     def streams_up(self) -> int:
         """Return the number of connected proxies."""
         return self._streams.connected_count()
@@ -276,6 +286,8 @@ class PendingDriver:
             case FlashblockFrame():
                 self._on_flashblock_frame(now, frame)
             case RewindFrame():
+                if self.machine.lineage.is_new(frame):
+                    self._local.protected.on_rewind(frame.number)
                 self._enqueue(self.machine.on_rewind(now, frame))
             case SealedFrame():
                 self._enqueue(self.machine.on_head(now, frame))
@@ -328,6 +340,8 @@ class PendingDriver:
     # Inputs from the execution clients
 
     def _on_client_heads(self, heads: ClientHeads) -> None:
+        self._local.protected.on_client_head(heads.url, heads.latest, self.machine.lineage.head, self.peers.urls)
+        self._local.store_protected_number()
         self.sync.on_peer_head(heads.latest.number)
         self._enqueue(self.machine.on_client_block(self._now(), heads.url, heads.latest))
         if self._local.advance_labels(heads.safe, heads.finalized):
@@ -362,6 +376,8 @@ class PendingDriver:
                     await self._confirmation_due.wait()
             self._confirmation_due.clear()
             await self._clients.poll_heads()
+            if not self.streams_up():
+                await self._clients.infer_rewind()
 
     async def _store_lineage_loop(self) -> None:
         while True:

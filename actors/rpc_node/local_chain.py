@@ -16,12 +16,14 @@ from flashblocks.execution.chain.chain import HeadChange, ImportResult, UnknownB
 from flashblocks.execution.chain.execution_result import ExecutionResult
 from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor, ValidationResult, run_to_completion
 from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
+from flashblocks.execution.chain.sync_mark import SyncMark
 from flashblocks.execution.errors import InvalidTransaction, MissingState
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 from flashblocks.execution.primitives.header import ZERO_HASH, Block
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.rpc_node.events import BlockRef, FlashblockEvent
 from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
+from flashblocks.rpc_node.protected_blocks import ProtectedBlocks
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.lineage import Lineage
@@ -29,6 +31,8 @@ from flashblocks.wire.lineage import Lineage
 T = TypeVar("T")
 
 CACHED_TRANSACTIONS_MAX = 10_000  # high, because clients query this node for receipts and logs of older blocks
+PROTECTED_FILE = "protected"
+"""Holds `ProtectedBlocks.number`. A lost update only protects fewer blocks, until the clients have reported again."""
 BRIEF_GAS_MAX = 300_000
 """A block up to this size is executed and stored on the event loop, because waking the thread would take as long."""
 
@@ -75,12 +79,27 @@ class LocalChain:
             self._lineage_file = LineageFile(data_dir, self.persistence.store, log)
             if self._lineage_file.stored is not None or self.chain.head.number > self.chain.genesis_number:
                 self.lineage = self._lineage_file.stored
+        self.protected = ProtectedBlocks(0, self.chain.canonical_hash)
+        self._protected_mark = None if data_dir is None else SyncMark(data_dir / PROTECTED_FILE)
+        if self._protected_mark is not None:
+            self.protected.number = min(self._protected_mark.position, self.chain.head.number)
+            self._protected_mark.write(self.protected.number)
 
     async def store_lineage(self) -> None:
         """Write `lineage` to disk if it has changed."""
         file, lineage = self._lineage_file, self.lineage
         if file is not None and lineage is not None and file.is_behind(lineage):
-            await self.run_in_chain_thread(lambda: file.write(lineage))
+            await self.run_in_chain_thread(lambda: self._write_lineage(file, lineage))
+
+    def _write_lineage(self, file: LineageFile, lineage: Lineage) -> None:
+        if self._protected_mark is not None:  # first, because a restarted node ignores the rewinds in `file`
+            self._protected_mark.write(self.protected.number)
+        file.write(lineage)
+
+    def store_protected_number(self) -> None:
+        """Write `protected.number` if it has grown. A lower one must be synced, so `store_lineage` writes it."""
+        if self._protected_mark is not None and self.protected.number > self._protected_mark.position:
+            self._protected_mark.write(self.protected.number)
 
     async def warm_up(self, platform: Platform) -> None:
         """Load the EVM now, and the interpreter for traces once the process is idle."""
@@ -92,7 +111,7 @@ class LocalChain:
         self._evm_thread.shutdown(wait=True, cancel_futures=True)
         if self.persistence is not None:
             if self._lineage_file and self.lineage and self._lineage_file.is_behind(self.lineage):
-                self._lineage_file.write(self.lineage)
+                self._write_lineage(self._lineage_file, self.lineage)
             self.persistence.close()
             self.persistence = None
 

@@ -6,44 +6,12 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.links.jsonrpc.block_fetcher import WALK_BACK_BLOCKS_MAX
-from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.lineage_file import LINEAGE_FILE
-from flashblocks.execution.block.open_block import BuiltBlock
 from flashblocks.rpc_node.chain_updates import HeadChanged
-from flashblocks.wire.frames import Frame, RewindFrame, SealedFrame, merge_rewind
-from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
+from tests.actors.op_node.single_sequencer import following_rpc_node
+from tests.actors.rpc_node.rewinding_sequencer import RewindingSequencer, wait_for_head
 from tests.waiting import until
-
-
-class RewindingSequencer(SingleSequencer):
-    """A sequencer whose stream announces its head, and replays its rewinds to new subscribers, as a proxy does."""
-
-    rewinds: tuple[RewindFrame, ...] = ()
-
-    def _greet(self, query: Query) -> list[Frame]:
-        return [*self.rewinds, *map(self._head_frame, self.sealed_blocks[-1:]), *super()._greet(query)]
-
-    def _head_frame(self, block: BuiltBlock) -> SealedFrame:
-        return SealedFrame(block.header.number, block.header.hash, self.epoch)
-
-    async def build(self, blocks: int) -> BuiltBlock:
-        """Seal blocks that differ from those of other epochs. Return the last, once a client calls it finalized."""
-        for _ in range(blocks):
-            self.start_block(randao=self.epoch)
-            sealed = await self.seal()
-            self.proxy.publish(self._head_frame(sealed))
-        self.el.client.live.set_head(*[sealed.header.hash] * 3)
-        return sealed
-
-    def rewind_to(self, target: BuiltBlock) -> None:
-        self.epoch += 1
-        rewind = RewindFrame(self.epoch, target.header.number, target.header.hash, 1, "a revert")
-        self.rewinds = merge_rewind(self.rewinds, rewind)
-        self.el.client.live.set_head(*[target.header.hash] * 3)
-        self.sealed_blocks = [target]
-        self.frames.clear()
-        self.proxy.publish(rewind)
 
 
 @pytest.fixture
@@ -52,11 +20,6 @@ async def sequencer(tmp_path: Path) -> AsyncIterator[RewindingSequencer]:
     await started.start()
     yield started
     await started.close()
-
-
-async def wait_for_head(node: RpcNode, block: BuiltBlock) -> None:
-    chain = node.driver.chain
-    await until(lambda: chain.head.hash == chain.finalized_hash == block.header.hash, "the node has the head")
 
 
 async def wait_for_next_block(node: RpcNode, sequencer: RewindingSequencer) -> None:
