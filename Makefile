@@ -43,7 +43,7 @@ mutants: tools  ## list the mutants of the high-availability code that no quick 
 	PYTHONHASHSEED=0 $(BIN)/python -P tests/mutation.py run --max-children $(shell expr 2 \* $$(nproc)) $(if $(ONLY),'$(ONLY)')
 	@$(BIN)/mutmut results | sed '/: not checked$$/d'
 
-# The environments in which `make test-all` repeats tests.
+# The environments of the suites of `make test-all` that need another Python or other packages.
 .venvs/python%: tools
 	@$(BIN)/uv venv --quiet --allow-existing --no-python-downloads --python python$* $@
 	@$(UV_INSTALL) --require-hashes -r requirements-test.lock
@@ -53,6 +53,11 @@ mutants: tools  ## list the mutants of the high-availability code that no quick 
 	@$(BIN)/uv venv --quiet --allow-existing --python $(BIN)/python $@
 	@$(UV_INSTALL) --require-hashes -r requirements-test.lock
 	@$(UV_INSTALL) --no-build-isolation -e . 'web3<8' websockets==15.0
+
+.venvs/aws: tools
+	@$(BIN)/uv venv --quiet --allow-existing --python $(BIN)/python $@
+	@$(UV_INSTALL) --require-hashes -r requirements-test.lock
+	@$(UV_INSTALL) --no-build-isolation -e . 'boto3>=1.26,<2' 'moto[ec2,iam]==5.2.7' flask flask-cors
 
 setup: $(STAMP)  ## install the runtime dependencies into .venv
 

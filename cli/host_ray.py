@@ -23,6 +23,7 @@ from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, missi
 from flashblocks.actors.component.command_line import ArgumentParser
 from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts import ray_options, ray_watchdog
+from flashblocks.actors.hosts.aws_head import protect_head
 from flashblocks.actors.hosts.start import find_clusters
 from flashblocks.cli.libraries import check_libraries
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
@@ -159,6 +160,8 @@ def _start(options: argparse.Namespace) -> int:
     files = ray_watchdog.WatchdogFiles(wanted.address)
     if wanted.head and wanted.autoscaling_config:
         _keep_cluster_token(files)
+        if warning := protect_head(Path(wanted.autoscaling_config)):
+            print_notice(warning)
     if options.restart and not options.foreground:
         return _restart_watchdog(files, config, wanted.address)
     if options.restart:

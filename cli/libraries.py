@@ -64,6 +64,8 @@ LIBRARIES = (
             "ray/job_config.py": "_client_job",
             # actors/cluster/ray_site/sitecustomize.py, which recognizes three of these programs by their paths
             "ray/autoscaler/_private/autoscaler.py": "StandardAutoscaler schedule_node_termination",
+            "ray/autoscaler/_private/aws/node_provider.py": "self.ec2 cache_stopped_nodes TAG_RAY_LAUNCH_CONFIG",
+            "ray/autoscaler/_private/node_launcher.py": "create_node_with_resources_and_labels",
             "ray/autoscaler/_private/monitor.py": "StandardAutoscaler",
             "ray/autoscaler/v2/utils.py": "enable_autoscaler_v2",  # turns off the autoscaler that is not patched
             "ray/dashboard/agent.py": "DASHBOARD_AGENT_LISTEN_PORT_NAME --listen-port --minimal --node-id "

@@ -1,6 +1,7 @@
 # Ray cluster launcher config for AWS, where the launcher creates the instances. From the repository root, run:
 #
 #   .venv/bin/pip install 'boto3>=1.26,<2'     # the launcher needs boto3 and your AWS credentials
+#   flashblocks ray token                      # once; `ray up` copies it to every host
 #   ray up -y docs/cluster-aws.yaml
 #
 # Choose your region, subnets, image and instance types. The types below are a starting point and were not benchmarked.
@@ -11,8 +12,9 @@
 # port 22 from your address, and ports 8545, 8550 and 8560 on the edge host from a TLS-terminating load balancer. If
 # Ray creates the group, it opens port 22 to the whole internet regardless of any rules in this file.
 #
-# Create the head's instance profile too. Its role needs to describe, run, tag, start and stop this cluster's instances.
-# Without one, Ray creates a role with full access to EC2 and S3, which any host could use through Ray's token.
+# Create the head's instance profile too. Its role needs to describe, run, tag, start and stop this cluster's instances,
+# and ec2:ModifyInstanceAttribute for the head itself. Without a profile, Ray creates a role with full access to EC2 and
+# S3, which any host could use through Ray's token.
 
 cluster_name: flashblocks
 
@@ -40,7 +42,7 @@ available_node_types:
       SubnetIds: &first [subnet-0123456789abcdefa]
       IamInstanceProfile: {Name: flashblocks-head}
       # `ray up` replaces a head whose `node_config` or `auth` has changed, and the actors' records are on its disk.
-      # With these two, it fails instead. Turn them off in EC2 before `ray down`.
+      # With these two, it fails instead. Turn the first off in EC2 before `ray down`; `ray up` turns it on again.
       DisableApiStop: true
       DisableApiTermination: true
     resources: {}

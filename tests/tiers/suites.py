@@ -63,6 +63,7 @@ SUITES = (
     Suite("drills", "release", CLUSTER, "system/test_drill_catalogue.py system/test_drills.py"),
     Suite("earlier-releases", "release", CLUSTER, "promises system/test_rollout.py"),
     Suite("manual", "release", CLUSTER, "docs benchmarks"),
+    Suite("aws", "release", CLUSTER, "aws", environment=".venvs/aws"),
     Suite("hosts", "release", HOSTS),
     Suite("installation", "release", HOSTS, "hosts/test_installation.py hosts/test_documented_commands.py"),
     Suite("second-day", "release", HOSTS, "hosts/test_second_day.py"),

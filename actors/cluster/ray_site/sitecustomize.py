@@ -1,10 +1,13 @@
-"""Changes three things that Ray has no option for.
+"""Changes four things that Ray has no option for.
 
 Ray starts its dashboard process on every head, also without the dashboard. Even with usage statistics off, it asks the
 metadata addresses of three clouds, and tells Ray's authors that statistics are off.
 
 Ray's autoscaler shuts down every worker on which a setup command or SSH fails, or that its configuration no longer
 describes. That happens to all workers at once.
+
+On AWS, it starts a stopped worker again only if ``node_config`` and ``auth`` are unchanged. Otherwise it creates an
+empty one, and leaves the chain on the stopped one's disk.
 
 A raylet aborts unless its dashboard agent reports a port within 15 s, even if that port is fixed
 (ray-project/ray#65983). The agent reports it only after its imports, which can take longer on a busy host.
@@ -18,6 +21,7 @@ import sys
 from collections.abc import Callable
 from importlib.machinery import PathFinder
 from importlib.util import module_from_spec
+from typing import Any
 
 DASHBOARD_PROGRAM = os.path.join("ray", "dashboard", "dashboard.py")
 AGENT_PROGRAM = os.path.join("ray", "dashboard", "agent.py")
@@ -48,6 +52,34 @@ def keep_workers() -> None:
             log(f"flashblocks keeps the worker {node_id}, which Ray would terminate ({reason})")
 
     StandardAutoscaler.schedule_node_termination = terminate_if_idle  # type: ignore[method-assign,assignment]
+
+
+def restart_stopped_workers() -> None:
+    """Make the autoscaler start a node type's stopped instances on AWS, newest first, before it creates any."""
+    from ray.autoscaler import tags as names
+    from ray.autoscaler.node_provider import NodeProvider
+
+    create = NodeProvider.create_node_with_resources_and_labels
+
+    def restart_or_create(self: Any, config: dict[str, Any], tags: dict[str, str], count: int, *rest: Any) -> Any:
+        if self.provider_config.get("type") != "aws" or not self.cache_stopped_nodes:
+            return create(self, config, tags, count, *rest)
+        wanted = {
+            "instance-state-name": ["stopped", "stopping"],
+            f"tag:{names.TAG_RAY_CLUSTER_NAME}": [self.cluster_name],
+            f"tag:{names.TAG_RAY_USER_NODE_TYPE}": [tags[names.TAG_RAY_USER_NODE_TYPE]],
+        }
+        stopped = self.ec2.instances.filter(Filters=[{"Name": key, "Values": each} for key, each in wanted.items()])
+        newest = sorted(stopped, key=lambda instance: instance.launch_time, reverse=True)[:count]
+        # Ray looks for the hash that it is given. Changing the instances' tags instead would take effect only later.
+        hashes = [tag["Value"] for each in newest for tag in each.tags if tag["Key"] == names.TAG_RAY_LAUNCH_CONFIG]
+        hashes += [tags[names.TAG_RAY_LAUNCH_CONFIG]] * (count - len(hashes))
+        nodes: dict[str, Any] = {}
+        for each in dict.fromkeys(hashes):
+            nodes |= create(self, config, {**tags, names.TAG_RAY_LAUNCH_CONFIG: each}, hashes.count(each), *rest) or {}
+        return nodes
+
+    NodeProvider.create_node_with_resources_and_labels = restart_or_create  # type: ignore[method-assign,assignment]
 
 
 def report_agent_port(arguments: list[str]) -> None:
@@ -94,3 +126,4 @@ if __name__ == "sitecustomize":
             patch_or_exit(restrict_dashboard)
         if is_running(AUTOSCALER_PROGRAM):
             patch_or_exit(keep_workers)
+            patch_or_exit(restart_stopped_workers)

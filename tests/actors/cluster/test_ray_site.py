@@ -11,6 +11,8 @@ from flashblocks.actors.cluster.ray_site.sitecustomize import AUTOSCALER_PROGRAM
 
 RAY = {
     "ray/__init__.py": "",
+    "ray/autoscaler/tags.py": "",
+    "ray/autoscaler/node_provider.py": "class NodeProvider: create_node_with_resources_and_labels = None",
     "ray/autoscaler/_private/autoscaler.py": """
 class StandardAutoscaler:
     def schedule_node_termination(self, node_id, reason, log):
