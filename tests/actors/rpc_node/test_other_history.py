@@ -14,6 +14,7 @@ from flashblocks.actors.rpc_node.local_chain import PROTECTED_FILE
 from flashblocks.cli.component_states import state_word
 from flashblocks.execution.block.open_block import BuiltBlock
 from flashblocks.execution.chain.sync_mark import SyncMark
+from flashblocks.rpc_node.actions import BackfillAction
 from tests.actors.op_node.single_sequencer import LOG, following_rpc_node
 from tests.actors.rpc_node.rewinding_sequencer import RewindingSequencer, wait_for_head
 from tests.waiting import until
@@ -89,13 +90,18 @@ async def test_running_node_keeps_its_blocks_until_a_rewind_explains_the_new_one
 async def test_restarted_node_keeps_its_blocks_and_continues_when_they_return(
     sequencer, tmp_path, old_blocks, new_blocks
 ):
-    settings = {"data_dir": str(tmp_path / "rpc")}
+    settings = {"data_dir": str(tmp_path / "rpc"), "archive": False}  # an archive prefers to import every block
     async with following_rpc_node(sequencer, **settings):
         common = await sequencer.build(1)
         kept = await build_protected(sequencer, tmp_path / "rpc", old_blocks)
     revert_to(sequencer, common)
-    await sequencer.build(new_blocks)
+    live = sequencer.el.client.live
+    for _ in range(new_blocks):
+        await sequencer.build(1)
+        live.persistence.maintain(live.chain)  # a state sync needs checkpoints
     async with following_rpc_node(sequencer, **settings) as node:
+        await assert_diverged(node, kept)
+        await node.driver._clients._backfill(BackfillAction(kept.header.number + 1, None, None))  # a whole attempt
         await assert_diverged(node, kept)
         if new_blocks < WALK_BACK_BLOCKS_MAX:  # otherwise the client no longer has the state of the kept block
             revert_to(sequencer, kept)
