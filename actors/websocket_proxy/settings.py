@@ -146,7 +146,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     ] = ""
     stale_after_ms: Annotated[
         int, Meta(description="Age of the last flashblock above which /readyz fails, in milliseconds")
-    ] = 10_000
+    ] = 5_000
     stream_dialect: Annotated[
         Dialect,
         Meta(

@@ -5,14 +5,10 @@ The test runs itself again inside a network namespace, where the documented port
 
 import asyncio
 import json
-import re
 import shutil
-import subprocess
 import sys
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -20,56 +16,18 @@ import aiohttp
 import pytest
 from web3 import Web3
 
-from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.run_directory import run_root
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.wire.jwt import bearer_header
 from tests.system.command_line import flashblocks
 from tests.system.namespaces import loopback_only, machine_and_neighbour
-from tests.waiting import wait_until
+from tests.system.reverse_proxies import PUBLIC_RPC, PUBLIC_STREAM, ROOT, call, documented, running
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(300)]
 
-ROOT = Path(__file__).parents[2]
-PUBLIC_RPC = "http://127.0.0.1:8000"
-PUBLIC_STREAM = "http://127.0.0.1:8000/ws"
 ACCOUNT = "0x" + "12" * 20
-NGINX_MAIN = "daemon off; user root; pid nginx.pid; error_log stderr; events {}\nhttp { access_log off;\n%s}"
-NGINX_TEMPORARY = "".join(f"{kind}_temp_path .;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
 BARE_NGINX = "server { listen 8000; location / { proxy_pass http://127.0.0.1:8545; } }"
-
-
-def documented(language: str) -> str:
-    (block,) = re.findall(
-        rf"^```{language}\n(.*?)^```", (ROOT / "docs/runbooks/reverse-proxy.md").read_text(), re.S | re.M
-    )
-    return block
-
-
-@contextmanager
-def running(program: str, configuration: str, directory: Path) -> Iterator[None]:
-    file = directory / "proxy.conf"
-    file.write_text(NGINX_MAIN % (NGINX_TEMPORARY + configuration) if program == "nginx" else configuration)
-    options = ["-p", directory, "-e", "stderr", "-c", file] if program == "nginx" else ["-db", "-f", file]
-    with subprocess.Popen([program, *options]) as process:
-        try:
-            wait_until(lambda: process.poll() is not None or not can_listen("127.0.0.1", 8000))
-            assert process.poll() is None, f"{program} rejected the configuration"
-            yield
-        finally:
-            process.terminate()
-
-
-async def call(url: str, method: str, *params: Any, websocket: bool = False, **headers: str) -> Any:
-    request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
-    async with aiohttp.ClientSession(headers=headers) as session:
-        if websocket:
-            async with session.ws_connect(url) as link:
-                await link.send_json(request)
-                return await link.receive_json()
-        async with session.post(url, json=request) as response:
-            return await response.json()
 
 
 async def check_operators(url: str, secret: bytes | None, *, websocket: bool) -> None:
