@@ -50,6 +50,7 @@ def run(options: argparse.Namespace) -> int:
     from flashblocks.cli.snapshot import describe_upgrades
     from flashblocks.cli.switches import (
         describe_configuration,
+        describe_differing_switches,
         describe_halt,
         describe_switches,
         describe_unused_builder,
@@ -74,6 +75,7 @@ def run(options: argparse.Namespace) -> int:
         *describe_clock_warnings(snapshot),
         *describe_stalls(snapshot),
         *describe_leadership_warnings(snapshot),
+        *describe_differing_switches(snapshot),
     ]
 
     def with_data_dir(function: Callable[[str], T]) -> T:

@@ -3,11 +3,22 @@
 from __future__ import annotations
 
 import json
+from itertools import product
 from typing import Any
 
 from flashblocks.actors.cluster.status import NO_STATUS
 from flashblocks.cli.snapshot import Snapshot
 from flashblocks.wire.jsonrpc import request_object
+
+MINER_SWITCHES = ("max_tx_da_bytes", "max_block_da_bytes", "gas_limit", "min_tip_wei")
+SHARED_SWITCHES = {
+    "conductor": ("paused", "stopped"),
+    "op-node": ("recover_mode", "max_safe_lag"),
+    "rollup-boost": ("execution_mode",),
+    "builder": MINER_SWITCHES,
+    "fallback-el": MINER_SWITCHES,
+}
+"""The switches that decide whether a group leads, or what it builds."""
 
 
 def describe_switches(snapshot: Snapshot) -> list[str]:
@@ -15,10 +26,25 @@ def describe_switches(snapshot: Snapshot) -> list[str]:
     components: dict[str, list[str]] = {}
     for actor_name, status in snapshot.statuses.items():
         for name, value in (status or NO_STATUS).switches.items():
-            text = name if value is True else f"{name} {value if isinstance(value, str) else json.dumps(value)}"
-            components.setdefault(text, []).append(actor_name)
+            components.setdefault(_describe_switch(name, value), []).append(actor_name)
     lines = [f"  {text}: {', '.join(names)}" for text, names in components.items()]
     return ["operator switches:", *lines] if lines else []
+
+
+def describe_differing_switches(snapshot: Snapshot) -> list[str]:
+    """Return a warning for each switch that only some groups have. A component that does not report any is ignored."""
+    components: dict[str, list[str]] = {}
+    for component, names in SHARED_SWITCHES.items():
+        statuses = {group.name: snapshot.status(group, component) for group in snapshot.endpoints.groups}
+        switches = {group: each.switches for group, each in statuses.items() if each and "switches" in each.raw}
+        for name, (group, own) in product(names, switches.items()):
+            if name in own and any(other.get(name) != own[name] for other in switches.values()):
+                components.setdefault(_describe_switch(name, own[name]), []).append(f"{group}/{component}")
+    return [
+        f"WARNING: the groups' switches differ: {text} is set only on {', '.join(names)}. "
+        "That matters at a failover; undo it, or set it on every group"
+        for text, names in components.items()
+    ]
 
 
 def describe_configuration(snapshot: Snapshot) -> list[str]:
@@ -63,6 +89,10 @@ def describe_unused_builder(snapshot: Snapshot) -> list[str]:
         "To enable it, run on its host:",
         _curl_command([group.actors["rollup-boost"].debug], "debug_setExecutionMode", "enabled"),
     ]
+
+
+def _describe_switch(name: str, value: Any) -> str:
+    return name if value is True else f"{name} {value if isinstance(value, str) else json.dumps(value)}"
 
 
 def _curl_command(urls: list[str], method: str, *params: Any) -> str:

@@ -274,6 +274,7 @@ def _parse_status(
             engine_syncing="engine_sync_target" in status,
             l1_origin_hash=to_bytes((unsafe.get("l1origin") or {}).get("hash", "0x"), None, "hash"),
             is_upstream=is_upstream,
+            recover_mode=bool(status.get("recover_mode")),
         )
     except (TypeError, KeyError, ValueError) as error:
         raise WireError(f"invalid op-node status: {error!r}") from error

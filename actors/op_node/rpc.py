@@ -175,7 +175,7 @@ class OpNodeRpc:
         await self._switches.update(log_level=None if name == parse_log_level(self._settings.log_level) else name)
 
     async def sync_status(self) -> dict[str, Any]:
-        """Return the L1 and L2 heads in upstream op-node's format, and the target of an execution-layer sync."""
+        """Return the L1 and L2 heads in upstream op-node's format, with a sync's target and recover mode if set."""
         head = self._core.head
         labels = self._core.labels
         chain = self._core.l1
@@ -203,6 +203,7 @@ class OpNodeRpc:
             "cross_unsafe_l2": unsafe,
             "local_safe_l2": safe,
             **({} if target is None else {"engine_sync_target": block_ref_from_payload(target.payload).to_json()}),
+            **({"recover_mode": True} if self._core.driver.recover_mode else {}),
         }
 
     async def rollup_config(self) -> dict[str, Any]:

@@ -84,6 +84,8 @@ class OpNodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Hash of the head's L1 origin; empty if not reported."""
     is_upstream: bool = False
     """Whether it is upstream's op-node, which follows a real L1, and only queues the blocks that are pushed to it."""
+    recover_mode: bool = False
+    """Whether its blocks exclude the pool. Upstream's op-node does not report that."""
 
 
 class TickEvent(BaseEvent, frozen=True):

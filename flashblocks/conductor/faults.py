@@ -48,6 +48,7 @@ class Fault(IntEnum):
     FALLBACK_EL_UNHEALTHY = auto()
     EDGE_CUT = auto()
     EDGE_PARTLY_CUT = auto()
+    RECOVER_MODE = auto()
     DISK_SLOW = auto()
     START_FAILED = auto()
     NO_PROGRESS = auto()
@@ -117,6 +118,7 @@ def _build_table() -> dict[Fault, FaultRow]:
         Fault.FALLBACK_EL_UNHEALTHY: (unable, timeout, runs, Reason.ROLLUP_BOOST_UNHEALTHY, FALLBACK_EL, REPORTED),
         Fault.EDGE_CUT: (behind, certain, runs, Reason.EDGE_UNREACHABLE, CONDUCTOR, UNREACHABLE),
         Fault.EDGE_PARTLY_CUT: (degraded, certain, runs, Reason.EDGE_UNREACHABLE, CONDUCTOR, UNREACHABLE),
+        Fault.RECOVER_MODE: (degraded, certain, runs, Reason.NONE, "", "op-node in recover mode"),
         Fault.DISK_SLOW: (degraded, timeout, runs, Reason.DISK_SLOW, CONDUCTOR, "slow disk"),
         Fault.START_FAILED: (behind, timeout, runs, Reason.NONE, OP_NODE, "sequencer did not start"),
         Fault.NO_PROGRESS: (behind, timeout, runs, Reason.NO_PROGRESS, BUILDER, NO_OUTPUT),
@@ -132,7 +134,9 @@ def _build_table() -> dict[Fault, FaultRow]:
 
 FAULT_TABLE: Final = _build_table()
 HEALTHY: Final = Health(Reason.NONE, Readiness.READY)
-WITHOUT_RECOVERY: Final = frozenset((Fault.STOPPED, Fault.PAUSED, Fault.STARTING, Fault.CHAIN_STALLED))
+WITHOUT_RECOVERY: Final = frozenset(
+    (Fault.STOPPED, Fault.PAUSED, Fault.RECOVER_MODE, Fault.STARTING, Fault.CHAIN_STALLED)
+)
 """The faults in which nothing in the group has failed, so that they are not reported beyond their end."""
 
 

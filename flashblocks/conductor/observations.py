@@ -179,6 +179,8 @@ def _op_node_faults(
         yield Fault.SAFE_HEAD_OLD
     if status.peers is not None and status.peers < limits.min_peer_count:
         yield Fault.FEW_PEERS
+    if status.recover_mode:
+        yield Fault.RECOVER_MODE
 
 
 def _engine_faults(now: float, observed: Observations) -> Iterator[Fault]:

@@ -1,4 +1,10 @@
-from flashblocks.cli.switches import describe_configuration, describe_halt, describe_switches, describe_unused_builder
+from flashblocks.cli.switches import (
+    describe_configuration,
+    describe_differing_switches,
+    describe_halt,
+    describe_switches,
+    describe_unused_builder,
+)
 from tests.endpoints import make_snapshot
 
 PAUSED = {"switches": {"paused": True}}
@@ -30,6 +36,27 @@ def test_each_switch_is_listed_once_with_its_components() -> None:
         '  miner_setMaxDASize ["0x1", "0x2"]: sequencer-0/rollup-boost',
     ]
     assert describe_switches(snapshot({"switches": {}}, {})) == []
+
+
+def differing(component, *switches):
+    statuses = [each and {"switches": each[0]} for each in switches]
+    groups = [{"name": f"g{at}", "actors": {component: {"status": each}}} for at, each in enumerate(statuses)]
+    lines = describe_differing_switches(make_snapshot({"groups": groups}))
+    return [line.partition("differ: ")[2].partition(". ")[0] for line in lines]
+
+
+def test_switches_that_only_some_groups_have_are_warned_of() -> None:
+    assert differing("op-node", [{}], [{"recover_mode": True}]) == ["recover_mode is set only on g1/op-node"]
+    assert differing("builder", [{"min_tip_wei": 1}], [{"min_tip_wei": 9}], [{"min_tip_wei": 1}]) == [
+        "min_tip_wei 1 is set only on g0/builder, g2/builder",
+        "min_tip_wei 9 is set only on g1/builder",
+    ]
+
+
+def test_equal_and_harmless_switches_are_not_warned_of() -> None:
+    throttled, silent, external = [{"max_block_da_bytes": 100}], None, {}
+    assert differing("builder", throttled, throttled, silent, external) == []
+    assert differing("op-node", [{}], [{"log_level": "debug"}]) == []
 
 
 def test_a_chain_is_halted_only_if_no_sequencer_runs_and_no_conductor_would_start_one() -> None:
