@@ -16,7 +16,6 @@ from flashblocks.actors.links.websocket.stream_sources import Progress, StreamSo
 from flashblocks.websocket_proxy.filters import with_progress
 from flashblocks.wire.external_stream import ExternalFlashblock, ExternalStreamDecoder
 from flashblocks.wire.frames import (
-    FRAME_SIZE_BYTES_MAX,
     AnnounceGapFrame,
     FlashblockFrame,
     Frame,
@@ -25,6 +24,7 @@ from flashblocks.wire.frames import (
     decode_frame,
 )
 from flashblocks.wire.hexadecimal import WireError, to_bytes
+from flashblocks.wire.sizes import JSON_BYTES_MAX
 
 RETRY_S = 0.1
 CONNECT_S_MAX = 2.0
@@ -58,7 +58,7 @@ async def stream_messages(
     dial = partial(
         platform.websocket_client,
         subprotocols=OFFERED_SUBPROTOCOLS if frames else None,
-        max_size=4 * FRAME_SIZE_BYTES_MAX,
+        max_size=JSON_BYTES_MAX,
         open_timeout=CONNECT_S_MAX,
     )
     urls = [with_progress(url) if resume else url for url in urls]

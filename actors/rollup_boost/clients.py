@@ -33,7 +33,6 @@ from flashblocks.wire.flashblock import Flashblock, decode_body
 from flashblocks.wire.frames import (
     APPLY_PATH,
     FALLBACK_BUILD_PATH,
-    FRAME_SIZE_BYTES_MAX,
     PAYLOAD_PATH,
     CommittedFrame,
     FlashblockFrame,
@@ -41,6 +40,7 @@ from flashblocks.wire.frames import (
     encode_frame,
 )
 from flashblocks.wire.hexadecimal import WireError, data, to_int
+from flashblocks.wire.sizes import FRAME_SIZE_BYTES_MAX
 
 UNSUPPORTED_PATH_STATUSES = (404, 405, 415)  # reth ignores the path, and refuses a body that is not JSON
 HTTP_IN_PROGRESS = 202

@@ -13,9 +13,10 @@ from typing import Final
 import msgspec
 
 from flashblocks.wire.hexadecimal import DECODE_ERRORS
+from flashblocks.wire.sizes import BODY_SIZE_BYTES_MAX
 
-ENTRY_SIZE_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Maximum size of an encoded command; a 1 MB flashblock with receipts and balances is well below it."""
+ENTRY_SIZE_BYTES_MAX: Final = BODY_SIZE_BYTES_MAX
+"""Maximum size of an encoded command."""
 
 TRACE_CONTEXT_CHARACTERS_MAX: Final = 8 * 1024
 """Maximum length of an entry's trace context; the leader omits a longer one."""

@@ -17,11 +17,11 @@ import orjson
 from flashblocks.wire.dialects import FlashblockPosition, has_hashes, parse_position
 from flashblocks.wire.flashblock import Flashblock, encode_body
 from flashblocks.wire.flashblock_json import decode_json
-from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, FlashblockFrame, build_frame
+from flashblocks.wire.frames import FlashblockFrame, build_frame
 from flashblocks.wire.hexadecimal import DECODE_ERRORS, WireError, to_bytes, to_int
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.sizes import JSON_BYTES_MAX
 
-JSON_BYTES_MAX = 2 * FRAME_SIZE_BYTES_MAX + 1024 * 1024
 PAYLOADS_TRACKED_MAX = 64
 UNKNOWN_HASH = bytes(32)
 

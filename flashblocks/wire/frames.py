@@ -14,10 +14,10 @@ import msgspec
 from flashblocks.wire.flashblock import Flashblock, body_digest, without_additions
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.protocol import EXTENSIBLE_BODIES, PROTOCOL, Subprotocols
+from flashblocks.wire.sizes import FRAME_SIZE_BYTES_MAX
 
 FRAME_SUBPROTOCOLS = Subprotocols("flashblocks.frame")
 SUBPROTOCOL = FRAME_SUBPROTOCOLS.names[0]  # the newest
-FRAME_SIZE_BYTES_MAX = 9 * 1024 * 1024
 REWINDS_KEPT_MAX = 32
 
 # Extra HTTP paths on the Engine port of our execution clients: execute a flashblock frame or a candidate frame, fetch a

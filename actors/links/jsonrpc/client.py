@@ -20,9 +20,10 @@ from flashblocks.actors.links.progress import ProgressMeter
 from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.jwt import bearer_header
 from flashblocks.wire.keys import Secret
+from flashblocks.wire.sizes import BLOCK_JSON_BYTES_MAX, MIB
 
 CONNECTIONS_MAX = 32
-RESPONSE_SIZE_BYTES_MAX = 256 * 1024 * 1024  # eight full blocks in hex, which a syncing node requests in one batch
+RESPONSE_SIZE_BYTES_MAX = max(256 * MIB, BLOCK_JSON_BYTES_MAX)
 NO_TIMEOUT = aiohttp.ClientTimeout()  # each request has its own
 
 

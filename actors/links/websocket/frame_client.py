@@ -1,6 +1,7 @@
 """Client end of a frame link: a WebSocket that reconnects automatically and can also send frames."""
 
 import asyncio
+import logging
 import time
 from collections.abc import Callable
 from functools import partial
@@ -8,6 +9,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidStatus
+from websockets.frames import CloseCode
 from websockets.protocol import State
 
 from flashblocks.actors.component.tasks import Tasks
@@ -24,12 +26,15 @@ from flashblocks.actors.links.websocket.pings import CLIENT_HEADER
 from flashblocks.actors.links.websocket.stream_server import CLOSE_TIMEOUT_S, HANDSHAKE_TIMEOUT_S
 from flashblocks.actors.links.websocket.versions import SUBPROTOCOL_HEADER, RejectionLog
 from flashblocks.wire.chain_identity import CHAIN_HEADER, UNKNOWN_CHAIN, ChainIdentity
-from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, FRAME_SUBPROTOCOLS, Frame, decode_frame, encode_frame
+from flashblocks.wire.frames import FRAME_SUBPROTOCOLS, Frame, decode_frame, encode_frame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jwt import TokenRenewal, bearer_header
 from flashblocks.wire.keys import Secret
+from flashblocks.wire.sizes import FRAME_SIZE_BYTES_MAX, JSON_BYTES_MAX
 
 CLIENT_WRITE_BYTES_MAX = 64 * 1024 * 1024
+
+TOO_LARGE_MESSAGE = "closed the stream of %s at a message that is too large (%s); limit its builder's flashblock size"
 
 RETRY_FIRST_S = 0.010
 RETRY_MAX_S = 0.500
@@ -147,7 +152,11 @@ class FrameClient:
             except InvalidStatus as error:
                 response = error.response
                 rejections.on_response(response.status_code, ",".join(response.headers.get_all(SUBPROTOCOL_HEADER)))
-            except (OSError, TimeoutError, InvalidHandshake, ConnectionClosed, EOFError):
+            except ConnectionClosed as closed:
+                if closed.sent is not None and closed.sent.code == CloseCode.MESSAGE_TOO_BIG:
+                    server = urlsplit(self.url).netloc.rpartition("@")[2]  # the rest may have a key
+                    logging.getLogger(__name__).error(TOO_LARGE_MESSAGE, server, closed.sent.reason)
+            except (OSError, TimeoutError, InvalidHandshake, EOFError):
                 pass
             await asyncio.sleep(self._backoff.next_delay_s(loop.time() - started_at))
 
@@ -164,7 +173,7 @@ class FrameClient:
             ping_interval=self._ping_interval_s,
             ping_timeout=self._pong_timeout_s,
             close_timeout=CLOSE_TIMEOUT_S,
-            max_size=FRAME_SIZE_BYTES_MAX,
+            max_size=FRAME_SIZE_BYTES_MAX if self._on_foreign is None else JSON_BYTES_MAX,
             create_connection=LinkClientConnection,
         )
         assert isinstance(connection, LinkClientConnection) and connection.response is not None

@@ -42,7 +42,6 @@ from flashblocks.wire.dialects import FlashblockPosition, PredecessorTracker
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.frames import (
-    FRAME_SIZE_BYTES_MAX,
     FRAME_SUBPROTOCOLS,
     FlashblockFrame,
     Frame,
@@ -55,6 +54,7 @@ from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jwt import TokenError, authenticate, check_token, has_valid_token
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.protocol import COMMITTED_HEADS
+from flashblocks.wire.sizes import FRAME_SIZE_BYTES_MAX
 
 OFFERED_SUBPROTOCOLS = [Subprotocol(name) for name in FRAME_SUBPROTOCOLS.names]
 

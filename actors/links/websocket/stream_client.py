@@ -33,9 +33,10 @@ from flashblocks.websocket_proxy.filters import has_filter, with_progress
 from flashblocks.websocket_proxy.ordering import StreamMerger
 from flashblocks.wire.external_stream import ExternalFlashblock, ExternalStreamDecoder
 from flashblocks.wire.flashblock import Flashblock, FlashblockReceipt, decode_body
-from flashblocks.wire.frames import FRAME_SIZE_BYTES_MAX, AnnounceGapFrame, FlashblockFrame, RewindFrame, decode_frame
+from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame, decode_frame
 from flashblocks.wire.hexadecimal import WireError, to_bytes
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.sizes import JSON_BYTES_MAX
 
 RETRY_MAX_S = 0.5
 LOOKBACK_BLOCKS = 2
@@ -92,7 +93,7 @@ async def stream(
     ordering = StreamMerger(start=from_)
     ordering.on_upstream_up(0, False)
     backoff = Backoff(RETRY_FIRST_S, RETRY_MAX_S)
-    dial = partial(connect_websocket, subprotocols=OFFERED_SUBPROTOCOLS, max_size=FRAME_SIZE_BYTES_MAX)
+    dial = partial(connect_websocket, subprotocols=OFFERED_SUBPROTOCOLS, max_size=JSON_BYTES_MAX)
     urls = [with_progress(each) for each in ([url] if isinstance(url, str) else url)]
     sources = StreamSources(urls, dial, lambda: Progress(ordering.next_position, ordering.lineage.rewind_epoch))
     for next_url in sources:

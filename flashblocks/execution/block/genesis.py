@@ -26,9 +26,9 @@ from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.fork_markers import unfetched_storage, write_slots
 from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY as BASE_TIME
+from flashblocks.wire.sizes import DEFAULT_GAS_LIMIT
 
 DEFAULT_CHAIN_ID = 901
-DEFAULT_GAS_LIMIT = 140_000_000
 DENIM_GAS_LIMIT = 20_000_000
 """Gas limit of a 200 ms block: enough for the largest allowed transaction (EIP-7825)."""
 DENIM_EIP1559_DENOMINATOR = 2_500

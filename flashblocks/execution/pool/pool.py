@@ -20,7 +20,6 @@ from flashblocks.execution.pool.best_transactions import BestTransactions, Poole
 from flashblocks.execution.pool.validation import (
     DROPPED_PREFIX,
     FORK_STATE_UNAVAILABLE,
-    TRANSACTION_SIZE_BYTES_MAX,
     PoolHead,
     validate_sender,
     validate_size,
@@ -28,6 +27,7 @@ from flashblocks.execution.pool.validation import (
 )
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.state.world import Account, WorldState
+from flashblocks.wire.sizes import TRANSACTION_SIZE_BYTES_MAX
 
 SWEEP_INTERVAL_HEADS = 64
 DROP_REASONS_MAX = 4_096
@@ -90,6 +90,7 @@ class TransactionPool:
         self._long_run_backoff: dict[
             bytes, tuple[int, int]
         ] = {}  # hash → (long runs so far, head count of the next allowed one)
+        self._oversized: dict[bytes, None] = {}  # hashes, also those of bundles
         self._overruns: dict[bytes, bool] = {}  # timed-out transactions: hash → known to be long-running
         self._spec = spec
         self._by_hash: dict[bytes, PooledTransaction] = {}
@@ -249,6 +250,16 @@ class TransactionPool:
         if len(self._overruns) > OVERRUNS_TRACKED_MAX:
             del self._overruns[next(iter(self._overruns))]
 
+    def record_oversized(self, hashes: Iterable[bytes]) -> None:
+        """Record that the results of these transactions need a flashblock to themselves."""
+        self._oversized.update(dict.fromkeys(hashes))
+        while len(self._oversized) > OVERRUNS_TRACKED_MAX:
+            del self._oversized[next(iter(self._oversized))]
+
+    def oversized_hashes(self) -> list[bytes]:
+        """Return the transactions that are known to need a flashblock to themselves."""
+        return list(self._oversized)
+
     def is_long_running(self, tx_hash: bytes) -> bool:
         """Return whether a transaction is known to take longer than a flashblock interval."""
         return self._overruns.get(tx_hash, False)
@@ -387,6 +398,7 @@ class TransactionPool:
             self._authorities -= Counter(pooled.authorities)
         self._overruns.pop(tx.hash, None)
         self._long_run_backoff.pop(tx.hash, None)
+        self._oversized.pop(tx.hash, None)
         self.revision += 1
         if not queue:
             del self._queues[sender]

@@ -17,8 +17,8 @@ from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.transaction import BLOB_TYPE, Transaction, decode_transaction
 from flashblocks.execution.state.journal import Journal
 from flashblocks.execution.state.world import Account, WorldState
+from flashblocks.wire.sizes import TRANSACTION_SIZE_BYTES_MAX
 
-TRANSACTION_SIZE_BYTES_MAX = 128 * 1024  # geth: txMaxSize, four slots of 32 KiB
 INITCODE_SIZE_BYTES_MAX = 49_152  # EIP-3860
 DEVELOPMENT_CHAIN_IDS = frozenset({901, 1337, 31337})
 """This project's, geth's and anvil's development chains.
@@ -28,6 +28,8 @@ chain.
 """
 NONCE_END = (1 << 64) - 1  # EIP-2681
 DROPPED_PREFIX = "transaction dropped: "  # followed by the reason why the transaction can never be included
+RESULT_TOO_LARGE = "its result has "
+"""Starts the reason for the drop of a transaction that no flashblock can hold."""
 FORK_STATE_UNAVAILABLE = "the transaction's state could not be fetched from the forked chain: "
 """Starts the reason for a drop that is not the transaction's fault, so that it may be sent again."""
 

@@ -1,12 +1,15 @@
 import asyncio
+from contextlib import suppress
 
 import pytest
 from websockets.asyncio.server import ServerConnection, serve
+from websockets.exceptions import ConnectionClosed
 from websockets.frames import Frame, Opcode
 from websockets.utils import accept_key
 
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import FrameServer
+from flashblocks.wire.sizes import JSON_BYTES_MAX
 from tests.actors.links.websocket.helpers import Inbox, start_server
 from tests.waiting import until
 
@@ -67,6 +70,22 @@ async def test_foreign_stream_messages_are_delivered_raw():
         assert await raw.wait_for(2) == ["text", b"binary"]
         assert frames.items == []
         await client.close()
+
+
+@pytest.mark.extended
+async def test_foreign_json_may_exceed_a_frame_and_the_log_names_a_message_that_is_too_large(caplog):
+    async def send_messages(connection):
+        with suppress(ConnectionClosed):
+            await connection.send("x" * JSON_BYTES_MAX)
+            await connection.send("x" * (JSON_BYTES_MAX + 1))
+
+    async with serve(send_messages, "127.0.0.1", 0, compression=None) as foreign:
+        server = f"127.0.0.1:{foreign.sockets[0].getsockname()[1]}"
+        client = FrameClient(f"ws://{server}/ws/key", Inbox(), on_foreign=(raw := Inbox()))
+        await client.start()
+        await until(lambda: f"closed the stream of {server} at a message that is too large" in caplog.text)
+        await client.close()
+    assert set(map(len, raw.items)) == {JSON_BYTES_MAX}
 
 
 class PingCounter(ServerConnection):
