@@ -49,13 +49,19 @@ async def build_fallback_flashblock(
 
 
 def create_flashblock_builder(
-    live: LiveChain, payload_id: bytes, index: int, block: OpenBlock, forced: tuple[Transaction, ...] = ()
+    live: LiveChain,
+    payload_id: bytes,
+    index: int,
+    block: OpenBlock,
+    forced: tuple[Transaction, ...] = (),
+    *,
+    block_bytes_max: int | None = None,
 ) -> FlashblockBuilder:
     """Create a builder that fills from the client's pool, with the block's full gas limit as its budget.
 
     `forced` are transactions already in `block` that also belong to this flashblock (see `FlashblockBuilder`).
     """
-    limits = live.miner.restrict(BlockLimits(gas_limit=block.gas_limit))
+    limits = live.miner.restrict(BlockLimits(gas_limit=block.gas_limit, uncompressed_bytes_per_block=block_bytes_max))
     full_budget = flashblock_budget(limits, 1, 1)
     return FlashblockBuilder(
         payload_id,

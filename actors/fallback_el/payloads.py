@@ -23,6 +23,7 @@ from flashblocks.execution.block.payloads import envelope_from_block
 from flashblocks.execution.primitives.header import Header
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock
+from flashblocks.wire.sizes import ENTRY_CONTENT_BYTES_MAX
 
 BUILDS_MAX = 4
 FILL_SLICE_S = 0.010  # yield to the event loop after this much work
@@ -30,6 +31,8 @@ FILL_PAUSE_S = 0.200  # between scans of the pool
 FINAL_FILL_S = 0.030
 TRANSACTION_S_MAX = 0.200
 BUILD_LIFETIME_S = 20.0
+PAYLOAD_BYTES_MAX = ENTRY_CONTENT_BYTES_MAX * 31 // 32
+"""A block that is not streamed must fit one Raft entry. There, a length prefix adds at most 3 % to a transaction."""
 
 
 def _fill_without_yielding(builder: FlashblockBuilder) -> None:
@@ -107,7 +110,10 @@ class BlockBuild:
 
     def _start_flashblock(self) -> FlashblockBuilder:
         """Start the next flashblock with a new snapshot of the pool."""
-        builder = create_flashblock_builder(self._live, self._payload_id, len(self.flashblocks()), self.block)
+        index = len(self.flashblocks())
+        builder = create_flashblock_builder(
+            self._live, self._payload_id, index, self.block, block_bytes_max=PAYLOAD_BYTES_MAX
+        )
         builder.refresh_transactions()
         self._flashblock_builder = builder
         return builder

@@ -186,14 +186,14 @@ class RpcSender:
         """eth_getTransactionReceipt. For a transaction just sent through this node, wait for its flashblock.
 
         Most clients ask once and then not until the next block number, so a null that is 200 ms early costs them
-        seconds. A transaction that a fork could not serve is an error, which ends the client's polling.
+        seconds. A transaction that cannot be included may be an error, which ends the client's polling.
         """
         wanted = to_bytes(tx_hash, 32)
         transaction, sent_at = self._sent.get(wanted), self._sent.sent_at(wanted)
         if transaction is not None and sent_at is not None:
             await self._wait_for_receipt(transaction, sent_at)
         location = self._view.find_transaction_for_caller(wanted)
-        if location is None and FORK_STATE_UNAVAILABLE in (reason := self._sent.drop_reason(wanted) or ""):
+        if location is None and (reason := self._sent.receipt_error(wanted)) is not None:
             raise RpcError(SERVER_ERROR, reason, data(wanted))
         return None if location is None else receipt_json(*location)
 

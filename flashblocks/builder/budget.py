@@ -10,8 +10,10 @@ from dataclasses import dataclass, replace
 
 import msgspec
 
+from flashblocks.wire.sizes import BLOCK_BYTES_MAX
+
 FLASHBLOCK_BYTES_MAX = 512 * 1024
-"""The maximum encoded size of a flashblock's transactions and receipts.
+"""The maximum encoded size of a flashblock's transactions and receipts, unless it has only one from the pool.
 
 The leader sends each flashblock to four followers at once. At 100 Mbit/s this size takes 170 ms, which is less than
 both the flashblock interval and the election timeout.
@@ -103,7 +105,8 @@ class FlashblockBudget:
         if usage.gas + gas_limit > self.gas:
             return ExceededLimit.GAS
         uncompressed = limits.uncompressed_bytes_per_block
-        if uncompressed is not None and usage.uncompressed_bytes + size_bytes > uncompressed:
+        block_bytes = usage.uncompressed_bytes + size_bytes
+        if block_bytes > BLOCK_BYTES_MAX or (uncompressed is not None and block_bytes > uncompressed):
             return ExceededLimit.UNCOMPRESSED
         return None
 

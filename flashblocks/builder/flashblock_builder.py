@@ -13,7 +13,7 @@ from typing import TypeVar
 import msgspec
 
 from flashblocks.builder.best_transactions import MergedBestTransactions, RankedQueue, RankedTransaction
-from flashblocks.builder.budget import BlockUsage, FlashblockBudget
+from flashblocks.builder.budget import FLASHBLOCK_BYTES_MAX, BlockUsage, FlashblockBudget
 from flashblocks.builder.bundles import BundlePool
 from flashblocks.builder.crash_guard import CrashGuard
 from flashblocks.builder.pacing import FILL_S_MIN, SLICE_S
@@ -26,6 +26,7 @@ from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.execution.primitives.receipt import Receipt
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.wire.flashblock import Flashblock, encode_body
+from flashblocks.wire.sizes import ENTRY_CONTENT_BYTES_MAX
 
 T = TypeVar("T")
 
@@ -33,6 +34,8 @@ T = TypeVar("T")
 RECEIPT_BYTES = 64
 LOG_BYTES = 32
 TOPIC_BYTES = 34
+BALANCE_BYTES = 57  # with its address
+ACCOUNT_GAS_MIN = 2_400  # to write an account, which must first be accessed (EIP-2930)
 TRIAL_PAYLOAD_ID = bytes(8)
 REIMPORT_BYTES_MAX = 32 * 1024
 """A flashblock that has imported this much fork state leaves further imports to the next one."""
@@ -77,6 +80,7 @@ class OpenBlockExecutor:
         self._guard = guard
         self._prefetcher = prefetcher
         self.deadline_s: float | None = None
+        self.leading_bytes = 0  # of the flashblock's transactions that are not from a pool, with their receipts
         self.timed_out: list[Transaction] = []  # aborted at the deadline
         self.missing_state: list[Transaction] = []  # touched fork state that is not imported yet
         self.stats: list[ExecutionStats] = []
@@ -133,7 +137,15 @@ class OpenBlockExecutor:
         self._prefetcher.on_executed(transaction)
         reverted = receipt.status == 0
         self.stats.append(ExecutionStats(receipt.gas_used, reverted, self._clock() - began_s, ranked.size_bytes))
-        return Executed(receipt.gas_used, reverted, ranked.size_bytes + size_of_receipt(receipt))
+        size_bytes = ranked.size_bytes + size_of_receipt(receipt)
+        return Executed(receipt.gas_used, reverted, size_bytes, self._shared_bytes(size_bytes))
+
+    def _shared_bytes(self, size_bytes: int) -> int:
+        """Return `Executed.shared_bytes`. Counting the accounts is slow, so that is done only near the limit."""
+        shared_bytes = self.leading_bytes + BALANCE_BYTES * (self.block.gas_used // ACCOUNT_GAS_MIN)
+        if shared_bytes + FLASHBLOCK_BYTES_MAX + size_bytes <= ENTRY_CONTENT_BYTES_MAX:
+            return shared_bytes
+        return self.leading_bytes + BALANCE_BYTES * len(self.block.state.touched_addresses())
 
     def undo(self) -> None:
         """Roll back the last executed transaction."""
@@ -173,6 +185,9 @@ class FlashblockBuilder:
     creates a candidate. ``run`` skips long-running transactions, which need more than a flashblock interval. If the
     flashblock may be late, ``run_long_running`` goes first and runs one of them without a deadline.
 
+    An oversized transaction must come first, which one with a low tip never would on a busy chain. Every second
+    flashblock therefore tries those before all others, and neither kind can starve the other.
+
     Deadlines are times of ``clock``. Without ``cpu_time``, all of its time counts as work.
     """
 
@@ -205,9 +220,13 @@ class FlashblockBuilder:
         self.executor = OpenBlockExecutor(block, clock, self._cpu_time, prefetcher, self._guard)
         self._leading_transactions = forced  # followed by the fork state deposits
         self._imported_bytes = 0
+        oversized = {each for each in pool.oversized_hashes() if each in pool or each in bundles}
         self.packer = TransactionPacker(
-            index, budget, self._block_usage(), RankedQueue(()), self.executor, pool.is_long_running
+            index, budget, self._block_usage(), RankedQueue(()), self.executor, pool.is_long_running, oversized
         )
+        self._tries_oversized = False  # whether `packer.best` has only the oversized transactions
+        for transaction, receipt in zip(forced, block.receipts[self._first_transaction :], strict=True):
+            self.executor.leading_bytes += len(transaction.raw) + size_of_receipt(receipt)
         self._import_fork_state()
         self._assembled_count = 0
         self._extends_candidate = False
@@ -238,12 +257,17 @@ class FlashblockBuilder:
             self._import_fork_state()
             self._extends_candidate = False
         self._rollback_to(self._first_withdrawn())
-        if packer.included:
+        if packer.included and not packer.is_oversized:
             insert_at = self._first_outbid()
             if self._order_pinned:
                 insert_at = max(insert_at, self._assembled_count, 1)  # avoid re-executing the long-running transaction
             self._rollback_to(insert_at)
-        packer.best = self._best_transactions()
+        is_their_turn = (self._block.number + self.index) % 2 == 0
+        self._tries_oversized = is_their_turn and bool(packer.oversized) and not packer.included
+        if self._tries_oversized:
+            packer.best = RankedQueue(each for each in self._next_of_each_sender() if each.hash in packer.oversized)
+        else:
+            packer.best = self._best_transactions()
 
     def next_long_running(self) -> RankedTransaction | None:
         """Return the best long-running transaction that should run now.
@@ -254,13 +278,11 @@ class FlashblockBuilder:
         bundles = self._bundles
         if self.packer.included or not any(each in pool or each in bundles for each in pool.long_running_hashes()):
             return None
-        best_transactions = self._best_transactions()
-        while (ranked := best_transactions.pop_best()) is not None:
+        for ranked in self._next_of_each_sender():
             is_new = ranked.hash not in self.packer.considered
             if is_new and pool.is_long_running(ranked.hash) and pool.may_start_long_run(ranked.hash):
                 pool.record_long_run(ranked.hash)
                 return ranked
-            best_transactions.skip_sender(ranked.sender)
         return None
 
     def run_long_running(self, ranked: RankedTransaction) -> None:
@@ -286,6 +308,10 @@ class FlashblockBuilder:
         self.executor.deadline_s = deadline_s
         stop_s = min(until_s, deadline_s)
         exhausted = self.packer.run(lambda: self._clock() >= stop_s)
+        if exhausted and self._tries_oversized:
+            self._tries_oversized = False
+            self.packer.best = self._best_transactions()
+            return self.run(until_s, deadline_s)
         self.report_to_pool()
         return exhausted
 
@@ -304,7 +330,8 @@ class FlashblockBuilder:
             yield
 
     def report_to_pool(self) -> None:
-        """Report timed-out and dropped transactions to the pools, and missing state to the prefetcher."""
+        """Report timed-out, oversized and dropped transactions to the pools, and missing state to the prefetcher."""
+        self._pool.record_oversized(self.packer.oversized)
         for transaction in self.executor.timed_out[self._timed_out_reported :]:
             self._pool.record_overrun(transaction)
         self._timed_out_reported = len(self.executor.timed_out)
@@ -347,7 +374,7 @@ class FlashblockBuilder:
         packer = self.packer
         for raw in self._prefetcher.state_deposits(self._block.state.world_state()):
             transaction = decode_transaction(raw)
-            self._block.append(transaction)
+            self.executor.leading_bytes += len(raw) + size_of_receipt(self._block.append(transaction))
             self._leading_transactions += (transaction,)
             self._imported_bytes += len(raw)
             packer.budget = packer.budget.minus_bytes(len(raw))
@@ -365,6 +392,12 @@ class FlashblockBuilder:
         included = self._hashes_before.union([ranked.hash for ranked in self.packer.included])
         best = self._pool.best(block.base_fee, nonce_of, included)
         return MergedBestTransactions(best, RankedQueue(waiting), block.base_fee)
+
+    def _next_of_each_sender(self) -> Iterator[RankedTransaction]:
+        best_transactions = self._best_transactions()
+        while (ranked := best_transactions.pop_best()) is not None:
+            yield ranked
+            best_transactions.skip_sender(ranked.sender)
 
     def _rollback_to(self, count: int) -> None:
         if count < self._assembled_count:

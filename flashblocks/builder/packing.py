@@ -2,6 +2,9 @@
 
 Every flashblock starts a new iteration over the pool. A transaction that does not fit is skipped with its sender's
 later nonces for this iteration only. The next flashblock has a larger budget and considers it again.
+
+A transaction that is larger with its receipt than a flashblock's budget is *oversized*. It is included only as the
+first of a flashblock, which then takes no other. It is dropped if even that flashblock could not be committed.
 """
 
 from collections import Counter
@@ -13,6 +16,8 @@ import msgspec
 
 from flashblocks.builder.best_transactions import BestTransactions, RankedTransaction
 from flashblocks.builder.budget import BlockUsage, ExceededLimit, FlashblockBudget
+from flashblocks.execution.pool.validation import RESULT_TOO_LARGE
+from flashblocks.wire.sizes import ENTRY_CONTENT_BYTES_MAX
 
 
 class Executed(msgspec.Struct, frozen=True):
@@ -21,6 +26,7 @@ class Executed(msgspec.Struct, frozen=True):
     gas_used: int
     reverted: bool
     size_bytes: int  # including its receipt
+    shared_bytes: int = 0  # an upper bound on the flashblock's balances, and its transactions that are not from a pool
 
 
 class Unexecutable(msgspec.Struct, frozen=True):
@@ -57,6 +63,7 @@ class TransactionPacker:
     best: BestTransactions
     executor: TransactionExecutor
     is_long_running: Callable[[bytes], bool] = lambda tx_hash: False  # known to need more than a flashblock interval
+    oversized: set[bytes] = field(default_factory=set)  # known to need a flashblock to themselves; the packer adds more
     included: list[RankedTransaction] = field(default_factory=list)
     dropped: list[tuple[RankedTransaction, str]] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
@@ -82,6 +89,11 @@ class TransactionPacker:
     def size_bytes(self) -> int:
         """The encoded size of the included transactions and their receipts."""
         return self._sizes[-1] if self._sizes else 0
+
+    @property
+    def is_oversized(self) -> bool:
+        """Whether the flashblock consists of an oversized transaction."""
+        return bool(self.included) and not self._fits(0)
 
     def run(self, out_of_time: Callable[[], bool], *, allow_long_running: bool = False) -> bool:
         """Append transactions until none is left (return True) or ``out_of_time()`` is true (return False).
@@ -116,7 +128,7 @@ class TransactionPacker:
         exceeded = self.budget.exceeded_limit(
             self.usage, ranked.gas_limit, ranked.da_bytes, ranked.size_bytes, may_overdraw=may_overdraw
         )
-        if exceeded is None and self.included and not self._fits(ranked.size_bytes):
+        if exceeded is None and self.included and (ranked.hash in self.oversized or not self._fits(ranked.size_bytes)):
             exceeded = ExceededLimit.UNCOMPRESSED
         if exceeded is not None:
             self.counts[exceeded.value] += 1
@@ -135,12 +147,17 @@ class TransactionPacker:
                 self.best.skip_sender(ranked.sender)
             return
         gas_cap = self.budget.limits.gas_per_transaction
-        size_bytes_max = self.budget.limits.flashblock_bytes
-        if outcome.size_bytes > size_bytes_max:
-            self._undo_and_drop(ranked, f"its result has {outcome.size_bytes} bytes, limit {size_bytes_max}")
-        elif not self._fits(outcome.size_bytes):
+        size_bytes_max = ENTRY_CONTENT_BYTES_MAX - outcome.shared_bytes
+        opens_block = self.index <= 1 and not self.included  # later, the balances of other transactions take room
+        if outcome.size_bytes > (size_bytes_max if opens_block else ENTRY_CONTENT_BYTES_MAX):
+            self._undo_and_drop(ranked, f"{RESULT_TOO_LARGE}{outcome.size_bytes} bytes, limit {max(0, size_bytes_max)}")
+        elif self.size_bytes + outcome.size_bytes > size_bytes_max or (
+            self.included and not self._fits(outcome.size_bytes)
+        ):
             self.counts[ExceededLimit.UNCOMPRESSED.value] += 1
-            self._undo(ranked)  # it can fit into the next flashblock
+            self._undo(ranked)  # it can fit into a later flashblock
+            if outcome.size_bytes > self.budget.limits.flashblock_bytes:
+                self.oversized.add(ranked.hash)
         elif gas_cap is not None and outcome.gas_used > gas_cap:
             self._undo_and_drop(ranked, "max gas per transaction exceeded")
         elif outcome.reverted and ranked.revert_protected:

@@ -7,6 +7,7 @@ import pytest
 from flashblocks.builder.budget import BlockLimits, flashblock_budget
 from flashblocks.builder.bundles import Bundle, BundlePool
 from flashblocks.builder.flashblock_builder import BuiltFlashblock, FlashblockBuilder, build_base_flashblock
+from flashblocks.conductor.proposals import append_command
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
@@ -14,8 +15,11 @@ from flashblocks.execution.errors import InvalidAttributes, InvalidTransaction
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN, TransactionPool
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
+from flashblocks.replicated_state.commands import ENTRY_SIZE_BYTES_MAX, TRACE_CONTEXT_CHARACTERS_MAX, encode_command
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.flashblock import encode_body
+from flashblocks.wire.frames import build_frame
+from flashblocks.wire.sizes import ENTRY_CONTENT_BYTES_MAX
 from tests.builder.builder_harness import NEVER, fill_and_seal, new_builder
 
 Sign = Callable[..., Transaction]
@@ -251,7 +255,7 @@ def test_transaction_larger_than_one_share_is_included_in_full_blocks(
     assert second.transactions[0].to == REVERTS
 
 
-def test_transaction_with_oversized_receipt_is_dropped_with_a_reason(
+def test_transaction_that_no_flashblock_can_hold_is_dropped_with_a_reason(
     base: BuiltFlashblock, pool: TransactionPool, create: Sign, sign: Sign
 ) -> None:
     large = create(0, "621000005fa0" * 8, gas=100_000_000)  # LOG0 of 1 MiB, eight times
@@ -261,11 +265,40 @@ def test_transaction_with_oversized_receipt_is_dropped_with_a_reason(
     first = fill_and_seal(builder)
     assert [tx.sender for tx in first.transactions] == [TEST_ACCOUNTS[1].address]
     assert large.hash not in pool
-    with pytest.raises(InvalidTransaction, match=r"transaction dropped: its result has 8\d{6} bytes, limit 524288"):
+    with pytest.raises(InvalidTransaction, match=r"transaction dropped: its result has 8\d{6} bytes, limit 83\d{5}"):
         pool.add(large, now=0)
     second = new_builder(first, pool, 2)
     fill_and_seal(second)
     assert second.packer.counts["payload_num_tx_simulated"] == 0, "the dropped transaction is not executed again"
+
+
+@pytest.mark.parametrize("tip", [1, 10**9])
+def test_oversized_transactions_are_alone_in_their_flashblocks_whatever_others_pay(
+    base, pool, create, sign, validator, tip
+):
+    """The large ones pay 10**8. Two of the others arrive for each flashblock, one of them while it is built."""
+    large = [create(account, "620a00005fa0", gas=7_000_000) for account in range(2)]  # LOG0 of 640 KiB
+    for each in large:
+        pool.add(each, now=0)
+    built = [base]
+    for index in range(1, 7):
+        pool.add(sign(2, index - 1, tip=tip), now=0)
+        builder = new_builder(built[-1], pool, index)
+        fill_and_seal(builder)
+        pool.add(sign(3, index - 1, tip=2 * tip), now=0)
+        built.append(fill_and_seal(builder))
+    assert {each.transactions for each in built if set(each.transactions) & set(large)} == {(large[0],), (large[1],)}
+    assert sum(len(each.transactions) for each in built[1:]) == 2 + 12
+    assert {validator.apply(each.flashblock).status for each in built} == {"VALID"}
+
+
+def test_largest_flashblock_fits_a_raft_entry(base, pool, create):
+    data_bytes = (ENTRY_CONTENT_BYTES_MAX - 1000) // 64
+    pool.add(create(0, f"62{data_bytes - 32:06x}5fa0" * 64, gas=70_000_000), now=0)
+    flashblock = fill_and_seal(new_builder(base, pool)).flashblock
+    frame = build_frame(flashblock, encode_body(flashblock), bytes(32), traceparent="x" * TRACE_CONTEXT_CHARACTERS_MAX)
+    size_bytes = len(encode_command(append_command(2**62, "n" * 64, frame)))
+    assert 0.99 * ENTRY_SIZE_BYTES_MAX < size_bytes <= ENTRY_SIZE_BYTES_MAX
 
 
 def test_size_estimate_is_an_upper_bound_of_the_encoded_size(

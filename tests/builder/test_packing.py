@@ -1,12 +1,14 @@
 from collections import defaultdict
 from itertools import count
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from flashblocks.builder.best_transactions import RankedQueue, RankedTransaction
 from flashblocks.builder.budget import BlockLimits, BlockUsage, flashblock_budget
 from flashblocks.builder.packing import Executed, TransactionPacker, Unexecutable
+from flashblocks.wire.sizes import BLOCK_BYTES_MAX, ENTRY_CONTENT_BYTES_MAX
 
 NEVER = bool
 ARRIVALS = count()
@@ -27,7 +29,9 @@ class FakeExecutor:
         reverting: tuple[RankedTransaction, ...] = (),
         gas_used: int = 100,
         sizes: dict[RankedTransaction, int] | None = None,
+        shared_bytes: int = 0,
     ) -> None:
+        self.shared_bytes = shared_bytes
         self.nonces = defaultdict(int, {bytes([sender]): nonce for sender, nonce in (nonces or {}).items()})
         self.reverting = reverting
         self.gas_used = gas_used
@@ -41,7 +45,10 @@ class FakeExecutor:
         self.nonces[candidate.sender] += 1
         self.executed.append(candidate)
         return Executed(
-            min(self.gas_used, candidate.gas_limit), candidate in self.reverting, self.sizes.get(candidate, 20)
+            min(self.gas_used, candidate.gas_limit),
+            candidate in self.reverting,
+            self.sizes.get(candidate, 20),
+            self.shared_bytes,
         )
 
     def undo(self) -> None:
@@ -170,13 +177,35 @@ def test_receipts_count_against_the_flashblock_size_limit() -> None:
     first = pack(executor, pool, flashblock_bytes=100)
     assert first.included == executor.executed == [pool[0], pool[3]]
     assert first.size_bytes == 100
-    assert first.dropped == [(pool[1], "its result has 101 bytes, limit 100")], "too large for any flashblock"
-    assert first.counts["block_uncompressed_size_exceeded_total"] == 1
+    assert (first.dropped, first.oversized) == ([], {pool[1].hash})
+    assert first.counts["block_uncompressed_size_exceeded_total"] == 2
     assert pack(executor, [pool[2]], index=2, flashblock_bytes=100).included == [pool[2]], (
         "fits into the next flashblock"
     )
     first.rollback_to(1)
     assert first.size_bytes == 60
+
+
+def test_oversized_transaction_that_comes_first_is_the_only_one() -> None:
+    large, small = candidate(1, 0, tip=9), candidate(2, 0, tip=1)
+    packer = pack(FakeExecutor(sizes={large: ENTRY_CONTENT_BYTES_MAX}), [large, small])
+    assert (packer.included, packer.is_oversized, packer.dropped) == ([large], True, [])
+
+
+@pytest.mark.parametrize(
+    ("index", "excess_bytes", "is_dropped"), [(0, -999, True), (1, -999, True), (2, -999, False), (2, 1, True)]
+)
+def test_transaction_is_dropped_only_if_no_flashblock_can_hold_it(index, excess_bytes, is_dropped) -> None:
+    large, size_bytes = candidate(1, 0, tip=9), ENTRY_CONTENT_BYTES_MAX + excess_bytes
+    packer = pack(FakeExecutor(sizes={large: size_bytes}, shared_bytes=1000), [large], index)
+    reason = f"its result has {size_bytes} bytes, limit {ENTRY_CONTENT_BYTES_MAX - 1000}"
+    assert (packer.included, packer.dropped) == ([], [(large, reason)] * is_dropped)
+
+
+def test_block_fits_a_request_of_the_engine_api_under_any_gas_limit() -> None:
+    budget = flashblock_budget(BlockLimits(gas_limit=10**12), 1, 1)
+    usage = BlockUsage(uncompressed_bytes=BLOCK_BYTES_MAX - 100)
+    assert [budget.exceeded_limit(usage, 1, 1, size) is None for size in (100, 101)] == [True, False]
 
 
 def test_transaction_exceeding_remaining_size_is_not_executed() -> None:

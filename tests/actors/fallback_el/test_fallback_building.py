@@ -1,5 +1,6 @@
 """Fallback building: the fallback EL builds single flashblocks on top of those it has followed."""
 
+import asyncio
 from contextlib import suppress
 from pathlib import Path
 
@@ -7,6 +8,7 @@ import msgpack
 import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.conductor.proposals import seal_with_payload_command
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.chain.block import ChainBlock
@@ -14,6 +16,7 @@ from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import decode_transaction
+from flashblocks.replicated_state.commands import ENTRY_SIZE_BYTES_MAX, encode_command
 from flashblocks.wire.assembly import assemble, attributes_from_flashblock
 from flashblocks.wire.flashblock import Flashblock, decode_body
 from flashblocks.wire.frames import FALLBACK_BUILD_PATH, PAYLOAD_PATH, FlashblockFrame, decode_frame
@@ -23,6 +26,7 @@ from tests.actors.execution.execution_driver import Driver, running_fallback_el,
 from tests.builder.execution_faults import fail_after
 from tests.execution.block_factory import BlockFactory
 from tests.execution.bytecode import SPIN
+from tests.extremes import calldata_block
 from tests.virtual_clock import World, on_virtual_clock
 from tests.waiting import until
 
@@ -116,18 +120,17 @@ async def test_rejects_invalid_request_without_changing_state(world: World, tmp_
 
 
 @on_virtual_clock
-async def test_drops_oversized_transaction_and_splits_the_rest_across_flashblocks(world: World, tmp_path: Path) -> None:
+async def test_oversized_transaction_is_alone_and_the_rest_is_split_across_flashblocks(
+    world: World, tmp_path: Path
+) -> None:
     logs = "62030000" + "5fa0"  # LOG0 of 192 KiB
-    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (component, driver):
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (_, driver):
         large, *fitting = (create(account, logs * times) for account, times in enumerate((5, 1, 1, 1)))
         await driver.send(large, *fitting)
         head, attributes = await driver.next_attributes()
         identifier = to_bytes((await driver.forkchoice_updated(head, attributes))["payloadId"])
-        built = [await request_flashblock(driver, identifier, index) for index in range(3)]
-        assert [len(one.diff.transactions) for one in built] == [1, 2, 1], "two transactions fit per flashblock"
-        assert decode_transaction(large).hash not in component.client.live.pool
-        with pytest.raises(RpcRejected, match="transaction dropped: its result has 98"):
-            await driver.send(large)
+        built = [await request_flashblock(driver, identifier, index) for index in range(4)]
+        assert [one.diff.transactions for one in built[1:]] == [(large,), tuple(fitting[:2]), (fitting[2],)]
 
 
 @pytest.mark.extended
@@ -180,6 +183,20 @@ async def test_regular_payload_respects_the_flashblock_size_limit(world: World, 
         built = [decode_body(frame.body) for frame in frames if isinstance(frame, FlashblockFrame)]
         assert [len(one.diff.transactions) for one in built] == [1, 2, 1]
         assert (await driver.new_payload(assemble(built)))["status"] == "VALID"
+
+
+@pytest.mark.release
+@on_virtual_clock
+async def test_regular_payload_fits_one_raft_entry_however_long_it_is_filled(world: World, tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (_, driver):
+        await driver.send(*calldata_block(FORGE.spec.chain_id))
+        head, attributes = await driver.next_attributes()
+        identifier = to_bytes((await driver.forkchoice_updated(head, attributes))["payloadId"])
+        await asyncio.sleep(10)
+        frames = map(decode_frame, msgpack.unpackb(await driver.engine.post_binary(PAYLOAD_PATH, identifier)))
+        envelope = assemble([decode_body(frame.body) for frame in frames])
+        size_bytes = len(encode_command(seal_with_payload_command(envelope, 1, "node")))
+        assert 0.9 * ENTRY_SIZE_BYTES_MAX < size_bytes <= ENTRY_SIZE_BYTES_MAX
 
 
 def create(account: int, initcode: str, *, gas_limit: int = 20_000_000, max_priority_fee_per_gas: int = 10**6) -> bytes:
