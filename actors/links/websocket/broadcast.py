@@ -11,7 +11,7 @@ from functools import partial
 from itertools import chain, repeat
 from typing import Generic, TypeVar
 
-from flashblocks.actors.links.websocket.connections import SubscriberConnection
+from flashblocks.actors.links.websocket.connections import FRAGMENT_BYTES, SubscriberConnection
 
 C = TypeVar("C", bound=SubscriberConnection)
 
@@ -40,6 +40,8 @@ class BroadcastGroup(Generic[C]):
 
     def broadcast(self, message: bytes, *, is_overdue: bool = False) -> list[C]:
         """Send a serialised message to every connection, and return the connections that are too slow."""
+        if len(message) > FRAGMENT_BYTES:
+            return [each for each in list(self) if not each.try_send(message, is_overdue=is_overdue)]
         slow = []
         for connection in list(self._slow_path):
             socket = connection.idle_socket()

@@ -40,6 +40,9 @@ HANDSHAKES_MAX = 256
 """Limit on connections with an unfinished handshake; one more evicts the oldest."""
 FRAGMENTS_MAX = 4096
 """Limit on the frames of one message. Empty frames pass the size limit, and `websockets` 15 does not count them."""
+FRAGMENT_BYTES = 2 * 1024 * 1024
+"""A larger message is sent in frames of this size, because a transport copies whatever it cannot write at once."""
+LONG_HEADER_BYTES = 10  # of an unmasked frame of more than 64 KiB
 READ_BYTES_MAX = 96 * 1024  # with asyncio's default of 256 KiB, libc maps fresh memory for every read
 ALIGNED_PING_INTERVAL_S_MAX = 1.0
 """Links with a short ping interval all ping at once, to share wake-ups. A proxy's many subscribers must not."""
@@ -126,12 +129,22 @@ def parse_start(text: str | None) -> tuple[int, int] | None:
 
 def text_message(payload: bytes) -> bytes:
     """Serialise an unmasked text message (RFC 6455 §5.2) that can be passed to any number of `try_send` calls."""
-    return Frame(Opcode.TEXT, payload).serialize(mask=False)
+    return _serialize(Opcode.TEXT, payload)
 
 
 def binary_message(payload: bytes) -> bytes:
     """Serialise an unmasked binary message (RFC 6455 §5.2) that can be passed to any number of `try_send` calls."""
-    return Frame(Opcode.BINARY, payload).serialize(mask=False)
+    return _serialize(Opcode.BINARY, payload)
+
+
+def _serialize(opcode: Opcode, payload: bytes) -> bytes:
+    """Serialise a message in which every frame but the last has exactly `FRAGMENT_BYTES`."""
+    step = FRAGMENT_BYTES - LONG_HEADER_BYTES
+    frames = [
+        Frame(Opcode.CONT if start else opcode, payload[start : start + step], fin=start + step >= len(payload))
+        for start in range(0, len(payload) or 1, step)
+    ]
+    return b"".join([frame.serialize(mask=False) for frame in frames])
 
 
 def json_reply(status: int, value: Any) -> HttpReply:
@@ -451,7 +464,7 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         super().__init__(*args, **kwargs)
         self.queue_messages_max = QUEUE_MESSAGES_DEFAULT
         self.send_timeout_s = SEND_TIMEOUT_S_DEFAULT
-        self._queued: deque[Message] = deque()
+        self._queued: deque[Message | memoryview] = deque()
         self._writing = False
         self._allowed_lag = 0  # queued messages that do not count against the limit
         self._is_paced = False
@@ -540,13 +553,21 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         if self.protocol.state is not State.OPEN or self.transport.is_closing():
             return True
         if self._paused_since is None and not self._queued:
-            self.transport.write(message)
+            self._write_first_frame(message)
+            if self._queued:
+                self._write_queued()
             return True
         if len(self._queued) >= self.queue_messages_max + self._allowed_lag or self._is_stalled():
             return False
         self._queued.append(message)
         self._allowed_lag += is_overdue
         return True
+
+    def _write_first_frame(self, message: bytes | memoryview) -> None:
+        """Write a message's first frame, and put any others at the front of the queue, without copying them."""
+        if len(message) > FRAGMENT_BYTES:
+            self._queued.appendleft(memoryview(message)[FRAGMENT_BYTES:])
+        self.transport.write(message[:FRAGMENT_BYTES])
 
     def _is_stalled(self) -> bool:
         if self._paused_since is None:
@@ -617,14 +638,14 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
                 return
             queued = self._queued.popleft()
             self._allowed_lag = min(self._allowed_lag, len(self._queued))
-            if isinstance(queued, bytes):
-                self.transport.write(queued)
+            if not callable(queued):
+                self._write_first_frame(queued)
                 continue
             started_s = time.thread_time()
             message = queued()
             built_s += time.thread_time() - started_s
             if message is not None:
-                self.transport.write(message)
+                self._write_first_frame(message)
             if self._is_paced and built_s > BUILD_BATCH_S:
                 self._writing = True
                 self.loop.call_later(BUILD_PAUSE_RATIO * built_s, self._write_next_batch)

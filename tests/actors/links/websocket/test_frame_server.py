@@ -14,7 +14,13 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.frames import CloseCode
 
 from flashblocks.actors.links.websocket import connections, frame_server
-from flashblocks.actors.links.websocket.connections import ACCEPT, FRAGMENTS_MAX, LinkClientConnection, json_reply
+from flashblocks.actors.links.websocket.connections import (
+    ACCEPT,
+    FRAGMENT_BYTES,
+    FRAGMENTS_MAX,
+    LinkClientConnection,
+    json_reply,
+)
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS, FrameServer
 from flashblocks.actors.links.websocket.stream_server import HANDSHAKE_TIMEOUT_S
@@ -192,6 +198,34 @@ async def test_backlog_ends_when_its_connection_breaks(monkeypatch):
         await listener.wait_closed()
     await server.close()
     assert len(encoded) == 1
+
+
+@pytest.mark.extended
+async def test_large_flashblock_reaches_everyone_in_order_and_is_not_copied_for_a_stalled_subscriber():
+    server = FrameServer("127.0.0.1", 0)
+    url = await start_server(server)
+    client = FrameClient(url, incoming := Inbox(), changes := Inbox())
+    await client.start()
+    await changes.wait_for(1)
+    frames = [flashblock_frame(index=n + 1, transaction=bytes(size)) for n, size in enumerate((1, 8_000_000, 1))]
+    async with connect(url, max_size=None) as stalled:
+        await until(lambda: len(server.peers) == 2)
+        stalled.transport.pause_reading()
+        for frame in frames:
+            server.publish(frame)
+        assert await incoming.wait_for(3) == frames
+        assert max(peer.connection.transport.get_write_buffer_size() for peer in server.peers) < 2 * FRAGMENT_BYTES
+        stalled.transport.resume_reading()
+        assert [decode_json(await stalled.recv()) for _ in frames] == [decode_body(each.body) for each in frames]
+    await client.close()
+    await server.close()
+
+
+@pytest.mark.parametrize("excess_bytes", [-1, 0, 1])
+def test_message_is_divided_at_the_boundaries_of_its_frames(excess_bytes):
+    payload = bytes(FRAGMENT_BYTES - connections.LONG_HEADER_BYTES + excess_bytes)
+    message = connections.binary_message(payload)
+    assert (message[0], message[FRAGMENT_BYTES:]) == ((0x02, b"\x80\x01\x00") if excess_bytes > 0 else (0x82, b""))
 
 
 async def test_slow_subscriber_is_closed_with_1013_without_delaying_others():
