@@ -40,6 +40,37 @@ class Reservation:
         self._budget.shrink(self, self.size_bytes if size_bytes is None else size_bytes)
 
 
+class SharedReservation:
+    """Memory that several connections refer to. It is charged once, to one of those that still hold it."""
+
+    def __init__(self, size_bytes: int) -> None:
+        self._size_bytes = size_bytes
+        self._holders: dict[Reservation, int] = {}  # with how often each holds it
+        self._payer: Reservation | None = None
+
+    def hold(self, holder: Reservation) -> None:
+        """Record a reference of this connection."""
+        self._holders[holder] = self._holders.get(holder, 0) + 1
+        if self._payer is None:
+            self._charge(holder)
+
+    def release(self, holder: Reservation) -> None:
+        """Remove a reference of this connection."""
+        self._holders[holder] -= 1
+        if self._holders[holder]:
+            return
+        del self._holders[holder]
+        if holder is self._payer:
+            holder.shrink(self._size_bytes)
+            self._payer = None
+            if self._holders:
+                self._charge(next(reversed(self._holders)))  # connections mostly finish in the order that they began
+
+    def _charge(self, payer: Reservation) -> None:
+        self._payer = payer
+        payer.grow(self._size_bytes)
+
+
 class MemoryBudget:
     """A limit on the bytes reserved by all connections of one port."""
 

@@ -12,11 +12,12 @@ from prometheus_client import CollectorRegistry, Gauge
 
 from flashblocks.actors.execution.rpc.reads import RpcReads
 from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.jsonrpc.notifications import Notifications
 from flashblocks.actors.links.jsonrpc.parsing import encode_bounded
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.jsonrpc.session import RpcSession
-from flashblocks.actors.links.memory_budget import MemoryBudget, Reservation
-from flashblocks.rpc_node.chain_updates import ChainUpdate
+from flashblocks.actors.links.memory_budget import MemoryBudget, Reservation, SharedReservation
+from flashblocks.rpc_node.chain_updates import ChainUpdate, HeadChanged, TransactionAccepted
 from flashblocks.rpc_node.filters import FilterRegistry, emit_block_hashes
 from flashblocks.rpc_node.subscriptions import (
     Emitter,
@@ -27,6 +28,8 @@ from flashblocks.rpc_node.subscriptions import (
 )
 from flashblocks.wire.hexadecimal import quantity
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
+from flashblocks.wire.result_batch import ResultBatch
+from flashblocks.wire.sizes import BLOCK_JSON_BYTES_MAX
 
 SUBSCRIPTIONS_PER_SESSION_MAX = 128
 SUBSCRIPTIONS_PER_CLIENT_MAX = 1_024
@@ -36,6 +39,8 @@ SUBSCRIPTION_OVERHEAD_BYTES = 8 * 1024
 """Charged per subscription on top of its parameter, because each costs time on every update."""
 SUBSCRIPTIONS_BYTES_MAX = 128 * 1024 * 1024
 """Total over all subscriptions. Above it, the client that uses the most loses a connection."""
+NOTIFICATION_HEAD = b'{"jsonrpc":"2.0","method":"eth_subscription","params":{"subscription":"%b","result":'
+NOTIFICATION_TAIL = b"}}"
 
 
 def _new_id() -> int:
@@ -60,13 +65,15 @@ class RpcSubscriptions:
         wait_until_published: Callable[[], Awaitable[None]],
         now: Callable[[], float],
         trusted_proxies: Container[str] = (),
+        poll_bytes_max: int = BLOCK_JSON_BYTES_MAX,
     ) -> None:
         self._now = now
         self._reads = reads
         self._get_logs = get_logs
         self._wait_until_published = wait_until_published
         self._trusted_proxies = trusted_proxies
-        self._filters = FilterRegistry(_new_id)
+        self._filters = FilterRegistry(_new_id, poll_bytes_max)
+        self._head_changes = 0  # all updates up to the next change are about one block
         self._sessions: dict[RpcSession, _SessionSubscriptions] = {}
         self._subscribers: dict[Subscription, dict[str, RpcSession]] = {}  # subscribed sessions by subscription id
         self._memory_budget = MemoryBudget(SUBSCRIPTIONS_BYTES_MAX)
@@ -141,17 +148,24 @@ class RpcSubscriptions:
 
     def on_update(self, update: ChainUpdate) -> None:
         """Pass a chain update to all subscriptions and filters."""
+        block = None if isinstance(update, TransactionAccepted) else self._head_changes
         fresh = self._first_seen.extract_new(update)
         if fresh is not None:
-            self._notify(fresh)
-        self._notify(update)
+            self._notify(fresh, block)
+        self._notify(update, block)
+        if isinstance(update, HeadChanged):
+            self._head_changes += 1
+            self._filters.drop_idle(self._now())
 
-    def _notify(self, update: ChainUpdate) -> None:
+    def _notify(self, update: ChainUpdate, block: int | None) -> None:
         self._filters.on_update(update)
         for wanted, subscribers in list(self._subscribers.items()):
-            for result in [orjson.dumps(result) for result in wanted(update)]:
+            if emitted := wanted(update):
+                results = ResultBatch(map(orjson.dumps, emitted))
+                memory = SharedReservation(results.stored_bytes)
                 for subscription_id, session in list(subscribers.items()):
-                    session.send(_encode_notification(subscription_id, result))
+                    head = NOTIFICATION_HEAD % subscription_id.encode()
+                    session.send_each(Notifications(head, results, NOTIFICATION_TAIL, memory), block)
 
     # Filters
 
@@ -193,9 +207,3 @@ class RpcSubscriptions:
     async def uninstall_filter(self, filter_id: Any) -> bool:
         """eth_uninstallFilter."""
         return self._filters.uninstall(filter_id)
-
-
-def _encode_notification(subscription_id: str, result: bytes) -> bytes:
-    """Wrap an already encoded result in an `eth_subscription` message."""
-    head = b'{"jsonrpc":"2.0","method":"eth_subscription","params":{"subscription":"' + subscription_id.encode()
-    return head + b'","result":' + result + b"}}"

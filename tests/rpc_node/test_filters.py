@@ -3,11 +3,12 @@
 import itertools
 from typing import Any
 
+import orjson
 import pytest
 
 from flashblocks.rpc_node import filters as rules
 from flashblocks.rpc_node.chain_updates import ChainUpdate, HeadChanged
-from flashblocks.rpc_node.filters import CHANGES_MAX, FILTERS_MAX, IDLE_S_MAX, FilterRegistry, emit_block_hashes
+from flashblocks.rpc_node.filters import FILTERS_MAX, IDLE_S_MAX, FilterRegistry, emit_block_hashes
 from flashblocks.wire.jsonrpc import RpcError
 
 UPDATE = HeadChanged((), ())
@@ -53,7 +54,7 @@ def test_an_idle_filter_is_dropped_and_a_polled_one_stays() -> None:
         filters.poll(idle, IDLE_S_MAX + 1)
 
 
-def test_filter_and_change_counts_are_bounded() -> None:
+def test_filter_count_is_bounded() -> None:
     filters = new_registry()
     first = filters.install(counting_emitter(), 0.0)
     for turn in range(FILTERS_MAX):
@@ -61,10 +62,40 @@ def test_filter_and_change_counts_are_bounded() -> None:
     assert len(filters) == FILTERS_MAX
     with pytest.raises(RpcError):
         filters.poll(first, 1.0)
-    many: Any = lambda update: list(range(CHANGES_MAX + 5))  # noqa: E731
-    name = filters.install(many, 1.0)
+
+
+def test_changes_that_do_not_fit_a_response_come_with_the_next_polls() -> None:
+    filters = FilterRegistry(lambda: 1, poll_bytes_max=50_000)
+    name = filters.install(lambda update: list(range(12_000)), 0.0)
+    for _ in range(2):
+        filters.on_update(UPDATE)
+    polls = list(iter(lambda: filters.poll(name, 1.0), []))
+    assert [change for each in polls for change in each] == 2 * list(range(12_000))
+    assert max(len(orjson.dumps({"jsonrpc": "2.0", "id": 1, "result": each})) for each in polls) <= 50_000
+
+
+def test_change_that_no_response_can_hold_ends_the_filter() -> None:
+    filters = FilterRegistry(lambda: 1, poll_bytes_max=1_000)
+    name = filters.install(lambda update: [1, "x" * 1_000, 2], 0.0)
     filters.on_update(UPDATE)
-    assert len(filters.poll(name, 1.0)) == CHANGES_MAX
+    assert filters.poll(name, 1.0) == [1]
+    for error in "response too large", "filter not found":
+        with pytest.raises(RpcError, match=error):
+            filters.poll(name, 1.0)
+
+
+def test_equal_filters_share_their_memory_and_return_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rules, "CHANGES_BYTES_MAX", 15_000)
+    filters, changes = new_registry(), ["x" * 10_000]
+
+    def emit(update: ChainUpdate) -> list[Any]:
+        return changes
+
+    for now in range(0, 10_000, 1_000):  # each round, the filter that was not polled has expired
+        *polled, removed, _ = [filters.install(emit, now) for _ in range(20)]
+        filters.on_update(UPDATE)
+        assert [filters.poll(name, now) for name in polled] == [changes] * 18
+        assert filters.uninstall(removed)
 
 
 def test_unpolled_filter_is_evicted_at_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:

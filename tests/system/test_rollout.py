@@ -20,8 +20,10 @@ from flashblocks.chaos.chain import Chain
 from flashblocks.chaos.drill_cluster import open_chain
 from flashblocks.client import stream
 from flashblocks.wire.frames import SUBPROTOCOL, FlashblockFrame, decode_frame
+from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
 from tests.endpoints import make_snapshot
+from tests.extremes import LOGS_PER_TRANSACTION, empty_logs, random_logs
 from tests.installations import (
     NEXT,
     PREVIOUS_RELEASE,
@@ -180,6 +182,31 @@ def test_mixed_cluster_fails_over_in_both_directions_during_a_rollout(tmp_path: 
 
     upgrade_in_steps("0.4.0+4249cf53", tmp_path, fail_over)
     assert leaders_upgraded == {True, False}
+
+
+@pytest.mark.release
+def test_previous_release_follows_and_serves_a_flashblock_that_it_would_not_build(tmp_path: Path) -> None:
+    sent: list[str] = []
+
+    def send_and_fail_over(chain: Chain, is_upgraded: dict[str, bool]) -> None:
+        upgraded = [each.name for each in chain.groups() if is_upgraded[f"{each.name}/builder"]]
+        if len(upgraded) != 1:
+            return
+        assert not is_upgraded["proxy-0"] and not is_upgraded["rpc-0"]
+        wait_until(lambda: chain.transfer(upgraded[0]).name == upgraded[0], "it to lead", wait_s_max=120)
+        chain.wait_until_steady()
+        for raw in empty_logs(0), random_logs(1):
+            sent.append(chain.call("eth_sendRawTransaction", data(raw)))
+            wait_until(lambda: chain.call("eth_getTransactionReceipt", sent[-1]), "a receipt", wait_s_max=120)
+        with chain.kill(upgraded[0], "conductor"):
+            chain.leader(other_than=upgraded[0])
+            chain.wait_until_steady()
+        chain.recover()
+        counts = [len(chain.call("eth_getTransactionReceipt", each)["logs"]) for each in sent]
+        assert counts == [LOGS_PER_TRANSACTION, 49]
+
+    upgrade_in_steps("0.5.0", tmp_path, send_and_fail_over)
+    assert len(sent) == 2
 
 
 def fail_as_leader(chain: Chain, group: str) -> None:

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.execution.time_slicing import StepRunner, Steps, as_single_step
+from flashblocks.actors.links.jsonrpc.limits import ANSWER_SIZE_BYTES_DEFAULT
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.block.fees import next_base_fee
 from flashblocks.execution.primitives.keccak import keccak256
@@ -45,13 +46,14 @@ from flashblocks.execution.rpc.serialization import (
     transaction_json,
 )
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int, to_object
-from flashblocks.wire.jsonrpc import INVALID_PARAMS, LIMIT_EXCEEDED, SERVER_ERROR, RpcError
+from flashblocks.wire.jsonrpc import INVALID_PARAMS, LIMIT_EXCEEDED, RESPONSE_TOO_LARGE, SERVER_ERROR, RpcError
+from flashblocks.wire.sizes import LOG_JSON_BYTES_MIN
 
 T = TypeVar("T")
 
 HASHED_BYTES_MAX = 128 * 1024
 INLINE_FORMAT_TRANSACTIONS_MAX = 32
-LOGS_MAX = 20_000
+LOGS_MAX = 20_000  # in a range of several blocks
 LOGS_S_MAX = 5.0
 
 
@@ -64,6 +66,7 @@ class RpcReads:
         pooled_transaction: Returns a transaction that no block contains yet, by hash.
         clock: A monotonic clock in seconds, which limits the duration of a log query.
         run_formatting: Replaces `run` for formatting one block.
+        logs_bytes_max: Limits the JSON of the logs in a range of several blocks.
     """
 
     def __init__(
@@ -74,7 +77,9 @@ class RpcReads:
         pooled_transaction: Callable[[bytes], Awaitable[Transaction | None]],
         clock: Callable[[], float] = time.monotonic,
         run_formatting: StepRunner | None = None,
+        logs_bytes_max: int = ANSWER_SIZE_BYTES_DEFAULT,
     ) -> None:
+        self._logs_bytes_max = logs_bytes_max
         self._clock = clock
         self._view = view
         self._run = run
@@ -408,7 +413,7 @@ class RpcReads:
         """eth_getLogs. A range that ends at `pending` returns the preconfirmed logs after the sealed ones.
 
         A numeric start above a tag such as `latest` gives an empty list, because pollers continue from the block after
-        their last one.
+        their last one. A range of one block cannot be divided, so its logs are not limited.
         """
         wanted = parse_log_filter(criteria)
         if wanted.block_hash is not None:
@@ -437,23 +442,30 @@ class RpcReads:
         self._view.check_not_pruned(start, last.number)
         began = self._clock()
         collected = list[dict[str, Any]]()
+        size_bytes = 0  # at least
         for number in self._view.chain.heights_with_logs(wanted.addresses, start, last.number):
             block = last if number == last.number else self._view.by_number(number)
             if block is None:
                 raise RpcError(SERVER_ERROR, "unknown block")
-            collected += logs_json(block, wanted)
+            logs = logs_json(block, wanted)
+            if start == last.number:
+                return logs
+            collected += logs
             if len(collected) > LOGS_MAX:
                 text = f"query returned more than {LOGS_MAX} results"
-                raise RpcError(LIMIT_EXCEEDED, text + _suggested_range(start, number - 1))
+                raise RpcError(LIMIT_EXCEEDED, text + _suggested_range(start, max(start, number - 1)))
+            size_bytes += sum(LOG_JSON_BYTES_MIN + len(log["data"]) + sum(map(len, log["topics"])) for log in logs)
             if self._clock() - began > LOGS_S_MAX and number < last.number:
                 raise RpcError(LIMIT_EXCEEDED, "query timeout exceeded" + _suggested_range(start, number))
             yield None
+        if size_bytes > self._logs_bytes_max:
+            raise RpcError(RESPONSE_TOO_LARGE, "response too large")
         return collected
 
 
 def _suggested_range(first: int, last: int) -> str:
     """Return the error suffix that indexers such as Ponder parse to retry with a smaller range."""
-    return f"; this block range should work: [{first:#x}, {last:#x}]" if last >= first else ""
+    return f"; this block range should work: [{first:#x}, {last:#x}]"
 
 
 def _header(found: RpcBlock | None) -> dict[str, Any] | None:

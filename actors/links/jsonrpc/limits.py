@@ -8,6 +8,23 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
+from flashblocks.wire.sizes import BLOCK_JSON_BYTES_MAX, PAYLOAD_JSON_BYTES_MAX
+
+ANSWER_SIZE_BYTES_DEFAULT = 25_000_000
+BLOCK_METHOD_PREFIXES = (
+    "debug_getRaw",
+    "engine_getPayloadV",
+    "eth_getBlockBy",
+    "eth_getBlockReceipts",
+    "eth_getFilter",
+    "eth_getLogs",
+    "eth_getTransactionReceipt",
+    "eth_sendRawTransactionSync",
+    "flashblocks_found",
+    "flashblocks_syncBlocks",
+)
+"""The methods whose result may be as large as one block's JSON. Those that read several blocks limit themselves."""
+
 
 class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
     """Resource limits of one JSON-RPC port, enforced by `RpcServer`."""
@@ -27,7 +44,9 @@ class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
             "above the idle timeout of a load balancer"
         ),
     ] = 120.0
-    request_size_bytes_max: Annotated[int, Meta(description="Maximum size of one request, in bytes")] = 32 * 1024 * 1024
+    request_size_bytes_max: Annotated[int, Meta(description="Maximum size of one request, in bytes")] = (
+        PAYLOAD_JSON_BYTES_MAX
+    )
     # Parsing a megabyte of empty objects would take 40 MB and 0.2 s.
     request_values_max: Annotated[
         int, Meta(description="Maximum number of JSON values in one request, counted before it is parsed")
@@ -48,9 +67,9 @@ class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
         int,
         Meta(
             description="Maximum size of the response to a call or batch, in bytes; beyond it calls fail with "
-            "-32003, as in geth"
+            "-32003, as in geth. A read of one block may exceed it, unless it is below the default"
         ),
-    ] = 25_000_000
+    ] = ANSWER_SIZE_BYTES_DEFAULT
     answer_s_max: Annotated[
         float, Meta(description="Seconds allowed for a client to read a response before it is disconnected")
     ] = 30.0
@@ -71,10 +90,16 @@ class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
     session_unread_bytes_max: Annotated[
         int,
         Meta(
-            description="Maximum bytes of unread responses and notifications per WebSocket; a slower client is "
-            "closed with code 1013"
+            description="Maximum bytes of unread responses and notifications per WebSocket, besides those of one "
+            "block; a slower client is closed with code 1013"
         ),
     ] = 32 * 1024 * 1024
+
+    @property
+    def block_answer_size_bytes_max(self) -> int:
+        """The maximum size of a response about one block."""
+        limit = self.answer_size_bytes_max
+        return limit if limit < ANSWER_SIZE_BYTES_DEFAULT else max(limit, BLOCK_JSON_BYTES_MAX)
 
 
 class CallLimits(ServerLimits, frozen=True, kw_only=True):

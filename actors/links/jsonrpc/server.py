@@ -33,7 +33,7 @@ from flashblocks.actors.links.http.half_close import is_client_gone
 from flashblocks.actors.links.http.websocket_limits import LimitedWebSocket
 from flashblocks.actors.links.jsonrpc.abandoned_reads import REQUEST, ReadCanceller, RequestState
 from flashblocks.actors.links.jsonrpc.caller import CALLER, EARLIER_CALLS, caller_from_request
-from flashblocks.actors.links.jsonrpc.limits import ServerLimits
+from flashblocks.actors.links.jsonrpc.limits import BLOCK_METHOD_PREFIXES, ServerLimits
 from flashblocks.actors.links.jsonrpc.parsing import HttpLogFilter, accepts_params, calls_only, parse_json, read_body
 from flashblocks.actors.links.jsonrpc.session import RpcSession, abort_transport
 from flashblocks.actors.links.jsonrpc.session_calls import QueuedReads, SessionCalls
@@ -383,7 +383,7 @@ class RpcServer(RpcDispatcher):
             return orjson.dumps(error_response(None, error))
         if not isinstance(obj, list):
             single = await self._handle_call(obj, session)
-            return None if single is None else self._encode_response(single, 0)
+            return None if single is None else self._encode_response(obj, single, 0)
         calls_max = self._limits.batch_calls_max
         if not obj or len(obj) > calls_max:
             text = "empty batch" if not obj else f"batch too large: {len(obj)} calls, at most {calls_max}"
@@ -404,16 +404,17 @@ class RpcServer(RpcDispatcher):
             if is_late or size_bytes > self._limits.answer_size_bytes_max:
                 why = TIMED_OUT_ERROR if is_late else TOO_LARGE_ERROR
                 responses = [
-                    error_response(call.get("id"), why) for call in group if isinstance(call, dict) and "id" in call
+                    error_response(call["id"], why) if isinstance(call, dict) and "id" in call else None
+                    for call in group
                 ]
             elif len(group) == 1:
                 responses = [await self._handle_call(group[0], session)]
                 await asyncio.sleep(0)  # let other tasks run between calls
             else:
                 responses = await self._handle_concurrently(group, session)
-            for one in responses:
+            for call, one in zip(group, responses, strict=True):
                 if one is not None:
-                    encoded.append(self._encode_response(one, size_bytes))
+                    encoded.append(self._encode_response(call, one, size_bytes))
                     size_bytes += len(encoded[-1])
         return b"[" + b",".join(encoded) + b"]" if encoded else None
 
@@ -425,10 +426,17 @@ class RpcServer(RpcDispatcher):
             tasks.append(asyncio.create_task(self._handle_call(call, session), context=context))
         return await asyncio.gather(*tasks)
 
-    def _encode_response(self, one: dict[str, Any], before_bytes: int) -> bytes:
-        """Encode one response, or a "response too large" error if it would take the batch over the size limit."""
+    def _encode_response(self, call: Any, one: dict[str, Any], before_bytes: int) -> bytes:
+        """Encode one response, or a "response too large" error if it would take the batch over the size limit.
+
+        A response about one block may be the one that does so.
+        """
+        limits = self._limits
         encoded = orjson.dumps(one)
-        if before_bytes + len(encoded) <= self._limits.answer_size_bytes_max or "error" in one:
+        if before_bytes + len(encoded) <= limits.answer_size_bytes_max or "error" in one:
+            return encoded
+        has_room = before_bytes <= limits.answer_size_bytes_max and len(encoded) <= limits.block_answer_size_bytes_max
+        if has_room and call["method"].startswith(BLOCK_METHOD_PREFIXES):
             return encoded
         self._errors.labels(str(RESPONSE_TOO_LARGE)).inc()
         return orjson.dumps(error_response(one["id"], TOO_LARGE_ERROR))

@@ -51,6 +51,20 @@ async def test_response_size_limit_rejects_the_rest_of_a_batch():
     await server.close()
 
 
+@pytest.mark.extended
+@pytest.mark.parametrize(("limit", "is_served"), [(25_000_000, True), (24_999_999, False)])
+async def test_one_read_of_a_block_may_exceed_the_response_size_limit_unless_that_was_lowered(limit, is_served):
+    async def much():
+        return "x" * 25_000_000
+
+    server = await serve({"eth_getBlockReceipts": much, "eth_call": much}, answer_size_bytes_max=limit)
+    for method, expected in ("eth_getBlockReceipts", [is_served, False]), ("eth_call", [False]):
+        calls = [{"jsonrpc": "2.0", "id": n, "method": method} for n in range(len(expected))]
+        body, _ = await post(server, orjson.dumps(calls))
+        assert ["result" in each for each in orjson.loads(body)] == expected
+    await server.close()
+
+
 async def test_one_address_cannot_take_every_connection():
     server = await serve({"add": add}, connections_max=6, connections_per_ip_max=4, idle_s_max=0.3)
     idle = [await asyncio.open_connection("127.0.0.1", server.port) for _ in range(5)]
