@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import aclosing, suppress
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -192,12 +193,11 @@ def test_previous_release_follows_and_serves_a_flashblock_that_it_would_not_buil
         upgraded = [each.name for each in chain.groups() if is_upgraded[f"{each.name}/builder"]]
         if len(upgraded) != 1:
             return
-        assert not is_upgraded["proxy-0"] and not is_upgraded["rpc-0"]
-        wait_until(lambda: chain.transfer(upgraded[0]).name == upgraded[0], "it to lead", wait_s_max=120)
-        chain.wait_until_steady()
-        for raw in empty_logs(0), random_logs(1):
-            sent.append(chain.call("eth_sendRawTransaction", data(raw)))
-            wait_until(lambda: chain.call("eth_getTransactionReceipt", sent[-1]), "a receipt", wait_s_max=120)
+        assert all(name.startswith(upgraded[0]) for name in is_upgraded if is_upgraded[name]), "nothing else is"
+        sent.extend(
+            include_while_leading(chain, upgraded[0], sign)
+            for sign in (partial(empty_logs, 0), partial(random_logs, 1))
+        )
         with chain.kill(upgraded[0], "conductor"):
             chain.leader(other_than=upgraded[0])
             chain.wait_until_steady()
@@ -207,6 +207,28 @@ def test_previous_release_follows_and_serves_a_flashblock_that_it_would_not_buil
 
     upgrade_in_steps("0.5.0", tmp_path, send_and_fail_over)
     assert len(sent) == 2
+
+
+def include_while_leading(chain: Chain, group: str, sign: Callable[..., bytes]) -> str:
+    """Return the hash of an included transaction. Overload may move leadership to a release that drops it."""
+
+    def is_settled(tx_hash: str) -> bool:
+        found = chain.call("eth_getTransactionByHash", tx_hash)
+        return found is None or found["blockNumber"] is not None
+
+    for attempt in range(10):
+        wait_until(lambda: chain.transfer(group).name == group, f"{group} to lead", wait_s_max=120)
+        raw = sign(tip=10**6 + attempt)
+        try:
+            tx_hash = chain.call("eth_sendRawTransaction", data(raw))
+            wait_until(partial(is_settled, tx_hash), "its inclusion or its drop", wait_s_max=120)
+            if chain.call("eth_getTransactionReceipt", tx_hash) is not None:
+                return tx_hash
+            chain.call("eth_sendRawTransaction", data(raw))  # the error has the reason
+        except RuntimeError as rejected:
+            print(f"{chain.leader().name} leads: {rejected}")
+            assert "limit 524288" in str(rejected)
+    raise AssertionError(f"{group} does not stay the leader")
 
 
 def fail_as_leader(chain: Chain, group: str) -> None:

@@ -9,6 +9,7 @@ import pytest
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed
 
+from flashblocks.actors.links.jsonrpc import server
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.client import stream
 from flashblocks.wire.jsonrpc import request_object
@@ -25,6 +26,12 @@ from tests.extremes import (
     subscribed,
 )
 from tests.waiting import until
+
+
+@pytest.fixture(autouse=True)
+def no_heartbeat(monkeypatch):
+    """The node and its clients share one event loop, which a slow machine blocks for longer than a pong may take."""
+    monkeypatch.setattr(server, "WEBSOCKET_HEARTBEAT_S", None)
 
 
 async def publish_block(sequencer, raws):

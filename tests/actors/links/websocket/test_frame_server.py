@@ -214,7 +214,7 @@ async def test_large_flashblock_reaches_everyone_in_order_and_is_not_copied_for_
         for frame in frames:
             server.publish(frame)
         assert await incoming.wait_for(3) == frames
-        assert max(peer.connection.transport.get_write_buffer_size() for peer in server.peers) < 2 * FRAGMENT_BYTES
+        assert max(peer._connection.transport.get_write_buffer_size() for peer in server.peers) < 2 * FRAGMENT_BYTES
         stalled.transport.resume_reading()
         assert [decode_json(await stalled.recv()) for _ in frames] == [decode_body(each.body) for each in frames]
     await client.close()
