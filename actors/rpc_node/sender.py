@@ -24,7 +24,7 @@ from flashblocks.actors.rpc_node.pool_lookup import PoolLookup
 from flashblocks.actors.rpc_node.send_pacer import SendPacer
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import authorities_of
-from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, decode_for_pool
+from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, RESULT_TOO_LARGE, decode_for_pool
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.serialization import receipt_json
 from flashblocks.fork.requests import StateKey
@@ -186,14 +186,15 @@ class RpcSender:
         """eth_getTransactionReceipt. For a transaction just sent through this node, wait for its flashblock.
 
         Most clients ask once and then not until the next block number, so a null that is 200 ms early costs them
-        seconds. A transaction that cannot be included may be an error, which ends the client's polling.
+        seconds. A drop for a cause that other nodes do not have is an error, which ends the client's polling.
         """
         wanted = to_bytes(tx_hash, 32)
         transaction, sent_at = self._sent.get(wanted), self._sent.sent_at(wanted)
         if transaction is not None and sent_at is not None:
             await self._wait_for_receipt(transaction, sent_at)
         location = self._view.find_transaction_for_caller(wanted)
-        if location is None and (reason := self._sent.receipt_error(wanted)) is not None:
+        reason = self._sent.drop_reason(wanted) or ""
+        if location is None and (FORK_STATE_UNAVAILABLE in reason or RESULT_TOO_LARGE in reason):
             raise RpcError(SERVER_ERROR, reason, data(wanted))
         return None if location is None else receipt_json(*location)
 

@@ -3,7 +3,6 @@
 from collections import OrderedDict
 from collections.abc import Collection, Iterable
 
-from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, RESULT_TOO_LARGE
 from flashblocks.execution.primitives.transaction import Transaction
 
 SENT_TRANSACTIONS_MAX = 20_000
@@ -28,12 +27,10 @@ class SentTransactions:
         self._sent: OrderedDict[bytes, tuple[Transaction, float]] = OrderedDict()
         self._nonces: dict[bytes, dict[int, bytes]] = {}
         self._drop_reasons: dict[bytes, str] = {}
-        self._too_large: dict[bytes, tuple[int, bytes]] = {}  # by sender: a dropped transaction's nonce and hash
         self.clear_count = 0
 
     def add(self, transaction: Transaction, now: float) -> None:
         """Add a transaction that a pool accepted, replacing one with the same sender and nonce."""
-        self._on_nonce_used(transaction)
         replaced = self._nonces.get(transaction.sender, {}).get(transaction.nonce)
         if replaced is not None:
             self._remove(replaced)
@@ -52,7 +49,6 @@ class SentTransactions:
         for transaction in transactions:
             if not transaction.is_signed:
                 continue
-            self._on_nonce_used(transaction)
             same_nonce = self._nonces.get(transaction.sender, {}).get(transaction.nonce)
             if same_nonce is not None:
                 self._remove(same_nonce)
@@ -66,46 +62,21 @@ class SentTransactions:
         """Remove all transactions, which frees their nonces."""
         self._sent.clear()
         self._nonces.clear()
-        self._too_large.clear()
         self._size_bytes = 0
         self.clear_count += 1
 
     def on_dropped(self, tx_hash: bytes, reason: str) -> bool:
         """Remove a transaction that an ingress dropped, record the reason, and return whether it was sent from here."""
-        transaction = self.get(tx_hash)
-        if transaction is not None and RESULT_TOO_LARGE in reason:
-            self._too_large.setdefault(transaction.sender, (transaction.nonce, tx_hash))
-            if len(self._too_large) > DROPPED_REMEMBERED_MAX:
-                del self._too_large[next(iter(self._too_large))]
+        known = tx_hash in self._sent
         self.discard(tx_hash)
         self._drop_reasons[tx_hash] = reason
         if len(self._drop_reasons) > DROPPED_REMEMBERED_MAX:
             del self._drop_reasons[next(iter(self._drop_reasons))]
-        return transaction is not None
+        return known
 
     def drop_reason(self, tx_hash: bytes) -> str | None:
         """Return why an ingress dropped the transaction since it was last sent, or None."""
         return self._drop_reasons.get(tx_hash)
-
-    def receipt_error(self, tx_hash: bytes) -> str | None:
-        """Return why a client should stop polling for the receipt of a transaction that no block has, or None.
-
-        Other nodes have neither of these causes, so no client expects them: a fork's state was unavailable, or the
-        result of this transaction or of one before it is too large.
-        """
-        reason = self._drop_reasons.get(tx_hash, "")
-        if FORK_STATE_UNAVAILABLE in reason or RESULT_TOO_LARGE in reason:
-            return reason
-        transaction = self.get(tx_hash)
-        if transaction is None or transaction.sender not in self._too_large:
-            return None
-        nonce, dropped = self._too_large[transaction.sender]
-        if transaction.nonce < nonce:
-            return None
-        return (
-            f"the transaction waits for nonce {nonce}: 0x{dropped.hex()} was dropped, because its result is too large; "
-            "send another transaction with that nonce"
-        )
 
     def clear_drop_reason(self, tx_hash: bytes) -> None:
         """Clear the transaction's drop reason, because it is being sent (again)."""
@@ -143,11 +114,6 @@ class SentTransactions:
 
     def __len__(self) -> int:
         return len(self._sent)
-
-    def _on_nonce_used(self, transaction: Transaction) -> None:
-        dropped = self._too_large.get(transaction.sender)
-        if dropped is not None and dropped[0] == transaction.nonce:
-            del self._too_large[transaction.sender]
 
     def _remove(self, tx_hash: bytes) -> None:
         transaction, _ = self._sent.pop(tx_hash)
