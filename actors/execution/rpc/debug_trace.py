@@ -31,6 +31,9 @@ from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int, to_object
 from flashblocks.wire.jsonrpc import RESPONSE_TOO_LARGE, SERVER_ERROR, RpcError
 
+BLOCK_TRACE_SIZE_FACTOR = 2
+"""A block's trace may exceed the limit on a response, because the prestate of a full block of swaps does."""
+
 
 class RpcDebugTrace:
     """debug_traceTransaction, debug_traceCall and debug_traceBlockBy… on one chain view."""
@@ -111,11 +114,14 @@ class RpcDebugTrace:
     ) -> Any:
         opened = await self._block_opener(block)
         await asyncio.to_thread(backend.load_interpreter)
+        size_bytes_max = self._limits.answer_size_bytes_max
+        if len(transactions) - first > 1:
+            size_bytes_max = min(BLOCK_TRACE_SIZE_FACTOR * size_bytes_max, self._limits.block_answer_size_bytes_max)
 
         def work(deadline: float, clock: Callable[[], float]) -> Any:
             from flashblocks.execution.rpc.tracers.reexecution import TransactionTimeout, trace_block
 
-            size_budget = TraceSizeBudget(self._limits.answer_size_bytes_max)
+            size_budget = TraceSizeBudget(size_bytes_max)
             try:
                 traces = trace_block(
                     opened(),

@@ -13,6 +13,7 @@ from flashblocks.wire.sizes import BLOCK_JSON_BYTES_MAX, PAYLOAD_JSON_BYTES_MAX
 ANSWER_SIZE_BYTES_DEFAULT = 25_000_000
 BLOCK_METHOD_PREFIXES = (
     "debug_getRaw",
+    "debug_traceBlock",
     "engine_getPayloadV",
     "eth_getBlockBy",
     "eth_getBlockReceipts",

@@ -205,6 +205,17 @@ async def test_size_limit_counts_only_the_json_of_finished_transactions(config: 
         await trace_transfers(size_bytes // 2)
 
 
+async def test_trace_of_a_block_may_exceed_the_default_limit_on_a_response(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flashblocks.actors.links.jsonrpc.limits.ANSWER_SIZE_BYTES_DEFAULT", 10_000)
+    harness = TraceHarness(answer_size_bytes_max=10_000)
+    harness.extend([signed(4 + at, to=BOB.address) for at in range(70)])
+    assert len(orjson.dumps(await harness.call("debug_traceBlockByNumber", "latest", CALLS))) > 18_000
+    harness.extend([signed(74 + at, to=BOB.address) for at in range(120)])
+    with pytest.raises(RpcError, match="trace too large: more than 20000 bytes"):
+        await harness.call("debug_traceBlockByNumber", "latest", CALLS)
+    harness.executor.close()
+
+
 async def test_tracing_does_not_block_the_event_loop() -> None:
     """The trace's clock stands still until the event loop has run while the trace is executing."""
     reads = 0
