@@ -48,7 +48,7 @@ def describe_differing_switches(snapshot: Snapshot) -> list[str]:
 
 
 def describe_configuration(snapshot: Snapshot) -> list[str]:
-    """Return a sentence for each problem that conductors have found with upstream's programs, naming their groups."""
+    """Return a sentence for each problem that conductors have found, naming their groups."""
     groups: dict[str, list[str]] = {}
     for group in snapshot.endpoints.groups:
         for problem in (snapshot.status(group, "conductor") or NO_STATUS).problems:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import logging
+import os
 import socket
 from collections import deque
 from collections.abc import Callable
@@ -84,6 +85,7 @@ class Link:
         """The name of the member at the other end, once its handshake has arrived."""
         self.error: ValueError | None = None
         """The peer's error, if `reject` closed the link."""
+        self.close_reason = ""
         self._subscribe(writable=connecting)
 
     @property
@@ -117,6 +119,7 @@ class Link:
         self._socket = None
         self._backlog.clear()
         self.backlog_bytes = 0
+        self.close_reason = reason
         _log.debug("link with %s closed: %s", self.peer or self.remote, reason)
         self._on_closed(self, peer_closed)
 
@@ -166,7 +169,7 @@ class Link:
         assert self._socket is not None
         code = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if code:
-            self.close(f"cannot connect: {errno.errorcode.get(code, code)}")
+            self.close(os.strerror(code))
             return False
         self._connecting = False
         self._write(self.channel.take_output())

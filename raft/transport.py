@@ -9,6 +9,7 @@ Raft thread.
 from __future__ import annotations
 
 import ipaddress
+import logging
 import math
 import socket
 import threading
@@ -24,6 +25,7 @@ from flashblocks.raft.channel import Channel, PreTlsPeer
 from flashblocks.raft.link import ERROR, KEEPALIVE, READ, Link, Poller
 from flashblocks.raft.rejections import RejectionLog
 from flashblocks.raft.settings import RaftSettings, split_address
+from flashblocks.raft.unreachable import UnreachablePeers
 from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.hexadecimal import DECODE_ERRORS
 from flashblocks.wire.keys import keys_of
@@ -51,8 +53,11 @@ PRE_TLS_REASON: Final = (
     f"it speaks protocol version 0 (release 0.1, without TLS), but this process speaks version {PROTOCOL}; "
     "these releases cannot run together, so stop the whole cluster to upgrade it"
 )
+UNRESOLVED_REASON: Final = "the name server has not responded"
 
 Message = dict[str, Any]
+
+_log = logging.getLogger(__name__)
 
 
 class Peer(Protocol):
@@ -119,6 +124,8 @@ class Transport:
         self._rejections = RejectionLog()
         self._handshakes: dict[str, Handshake] = {}  # the latest of each member
         self._incompatible: dict[str, str] = {}
+        self._dial_failures: dict[str, str] = {}  # the latest reason, since the member's last link
+        self._unreachable = UnreachablePeers("Raft", partial(_log.warning, "%s"))
         self._peers: dict[str, Peer] = {}
         self._links: dict[str, Link] = {}
         self._dialling: dict[str, Link] = {}
@@ -200,11 +207,12 @@ class Transport:
         return name in self._handshakes and self._handshakes[name].tells_time
 
     def status(self) -> dict[str, Any]:
-        """Return the protocol version, the incompatible members and the state of a password rotation. Thread-safe."""
+        """Return the protocol version, the members' problems and the state of a password rotation. Thread-safe."""
         authority = self._credentials.authority
         return {
             "protocol": self.protocol_version(),
             "incompatible": dict(self._incompatible),
+            "unreachable": dict(self._unreachable.problems),
             "certificate_authority": authority,
             "outdated_links": sorted(
                 name
@@ -260,7 +268,7 @@ class Transport:
                 link.send(KEEPALIVE, now)
         for link in [*self._unauthenticated, *self._dialling.values()]:
             if now - link.opened_at > self._settings.handshake_timeout_s:
-                link.close("handshake timed out")
+                link.close("timed out")
 
     def _follow_password(self) -> None:
         """Derive new credentials if the password has changed, and close the links that they do not trust."""
@@ -285,6 +293,9 @@ class Transport:
         if now - self._dialled_at.get(name, -math.inf) < self._settings.connection_retry_s:
             return
         self._dialled_at[name] = now
+        if link is None:
+            reason = self._dial_failures.get(name, UNRESOLVED_REASON)
+            self._unreachable.on_failure(name, self._peers[name].address, reason, now)
         address = self._addresses.get(name)
         if address is not None:
             self._dial(name, *address, now)
@@ -299,7 +310,9 @@ class Transport:
             found = resolve(peer.address, label=name)
             if self._peers.get(name) is peer:
                 self._addresses[name] = found
-        except (OSError, KeyError):
+        except (OSError, UnicodeError) as error:  # the latter for a malformed name
+            self._dial_failures[name] = f"the host name does not resolve ({getattr(error, 'strerror', None) or error})"
+        except KeyError:
             pass
         finally:
             self._resolving.discard(name)
@@ -312,12 +325,25 @@ class Transport:
             sock.connect(address)
         except BlockingIOError:
             pass
-        except OSError:
+        except OSError as error:
             sock.close()
+            self._on_dial_failure(name, error.strerror or str(error))
             return
         link = self._new_link(sock, name, now, initiator=True)
         self._dialling[name] = link
         link.send(self._encode_handshake(name), now)
+
+    def _on_dial_failure(self, name: str, reason: str) -> None:
+        peer = self._peers.get(name)
+        if peer is None:
+            return
+        self._dial_failures[name] = reason
+        if not is_ip_address(peer.address, label=name):
+            self._addresses.pop(name, None)  # the host name may now resolve to another machine
+
+    def _forget_failures(self, name: str) -> None:
+        self._dial_failures.pop(name, None)
+        self._unreachable.forget(name)
 
     def _on_accept(self, _descriptor: int, _events: int) -> None:
         """Accept one connection per poll, so that a flood of TLS handshakes cannot hold up the members' messages."""
@@ -409,6 +435,7 @@ class Transport:
         if former is not None:
             former.close("replaced by a newer connection")
         self._links[name] = link
+        self._forget_failures(name)
         if self._connected_callback is not None:
             self._connected_callback(self._peer(name))
 
@@ -464,9 +491,7 @@ class Transport:
             for name, dialled in list(self._dialling.items()):
                 if dialled is link:
                     del self._dialling[name]
-                    peer = self._peers.get(name)
-                    if peer is not None and not is_ip_address(peer.address, label=name):
-                        self._addresses.pop(name, None)  # the host name may now resolve to another machine
+                    self._on_dial_failure(name, _explain_failed_dial(link, name))
             return
         if self._links.get(link.peer) is link:
             del self._links[link.peer]
@@ -531,6 +556,7 @@ class Transport:
         self._addresses.pop(node.id, None)
         self._handshakes.pop(node.id, None)
         self._incompatible.pop(node.id, None)
+        self._forget_failures(node.id)
         for link in (self._links.pop(node.id, None), self._dialling.get(node.id)):
             if link is not None:
                 link.close("member dropped")
@@ -581,6 +607,15 @@ class InterceptedTransport:
     def setOnNodeConnectedCallback(self, callback: Callable[[Peer], None]) -> None:
         """Set the callback for new links, which pass through the interceptor first."""
         self._transport.setOnNodeConnectedCallback(partial(self._interceptor.intercept_connected, callback))
+
+
+def _explain_failed_dial(link: Link, name: str) -> str:
+    identity = link.channel.peer
+    if identity is not None and identity.member != name:
+        return f"{identity.member} answers there"
+    if identity is not None and link.error is None:
+        return f"{link.close_reason}, although it has the Raft password; see its log"
+    return PRE_TLS_REASON if isinstance(link.error, PreTlsPeer) else link.close_reason
 
 
 def cluster_context(settings: RaftSettings) -> bytes:

@@ -217,6 +217,7 @@ class Conductor:
             self._polling_clients(),
             self.control.dispatch,
             log,
+            self._on_peer_identity,
             self.trace.blocks.on_imported,
             self.trace.on_peer_gap,
             self.edge.on_peer_counts,
@@ -358,6 +359,13 @@ class Conductor:
         secrets = self._peer_secret, self._secret
         return {node: PeerClient(url, *secrets, self._platform) for node, url in self._peer_urls.items()}
 
+    async def _on_peer_identity(self, node: str, responder: str) -> None:
+        if node in self._rewind_check.peers:  # the miner relay has the same clients
+            await self._rewind_check.peers[node].on_identity(node, responder)
+
+    def _peer_problems(self) -> list[str]:
+        return [*sorted(self.raft.status().get("unreachable", {}).values()), *self.peers.problems]
+
     def _start_peer_tasks(self) -> None:
         spawn = self.control.tasks.spawn
         create_client = partial(self._platform.rpc_client, jwt_secret=self._secret)
@@ -456,7 +464,7 @@ class Conductor:
             "edge": self.edge.counts,
             "edge_problems": self._edge_problems(),
             "last_warning": last_warning(self.log),
-            "problems": self._problems(),
+            "problems": [*self._problems(), *self._peer_problems()],
             "last_failover": self.trace.failover.last_summary,
             "raft": self.raft.status(),
             "raft_peers": sorted(self.settings.raft_peers),

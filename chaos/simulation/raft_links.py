@@ -113,6 +113,7 @@ class SimulatedLink:
 
     error: ValueError | None = None
     peer: str | None = None
+    close_reason = ""
 
     def __init__(
         self,
@@ -183,6 +184,7 @@ class SimulatedLink:
         if self.alive:
             self.send(FIN, self.sent_at)
             self.alive = False
+            self.close_reason = failure
             self._on_closed(self, peer_closed)
 
     def deliver(self, message: bytes | None) -> None:

@@ -14,10 +14,12 @@ from flashblocks.raft.channel import Channel
 from flashblocks.raft.link import ERROR, READ, WRITE
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.transport import UNAUTHENTICATED_LINKS_MAX, Handshake, Transport, _encode, cluster_context
+from flashblocks.raft.unreachable import LASTING_S
 from flashblocks.wire.chain_identity import ChainIdentity
 from flashblocks.wire.keys import Keys, keys_of
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
 from tests.ports import free_ports
+from tests.stubs import raising
 
 WAIT_S = 30.0
 CHAIN = ChainIdentity(genesis_hash="0x" + "00" * 32)
@@ -591,3 +593,65 @@ def test_failed_accept_is_repeated_only_after_the_next_maintenance(harness, monk
         a.poller.poll()
     assert len(attempts) == 1
     harness.until(a.transport.connected, passing_s=0.01)
+
+
+def unreachable(endpoint, name):
+    return endpoint.transport.status()["unreachable"].get(name, "")
+
+
+def test_member_that_stays_away_is_named_with_the_reason_until_it_connects(harness, caplog):
+    a = harness.open("a")
+    started_at = harness.clock.now
+    harness.until(lambda: unreachable(a, "b"), passing_s=0.1)
+    assert harness.clock.now - started_at >= LASTING_S
+    problem = f"cannot reach the Raft port of b at {harness.peers['b']}: Connection refused"
+    harness.until(lambda: harness.clock.now > started_at + 2 * LASTING_S, passing_s=0.5)
+    assert unreachable(a, "b") == problem and caplog.messages == [problem]
+    b = harness.open("b")
+    harness.until(a.transport.connected, passing_s=0.03)
+    assert a.transport.status()["unreachable"] == b.transport.status()["unreachable"] == {}
+
+
+@pytest.mark.parametrize(
+    ("error", "reason"),
+    [
+        (socket.gaierror(socket.EAI_NONAME, "Name or service not known"), "resolve (Name or service not known)"),
+        (UnicodeError("label empty or too long"), "resolve (label empty or too long)"),
+    ],
+)
+def test_host_name_that_does_not_resolve_is_named_until_the_member_is_removed(harness, monkeypatch, error, reason):
+    harness.peers["a"] = "a.test:1"
+    b = harness.open("b")
+    monkeypatch.setattr(socket, "getaddrinfo", raising(error))
+    harness.until(lambda: unreachable(b, "a").endswith(f"at a.test:1: the host name does not {reason}"), passing_s=0.5)
+    b.transport.dropNode(A)
+    harness.until(lambda: not b.transport._resolving)
+    assert not unreachable(b, "a")
+
+
+@pytest.mark.parametrize(
+    ("name", "changes", "reason"),
+    [
+        ("c", {}, "c answers there"),
+        ("a", {"password": b"q" * 32}, "different Raft passwords"),
+        ("a", {"chain": ChainIdentity("901", run="bb")}, "see its log"),
+    ],
+)
+def test_wrong_member_at_an_address_is_named(harness, monkeypatch, name, changes, reason):
+    monkeypatch.setattr("flashblocks.raft.unreachable.LASTING_S", 0.0)
+    other = harness.open(name, peers={name: harness.peers["a"], "b": harness.peers["b"]}, **changes)
+    other.transport._dial_if_needed = lambda name, now: None
+    b = harness.open("b", chain=ChainIdentity("901", run="aa"))
+    harness.until(lambda: reason in unreachable(b, "a"), passing_s=0.03)
+
+
+def test_host_name_is_resolved_again_if_its_address_has_no_route(harness, monkeypatch):
+    harness.peers["a"] = harness.peers["a"].replace("127.0.0.1", "localhost")
+    b = harness.open("b")
+    with monkeypatch.context() as patch:
+        patch.setattr(socket.socket, "connect", raising(OSError(errno.ENETUNREACH, "Network is unreachable")))
+        b.transport._resolve("a")
+        b.transport.maintain_links()
+        assert "a" not in b.transport._addresses
+        harness.until(lambda: unreachable(b, "a").endswith("Network is unreachable"), passing_s=0.5)
+    harness.until(lambda: not b.transport._resolving)
