@@ -17,7 +17,7 @@ from flashblocks.actors.cluster.endpoints import Endpoints, decode_endpoints, re
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts.ray_watchdog import stopped_addresses, watched_addresses
-from flashblocks.actors.hosts.start import CONTROLLER_S_MAX, find_clusters
+from flashblocks.actors.hosts.start import CONTROLLER_S_MAX, find_clusters, is_node_of_ray_address
 from flashblocks.cli.output import CommandError, print_notice
 from flashblocks.wire.durable import write_file
 from flashblocks.wire.keys import Secret
@@ -100,7 +100,7 @@ def find_cluster(name: str | None, *, has_conductor_option: bool = False) -> Run
     others = f"; running: {', '.join(running)}" if running else ""
     if hint := describe_missing_ray():
         raise CommandError(f"no cluster named {name!r} is known here{others}; {hint}")
-    address = " --address auto" if watched_addresses() else ""
+    address = " --address auto" if watched_addresses() or is_node_of_ray_address() else ""
     own = ", or pass --conductor URL for conductors that you run yourself" if has_conductor_option else ""
     raise CommandError(
         f"no cluster named {name!r} is running{others}; start one with: flashblocks up --name {name}{address}{own}"

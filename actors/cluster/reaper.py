@@ -141,6 +141,19 @@ def marked_processes(marker: str) -> list[int]:
     return [pid for pid in found if pid != os.getpid()]
 
 
+def raylet_gcs_addresses() -> list[str]:
+    """Return the address of the Ray head that each raylet on this machine belongs to."""
+    found = []
+    for pid in _all_pids():
+        try:
+            program, *arguments = _read_strings(f"/proc/{pid}/cmdline")
+        except OSError:
+            continue
+        if os.path.basename(program) == "raylet":
+            found += [each.partition("=")[2] for each in arguments if each.startswith("--gcs-address=")]
+    return found
+
+
 def reapers_and_supervisors() -> dict[int, tuple[list[str], list[str]]]:
     """Return the arguments and the environment of the other processes that have the supervisor's command, by pid.
 

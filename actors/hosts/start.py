@@ -21,6 +21,7 @@ from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
 from flashblocks.actors.cluster.ports import largest_cluster_ports
 from flashblocks.actors.cluster.progress import ProgressReader
 from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, driver_environment
+from flashblocks.actors.cluster.reaper import raylet_gcs_addresses
 from flashblocks.actors.cluster.run_directory import (
     AlreadyRunning,
     RunDirectory,
@@ -228,9 +229,22 @@ def check_not_deployed(name: str, data_dir: Path | None) -> None:
             raise DirectoryInUse(f"{data_dir} is in use by the multi-host cluster {run.name}; choose another directory")
 
 
+def is_node_of_ray_address() -> bool:
+    """Return whether this host is a node of the Ray cluster in `RAY_ADDRESS`, as a pod of KubeRay is.
+
+    A variable that is left over from other work must not delay commands, so no connection is tried. Only the ports are
+    compared, because the variable may name the head in another way than the raylet does.
+    """
+    address = os.environ.get("RAY_ADDRESS")
+    if not address:
+        return False
+    ports = {each.rpartition(":")[2] for each in raylet_gcs_addresses()}
+    return bool(ports) if address == "auto" else address.rpartition(":")[2] in ports
+
+
 def rediscover_clusters() -> None:
-    """If Ray runs on this host, restore the run directories that its clusters have lost here in a reboot."""
-    if any(map(is_ray_running, watched_addresses())):
+    """If Ray runs on this host, restore the run directories that its clusters lack here, as after a reboot."""
+    if any(map(is_ray_running, watched_addresses())) or is_node_of_ray_address():
         with suppress(MissingRayToken, subprocess.TimeoutExpired):
             subprocess.run(
                 [sys.executable, "-P", "-m", "flashblocks.actors.hosts.rediscover"],

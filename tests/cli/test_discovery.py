@@ -1,12 +1,14 @@
 """Selection of the running cluster that a command refers to."""
 
 import os
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, NameClaim, claim_name
+from flashblocks.actors.hosts import start
 from flashblocks.cli.discovery import find_cluster, load_endpoints
 from flashblocks.cli.output import CommandError
 from tests.endpoints import write_endpoints
@@ -51,3 +53,24 @@ def test_endpoints_are_unavailable_while_starting(claims: dict[str, NameClaim]) 
     assert load_endpoints(find_cluster("one")).name == "one"
     for each in claims.values():
         release(each)
+
+
+@pytest.mark.parametrize(
+    ("address", "is_node"),
+    [("127.0.0.1:1", True), ("head.svc:1", True), ("auto", True), ("head:2", False), ("", False)],
+)
+def test_ray_address_counts_only_on_a_node_of_that_cluster(
+    address: str, is_node: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path))
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("RAY_ADDRESS", address)
+    monkeypatch.setenv("RAY_AUTH_TOKEN", "ab")
+    asked = []
+    monkeypatch.setattr(start.subprocess, "run", lambda command, **_: asked.append(command))
+    raylet = ["/ray/raylet", "-c", "echo; read line", "--gcs-address=192.0.2.1:1"]
+    with subprocess.Popen(raylet, executable="sh", stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        with pytest.raises(CommandError, match="no cluster named 'default'") as raised:
+            find_cluster(None)
+    assert (bool(asked), str(raised.value).endswith("--address auto")) == (is_node, is_node)
