@@ -11,8 +11,8 @@ import msgspec
 
 from flashblocks.actors.execution.fork.discovery import UNPREDICTABLE_STATE
 from flashblocks.actors.links.client_list import ClientList
-from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
-from flashblocks.actors.links.jsonrpc.fan_out import ask_all
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.fan_out import ask_all, call_all
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.anvil.fork_deposits import ForkDeposits
 from flashblocks.actors.rpc_node.sender import RpcSender
@@ -26,6 +26,8 @@ from flashblocks.wire.keys import Secret
 from flashblocks.wire.seal_request import SealRequest
 
 RESPONSE_S_MAX = 1.0
+L1_DEPOSIT_S_MAX = 30.0
+"""On a forked chain, the op-node first fetches the state that the deposit touches."""
 INCLUSION_S_MAX = 5.0
 TRIES_MAX = 6
 """Half a minute in total. Retries cover a leader failing over to an op-node that missed the deposits."""
@@ -103,6 +105,21 @@ class DepositInjector:
         receipt = await self._sender.receipt(data(keccak256(raw)))
         if receipt is None or receipt["status"] != "0x1":
             raise RpcError(SERVER_ERROR, "the account was changed or reverted at the same time; try again")
+
+    async def inject_on_l1(self, deposit: Any) -> Any:
+        """Pass `flashblocks_injectDeposit` to an op-node that responds, for clients that reach only the rpc-node."""
+        responding = await call_all(self.op_nodes, "flashblocks_status")
+        op_node = next((each for each in self.op_nodes if each.url in responding), None)
+        if op_node is None:
+            raise RpcError(SERVER_ERROR, "no built-in op-node responds; check the cluster with: flashblocks status")
+        try:
+            return await op_node.call("flashblocks_injectDeposit", deposit, timeout_s=L1_DEPOSIT_S_MAX)
+        except RpcRejected as error:
+            raise RpcError(error.code, error.message, error.data) from None
+        except RpcNoResponse as error:  # asking another op-node could make the deposit twice
+            raise RpcError(
+                SERVER_ERROR, f"{error}; the deposit may still be executed, so check before you repeat it"
+            ) from None
 
     async def _force(self, raws: list[bytes], take_time: TakeTime | None = None) -> None:
         """Send the deposits to every op-node, and wait for the last one's flashblock."""

@@ -89,7 +89,7 @@ class AnvilMethods:
         }
 
     def _operator_methods(self) -> dict[str, Method]:
-        return self._accounts.operator_methods()
+        return self._accounts.operator_methods() | {"flashblocks_injectDeposit": self._injector.inject_on_l1}
 
     async def _list_accounts(self) -> list[str]:
         return list(dict.fromkeys([*await self._node.keys.accounts(), *self._accounts.impersonated_accounts()]))

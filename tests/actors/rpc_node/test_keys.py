@@ -106,8 +106,10 @@ async def test_named_proxy_cannot_impersonate(sequencer: SingleSequencer, proxy:
     async with following_rpc_node(sequencer, **settings) as node:
         client = RpcClient(node.server.url)
         response = await client.post_json({"id": 1, "method": "anvil_impersonateAccount", "params": [ALICE]})
+        deposit = await client.post_json({"id": 1, "method": "flashblocks_injectDeposit", "params": [{}]})
         await client.close()
     assert ("result" in response) == is_operator, response
+    assert ("no built-in op-node responds" in deposit["error"]["message"]) == is_operator, deposit
 
 
 async def test_chain_on_a_schedule_neither_claims_automine_nor_moves_time(sequencer: SingleSequencer) -> None:
