@@ -141,15 +141,18 @@ def marked_processes(marker: str) -> list[int]:
     return [pid for pid in found if pid != os.getpid()]
 
 
-def raylet_gcs_addresses() -> list[str]:
-    """Return the address of the Ray head that each raylet on this machine belongs to."""
+def raylet_gcs_addresses(without_variable: str) -> list[str]:
+    """Return the Ray head's address for each raylet on this machine whose environment lacks that variable."""
     found = []
     for pid in _all_pids():
         try:
             program, *arguments = _read_strings(f"/proc/{pid}/cmdline")
+            if os.path.basename(program) != "raylet":
+                continue
+            variables = {each.partition("=")[0] for each in _read_strings(f"/proc/{pid}/environ")}
         except OSError:
             continue
-        if os.path.basename(program) == "raylet":
+        if without_variable not in variables:
             found += [each.partition("=")[2] for each in arguments if each.startswith("--gcs-address=")]
     return found
 

@@ -23,6 +23,7 @@ from flashblocks.actors.cluster.progress import ProgressReader
 from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, driver_environment
 from flashblocks.actors.cluster.reaper import raylet_gcs_addresses
 from flashblocks.actors.cluster.run_directory import (
+    MARKER_VARIABLE,
     AlreadyRunning,
     RunDirectory,
     RunState,
@@ -238,7 +239,8 @@ def is_node_of_ray_address() -> bool:
     address = os.environ.get("RAY_ADDRESS")
     if not address:
         return False
-    ports = {each.rpartition(":")[2] for each in raylet_gcs_addresses()}
+    heads = raylet_gcs_addresses(without_variable=MARKER_VARIABLE)  # not those of single-machine clusters
+    ports = {each.rpartition(":")[2] for each in heads}
     return bool(ports) if address == "auto" else address.rpartition(":")[2] in ports
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, NameClaim, claim_name
+from flashblocks.actors.cluster.run_directory import MARKER_VARIABLE, ROOT_VARIABLE, NameClaim, claim_name
 from flashblocks.actors.hosts import start
 from flashblocks.cli.discovery import find_cluster, load_endpoints
 from flashblocks.cli.output import CommandError
@@ -69,8 +69,12 @@ def test_ray_address_counts_only_on_a_node_of_that_cluster(
     asked = []
     monkeypatch.setattr(start.subprocess, "run", lambda command, **_: asked.append(command))
     raylet = ["/ray/raylet", "-c", "echo; read line", "--gcs-address=192.0.2.1:1"]
-    with subprocess.Popen(raylet, executable="sh", stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+    options = {"executable": "/bin/sh", "stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(raylet, **options) as process:
         process.stdout.readline()
         with pytest.raises(CommandError, match="no cluster named 'default'") as raised:
             find_cluster(None)
+    with subprocess.Popen(raylet, env={MARKER_VARIABLE: "local"}, **options) as process:
+        process.stdout.readline()
+        assert address == "auto" or not start.is_node_of_ray_address()  # the machine may have other raylets
     assert (bool(asked), str(raised.value).endswith("--address auto")) == (is_node, is_node)
