@@ -1,7 +1,6 @@
-# A development chain. Anyone who reaches its ports controls it, so publish them on loopback only:
-#   docker build -t flashblocks .
-#   docker run --rm -p 127.0.0.1:8545:8545 -p 127.0.0.1:8550:8550 -p 127.0.0.1:8090:8090 flashblocks
-# Further arguments are options of `flashblocks up`. To keep the chain: -v chain:/data flashblocks --data-dir /data
+# A development chain; see docs/how-to/test-an-app.md. Anyone who reaches its ports controls it, so publish them on
+# loopback only. Arguments of `docker run` are options of `flashblocks up`.
+# docs/kuberay.yaml uses the same image: KubeRay replaces the entry point, and Kubernetes ignores the health check.
 FROM python:3.13-slim
 
 COPY requirements.lock /src/
@@ -13,6 +12,10 @@ RUN pip install --no-cache-dir --no-deps --no-build-isolation /src \
 
 USER 10001
 WORKDIR /home/flashblocks
+# Commands then give the advice that fits a container.
+ENV FLASHBLOCKS_CONTAINER=1
 # RPC, the two flashblock streams, ingress, live page
 EXPOSE 8545 8550 8560 8080 8090
+# The image has no curl. Unlike urllib, http.client ignores the proxy variables that Docker may set.
+HEALTHCHECK --interval=5s --timeout=5s --start-period=2m CMD ["python", "-I", "-S", "-c", "import http.client, sys; rpc = http.client.HTTPConnection('127.0.0.1', 8545); rpc.request('GET', '/readyz'); reply = rpc.getresponse(); print(reply.read().decode()); sys.exit(reply.status != 200)"]
 ENTRYPOINT ["flashblocks", "up", "--host", "0.0.0.0", "--insecure-dev-access"]

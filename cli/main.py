@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from contextlib import nullcontext
 
 from flashblocks.actors.component.command_line import ArgumentParser, HelpFormatter, suggest
-from flashblocks.cli.init_process import exit_on_sigterm
+from flashblocks.cli.init_process import continue_under_init, exit_on_sigterm
 from flashblocks.cli.output import INTERRUPTED_STATUS, CommandError, discard, print_notice, tolerating_lost_output
 
 OPTION_FILE_DEPTH_MAX = 8
@@ -84,6 +84,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _run_and_report_errors(command: str, rest: list[str]) -> int:
     try:
+        if command == "up":
+            continue_under_init()
         _check_installation(command)
         exit_on_sigterm()
         return _run(command, _expand_option_files(rest))

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import socket
+
+from flashblocks.actors.cluster.container import is_in_container
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S, ClusterOptions
 from flashblocks.execution.accounts import TEST_ACCOUNTS
@@ -19,6 +22,8 @@ def format_summary(endpoints: Endpoints, is_dev_chain: bool = False) -> list[str
     can_fail_over = len(endpoints.groups) >= FAILOVER_GROUPS_MIN
     # These libraries read the latest block before each send, which waits for the seal of their last receipt's block.
     sends_wait = rpc and not is_dev_chain and endpoints.block_time_s != SINGLE_FLASHBLOCK_BLOCK_TIME_S
+    # Docker's host name is the container's id. On multiple hosts, the container is a pod.
+    prefix = f"docker exec {socket.gethostname()} " if is_in_container() and not endpoints.hosts else ""
     rows = {
         "RPC": f"{rpc.http}  {rpc.ws}" if rpc else "none (--rpc-nodes 0)",
         "": sends_wait and f"web3.py and ethers wait {endpoints.block_time_s:g} s per send here: use /public or --dev",
@@ -31,7 +36,7 @@ def format_summary(endpoints: Endpoints, is_dev_chain: bool = False) -> list[str
         "Jaeger": endpoints.jaeger,
         "logs": endpoints.log_dir,
         **_account_rows(endpoints),
-        "try next": f"flashblocks {'leader kill' if can_fail_over else 'watch'}{name}",
+        "try next": f"{prefix}flashblocks {'leader kill' if can_fail_over else 'watch'}{name}",
     }
     return ["Addresses", *(f"  {label:<10} {value}" for label, value in rows.items() if value)]
 

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from flashblocks.actors.cluster.container import is_in_container
 from flashblocks.actors.cluster.placement import LOOPBACK, http_url
 
 JAEGER = "jaeger"
@@ -68,6 +69,11 @@ REMEDY = (
     "jaegertracing/jaeger:latest\n"
     f"  flashblocks up --otlp {http_url(LOOPBACK, OTLP_PORT)}"
 )
+CONTAINER_REMEDY = (
+    "Jaeger needs a container of its own. In a clone of the repository, start both with:\n"
+    "  docker compose up\n"
+    f"Or pass --otlp http://HOST:{OTLP_PORT} instead of --jaeger, with a collector that this container reaches."
+)
 
 
 class JaegerError(ValueError):
@@ -90,7 +96,7 @@ def find_jaeger(program: str) -> tuple[str, int]:
         JaegerError: If it is neither Jaeger v2 nor the all-in-one binary of Jaeger 1.x.
     """
     candidates = (JAEGER, JAEGER_V1, str(INSTALLED_JAEGER)) if program == JAEGER else (os.path.expanduser(program),)
-    failure = JaegerError(f"--jaeger: {program}: program not found or not executable.\n{REMEDY}")
+    failure = JaegerError(f"--jaeger: {program}: program not found or not executable.\n{_remedy()}")
     for path in filter(None, map(shutil.which, candidates)):
         try:
             return os.path.abspath(path), _major_version(path)
@@ -99,20 +105,24 @@ def find_jaeger(program: str) -> tuple[str, int]:
     raise failure
 
 
+def _remedy() -> str:
+    return CONTAINER_REMEDY if is_in_container() else REMEDY
+
+
 def _major_version(path: str) -> int:
     try:
         result = subprocess.run(
             [path, "--help"], stdin=subprocess.DEVNULL, capture_output=True, timeout=VERSION_S_MAX, check=False
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        raise JaegerError(f"--jaeger: cannot run {path}: {error}.\n{REMEDY}") from None
+        raise JaegerError(f"--jaeger: cannot run {path}: {error}.\n{_remedy()}") from None
     # Version numbers do not tell the two apart: a build from source reports none.
     text = (result.stdout + result.stderr).decode(errors="replace")
     if "Jaeger backend v2" in text:
         return 2
     if JAEGER_V1 in text:
         return 1
-    raise JaegerError(f"--jaeger: {path} is neither Jaeger v2 nor {JAEGER_V1}.\n{REMEDY}")
+    raise JaegerError(f"--jaeger: {path} is neither Jaeger v2 nor {JAEGER_V1}.\n{_remedy()}")
 
 
 def choose_jaeger_ports(reserved: Collection[int], is_free: Callable[[int], bool]) -> JaegerPorts:

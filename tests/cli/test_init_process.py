@@ -6,7 +6,7 @@ import sys
 import pytest
 
 AS_INIT = """
-import os, signal
+import os, signal, sys
 from flashblocks.cli import init_process
 init_process.INIT_PID = os.getpid()
 init_process.STOP_S_MAX = 0.01
@@ -22,6 +22,9 @@ while True:
         ("init_process.exit_on_sigterm(); signal.raise_signal(signal.SIGTERM)", 143),
         ("init_process.limit_shutdown_time(0)", 0),
         ("init_process.limit_shutdown_time(1)", 1),
+        ("init_process.continue_under_init(); sys.exit(7)", 7),
+        ("init_process.continue_under_init(); os.kill(os.getppid(), signal.SIGTERM)", 143),
+        ("init_process.continue_under_init(); init_process.limit_shutdown_time(1)", 1),
     ],
 )
 def test_init_process_exits(action: str, status: int) -> None:

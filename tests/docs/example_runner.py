@@ -15,7 +15,7 @@ PAGE_S_MAX = 1800
 STARTS_CLUSTER = re.compile(r"(flashblocks|make) up\b")
 
 OTHER_PROGRAMS = {
-    "docker": "needs Docker",
+    "docker": "needs Docker; tests/deployment runs the container's commands without it",
     "cast": "needs Foundry",
     "forge": "needs Foundry",
 }
@@ -65,7 +65,8 @@ EXIT_STATUSES = {"flashblocks drill simulate --seeds 5 --mutant no-fence": 1}
 
 EXPECTED_OUTPUT = {
     'w3 = Web3(Web3.HTTPProvider("http://127.0.0.1:8545/public"))': "preconfirmed in block",
-    'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))': "'result'",
+    'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))': "'result'",  # in the manuals of earlier releases
+    'node = Web3(Web3.HTTPProvider("http://127.0.0.1:8545"))': "'result'",
     "flashblocks drill simulate --seeds 5 --mutant no-fence": "stale epoch",
     "ray list actors": "sequencer-0/conductor",
 }

@@ -60,6 +60,14 @@ def test_without_a_binary_prints_the_download_page_and_the_docker_command(tmp_pa
     assert "docker run --rm -d -p 127.0.0.1:16686:16686" in error
 
 
+@pytest.mark.parametrize("program", ["absent", "/bin/true"])
+def test_remedy_in_a_container_is_compose(program, monkeypatch, capsys):
+    monkeypatch.setenv("FLASHBLOCKS_CONTAINER", "1")
+    assert main(["up", "--jaeger", program]) == 1
+    error = capsys.readouterr().err
+    assert "docker compose up" in error and "make jaeger" not in error and "127.0.0.1" not in error
+
+
 @pytest.mark.parametrize("words", [["--otlp", "http://127.0.0.1:1"], ["--address", "auto"], ["http://127.0.0.1:1"]])
 def test_conflicting_options_point_to_otlp(words, capsys):
     assert main(["up", "--jaeger", *words]) == 2
