@@ -1,6 +1,6 @@
 # RayCluster for Kubernetes with the KubeRay operator (1.5.1 or newer): `kubectl apply -f docs/kuberay.yaml`.
 #
-# It runs one head pod, five sequencer pods and one edge pod. Each pod has its own node and uses that node's address,
+# It runs one head pod, five sequencer pods and two edge pods. Each pod has its own node and uses that node's address,
 # because a group is pinned to an address and stores its data on that node. Enter your image, node labels and Redis
 # address. The parameters and environment match those of `flashblocks ray start`, which a test verifies.
 
@@ -41,7 +41,11 @@ spec:
         hostNetwork: true
         dnsPolicy: ClusterFirstWithHostNet
         affinity:
-          podAntiAffinity:
+          nodeAffinity:  # the head is created first, and would keep a worker off its node
+            requiredDuringSchedulingIgnoredDuringExecution:
+              nodeSelectorTerms:
+                - matchExpressions: [{key: flashblocks, operator: NotIn, values: [sequencer, edge]}]
+          podAntiAffinity: &apart
             requiredDuringSchedulingIgnoredDuringExecution:
               - topologyKey: kubernetes.io/hostname
                 labelSelector: {matchLabels: *host}
@@ -49,7 +53,7 @@ spec:
         containers:
           - &container
             name: ray
-            image: registry.example/flashblocks:0.5.0
+            image: &image registry.example/flashblocks:0.5.0
             env:
               - {name: RAY_USAGE_STATS_ENABLED, value: "0"}
               - {name: RAY_enable_autoscaler_v2, value: "0"}
@@ -62,12 +66,15 @@ spec:
               - {name: RAY_memory_monitor_refresh_ms, value: "0"}
               - {name: RAY_worker_oom_score_adjustment, value: "0"}
               - {name: RAY_agent_register_timeout_ms, value: "600000"}
-              # Keeps Ray from querying cloud metadata addresses. The path is that of the image in how-to/deploy.md.
+              # Keeps Ray from querying cloud metadata addresses. The path is that of the Dockerfile's image.
               - {name: PYTHONPATH, value: /usr/local/lib/python3.13/site-packages/flashblocks/actors/cluster/ray_site}
               - {name: RAY_DEDUP_LOGS, value: "0"}
               - {name: RAY_ROTATION_MAX_BYTES, value: "52428800"}
               - {name: RAY_ROTATION_BACKUP_COUNT, value: "2"}
               - {name: RAY_DEFAULT_PYTHON_VERSION_MATCH_LEVEL, value: minor}
+              # After SIGTERM, Ray waits this long for actors that never leave, and its default is the whole grace
+              # period. The Service stops sending clients to the pod meanwhile.
+              - {name: RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S, value: "5"}
             ports:  # without a port named `metrics`, the operator claims 8080, which is the ingress's
               - {name: gcs-server, containerPort: 6379}
               - &metrics {name: metrics, containerPort: 6385}
@@ -101,7 +108,15 @@ spec:
           labels: {<<: *host, role: sequencer}
         spec: &worker-pod
           <<: *pod
+          affinity: {podAntiAffinity: *apart}
           nodeSelector: {flashblocks: sequencer}
+          initContainers:
+            - name: own-data  # the kubelet creates the directory for root, and the image runs as another user
+              image: *image
+              command: [chown, -R, "10001:10001", /var/lib/flashblocks]
+              securityContext: {runAsUser: 0}
+              volumeMounts: &mounts
+                - {name: data, mountPath: /var/lib/flashblocks}
           containers:
             - &worker-container
               <<: *container
@@ -109,38 +124,62 @@ spec:
               resources:
                 requests: {cpu: "4", memory: 8Gi}
                 limits: {memory: 16Gi}
-              # For the disruption budget below. A sequencer pod becomes ready only after `flashblocks up`.
-              readinessProbe: {httpGet: {path: /readyz, port: 8547}, periodSeconds: 5, failureThreshold: 1}
+              # For the disruption budget below. A worker pod becomes ready only after `flashblocks up`. Three successes
+              # outlast the 5 s in which a conductor without a leader may not yet know that its chain stands still.
+              readinessProbe:
+                {httpGet: {path: /healthz, port: 8547}, periodSeconds: 5, successThreshold: 3, failureThreshold: 1}
               livenessProbe: {tcpSocket: {port: 6380}, initialDelaySeconds: 30, periodSeconds: 10, failureThreshold: 12}
-              volumeMounts:
-                - {name: data, mountPath: /var/lib/flashblocks}
+              volumeMounts: *mounts
           volumes:
             - name: data
               hostPath: {path: /var/lib/flashblocks, type: DirectoryOrCreate}
 
     - groupName: edge
-      replicas: 1
-      minReplicas: 1
-      maxReplicas: 1
+      replicas: 2
+      minReplicas: 2
+      maxReplicas: 2
       rayStartParams:
         <<: *worker
-        resources: '"{\"edge\": 1}"'
+        resources: '"{\"edge\": 1, \"edge_hosts\": 2}"'  # `up --wait` waits for that many
       template:
         metadata:
-          labels: *host
+          labels: {<<: *host, role: edge}
         spec:
           <<: *worker-pod
           nodeSelector: {flashblocks: edge}
           containers:
             - <<: *worker-container
-              readinessProbe: {tcpSocket: {port: 6380}, periodSeconds: 5}
+              # Three failures outlast a failover.
+              readinessProbe: {httpGet: {path: /readyz, port: 8545}, periodSeconds: 2, failureThreshold: 3}
 ---
-# A node drain evicts a sequencer pod only while the other four are ready.
+# A node drain evicts a ready sequencer pod only while the other four are ready.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: flashblocks-sequencers
 spec:
   minAvailable: 4  # Kubernetes supports only this form for the pods of an operator
+  unhealthyPodEvictionPolicy: AlwaysAllow  # or no node could be drained while the chain is stopped
   selector:
     matchLabels: {app: flashblocks, role: sequencer}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: flashblocks-edge
+spec:
+  minAvailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels: {app: flashblocks, role: edge}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: flashblocks-edge
+spec:
+  selector: {app: flashblocks, role: edge}
+  sessionAffinity: ClientIP  # a client reads its own writes only from the same rpc-node
+  ports:
+    - {name: rpc, port: 8545}
+    - {name: stream, port: 8550}

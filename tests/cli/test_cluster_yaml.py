@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.actors.hosts.example_spec import cluster_spec
+from tests.chaos.simulation.scenario import DefaultScenario
 from tests.cli.cluster_files import ROOT, load, yaml
 
 FILES = ("cluster.yaml", "docs/cluster-aws.yaml")
@@ -139,10 +140,14 @@ def test_kuberay_settings_match_flashblocks_ray_start(name: str) -> None:
     configured = dict(group["rayStartParams"])
     resources = json.loads(json.loads(configured.pop("resources", '"{}"')))
     assert configured == {key: value for key, value in expected.items() if key != "resources"}
-    assert resources == ({} if head else {name: 1})
+    assert (
+        resources == {"head": {}, "sequencer": {name: 1}, "edge": {name: 1, "edge_hosts": group.get("replicas")}}[name]
+    )
     (container,) = group["template"]["spec"]["containers"]
     found = {each["name"]: each["value"] for each in container["env"]}
     wanted = ray_start_environment(options)
+    drain_s = float(found.pop("RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S"))
+    assert drain_s < group["template"]["spec"]["terminationGracePeriodSeconds"] / 2
     site_directory = found.pop("PYTHONPATH").partition("site-packages")[2]
     assert wanted.pop("PYTHONPATH").split(":")[0].endswith(site_directory)
     assert found == {key: value for key, value in wanted.items() if key != "RAY_AUTH_MODE"}
@@ -153,7 +158,7 @@ def test_kuberay_pods_use_host_network_and_persist_data() -> None:
     assert config["spec"]["rayVersion"] == version("ray")
     assert config["spec"]["authOptions"] == {"mode": "token"}
     groups = kuberay_groups()
-    assert [groups[name]["replicas"] for name in ("sequencer", "edge")] == [5, 1]
+    assert [groups[name]["replicas"] for name in ("sequencer", "edge")] == [5, 2]
     for name, group in groups.items():
         pod = group["template"]["spec"]
         assert pod["hostNetwork"] is True
@@ -170,7 +175,7 @@ def test_kuberay_image_is_the_newest_release() -> None:
 
 
 def test_kuberay_drain_leaves_more_than_a_quorum() -> None:
-    _, budget = yaml.safe_load_all((ROOT / "docs/kuberay.yaml").read_text())
+    _, budget, *_ = yaml.safe_load_all((ROOT / "docs/kuberay.yaml").read_text())
     groups = kuberay_groups()
     selector = budget["spec"]["selector"]["matchLabels"].items()
     selected = [name for name, group in groups.items() if selector <= group["template"]["metadata"]["labels"].items()]
@@ -179,6 +184,34 @@ def test_kuberay_drain_leaves_more_than_a_quorum() -> None:
     conductor = next(each for each in cluster_spec().plan() if each.component == "conductor")
     (container,) = groups["sequencer"]["template"]["spec"]["containers"]
     assert conductor.addresses.rpc.endswith(f":{container['readinessProbe']['httpGet']['port']}")
+
+
+@pytest.mark.release
+def test_kuberay_sequencer_is_ready_only_while_it_follows_the_chain() -> None:
+    probe = kuberay_groups()["sequencer"]["template"]["spec"]["containers"][0]["readinessProbe"]
+    with DefaultScenario() as s:
+        group = s.followers[0]
+
+        def becomes_ready() -> bool:
+            for _ in range(probe["successThreshold"]):
+                with s.clock.as_running_loop():
+                    if s.conductor(group)._probes().response_to(probe["httpGet"]["path"])[0] != 200:
+                        return False
+                s.wait(probe["periodSeconds"])
+            return True
+
+        s.act("kill", group, component="op-node")
+        s.wait(1.0)
+        assert s.conductor(group).raft.leader() and not becomes_ready()
+        s.isolate(group)
+        s.act("kill", group)
+        s.act("start", group)
+        s.act("start", group, component="op-node")
+        s.wait(1.0)
+        assert not becomes_ready()
+        s.reconnect()
+        s.wait(5.0)
+        assert becomes_ready()
 
 
 def test_kuberay_names_rays_metrics_port() -> None:
