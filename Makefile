@@ -20,7 +20,7 @@ RUN_TIER = $(BIN)/python -m tests.tiers.runner $(if $(FAIL_ON_SKIP),--fail-on-sk
 # The Rust crates from which engine.wasm.gz and portable.wasm.gz are built.
 ENGINE := flashblocks/execution/evm/engine
 
-.PHONY: up trace jaeger test test-extended test-all mutants setup tools check bench drill docs picture lock engine clean
+.PHONY: up trace jaeger deployment-tools test test-extended test-all mutants setup tools check bench drill docs picture lock engine clean
 
 up: setup  ## start five sequencers on this machine and watch them
 	$(BIN)/flashblocks up
@@ -65,6 +65,11 @@ tools: $(TESTS_STAMP)  ## also install the test and benchmark dependencies
 
 jaeger: setup  ## also install Jaeger from conda-forge, unless one is on the PATH
 	@$(BIN)/python scripts/install_jaeger.py
+
+deployment-tools: setup  ## also install Kubernetes' control plane and Docker Compose from conda-forge, for SUITE=deployment
+	@$(PIP) --upgrade --only-binary=:all: --target $(VENV)/$@/client -r scripts/conda-client.lock
+	@PYTHONPATH=$(VENV)/$@/client $(BIN)/python scripts/conda_install.py \
+		kubernetes-server==1.34.3 'kubernetes-client 1.34.*' etcd docker-compose $(VENV)/$@
 
 $(STAMP): requirements.lock pyproject.toml
 	@test "$$(uname)" = Linux || { echo "Linux is needed; on macOS and Windows, use the container (see the Dockerfile)"; exit 1; }

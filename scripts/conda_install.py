@@ -1,4 +1,4 @@
-"""Installs one package from conda-forge with py-rattler: conda_install.py SPECIFICATION DIRECTORY
+"""Installs packages from conda-forge with py-rattler: conda_install.py SPECIFICATION... DIRECTORY
 
 The environment is DIRECTORY/prefix, and the caches are in DIRECTORY too. It prints the packages once it has found them.
 """
@@ -14,11 +14,12 @@ from rattler.networking import Client, RetryMiddleware
 DOWNLOAD_S_MAX = 600
 
 
-async def install(specification: str, directory: Path) -> None:
-    """Find the package in the channel's index, download it, verify its checksum, and unpack it."""
+async def install(specifications: list[str], directory: Path) -> None:
+    """Find the packages in the channel's index, download them, verify their checksums, and unpack them."""
     client = Client([RetryMiddleware()], timeout=DOWNLOAD_S_MAX)
     gateway = rattler.Gateway(cache_dir=directory / "index", client=client)
-    records = await rattler.solve(["conda-forge"], [specification], gateway=gateway)
+    system = rattler.VirtualPackage.detect()  # such as glibc's version
+    records = await rattler.solve(["conda-forge"], specifications, gateway=gateway, virtual_packages=system)
     print(*records, flush=True)
     await rattler.install(
         records, directory / "prefix", cache_dir=directory / "packages", client=client, show_progress=False
@@ -27,7 +28,7 @@ async def install(specification: str, directory: Path) -> None:
 
 if __name__ == "__main__":
     try:
-        asyncio.run(install(sys.argv[1], Path(sys.argv[2])))
+        asyncio.run(install(sys.argv[1:-1], Path(sys.argv[-1])))
     except Exception as error:  # py-rattler's errors have no common base class
         sys.exit(f"conda-forge: {error}")
     os._exit(0)  # py-rattler's threads are still running, and must not meet an interpreter that is shutting down

@@ -64,6 +64,7 @@ SUITES = (
     Suite("earlier-releases", "release", CLUSTER, "promises system/test_rollout.py"),
     Suite("manual", "release", CLUSTER, "docs benchmarks"),
     Suite("aws", "release", CLUSTER, "aws", environment=".venvs/aws"),
+    Suite("deployment", "release", CLUSTER, "deployment"),
     Suite("hosts", "release", HOSTS),
     Suite("installation", "release", HOSTS, "hosts/test_installation.py hosts/test_documented_commands.py"),
     Suite("second-day", "release", HOSTS, "hosts/test_second_day.py"),
