@@ -1,10 +1,14 @@
-"""Measure how soon an rpc-node recovers from a burst of calls, log queries, traces or transactions.
+"""Measure how soon an rpc-node recovers from a burst of requests, and how high bids fare on an overloaded chain.
 
-    python benchmarks/overload.py [--only calls,logs,traces,sends] [--addresses 1] [--websocket]
+    python benchmarks/overload.py [--only calls,logs,traces,sends,throttle,cpu] [--baseline OTHER/.venv/bin/flashblocks]
 
 Clients use 40 % of the node's measured capacity for a kind of read, or send `--tps` transfers. Like viem, they time out
 after 10 s and retry three times. Then one burst arrives, whose requests are retried too. The goal is that 99 % of the
 attempts succeed from 10 s after the burst, and that every accepted transaction is included.
+
+With `throttle` and `cpu`, a crowd offers 2.5 times the chain's capacity, which a throttle or the CPU time of its
+transactions limits. Bids at twice its tip add 4 % to the load, and nobody retries. The goal is that 99 % of the bids
+are admitted, with a median preconfirmation within 500 ms.
 """
 
 from __future__ import annotations
@@ -12,7 +16,9 @@ from __future__ import annotations
 import argparse
 import asyncio
 import itertools
+import math
 import os
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -27,6 +33,7 @@ import aiohttp
 import orjson
 from eth_account import Account
 
+from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data, to_bytes
@@ -44,6 +51,13 @@ WALLETS = 100  # for the steady load, and as many again for the burst
 HASH_LOOP = "0x62{:06x}5b6104005f20506001900380600457"  # creation code that hashes 1 KiB so many times
 LOG_LOOP = "0x62{:06x}5b5f5fa06001900380600457"  # creation code that emits so many logs
 RESENT_MESSAGES = ("already known", "nonce too low")
+TIP_WEI = 10**6
+OVERLOAD = 2.5
+BID_SHARE = 0.04
+THROTTLED_PER_S = 40
+THROTTLED_DA_BYTES = 8_000  # per block of 2 s; a transfer counts as 100
+CROWD_HASHES = 500
+CALIBRATION_SENDS = 5  # per wallet
 
 Call = tuple[str, list[Any]]
 Job = Coroutine[Any, Any, Any]
@@ -82,6 +96,11 @@ class Client:
                 self.attempts.append((time.monotonic(), results[at] is not None))
         return results
 
+    async def attempt(self, method: str, params: list[Any]) -> Any:
+        """Return the result of a single attempt, or None."""
+        (response,) = await self._attempt([(method, params)], next(self._addresses))
+        return response.get("result")
+
     async def read_websocket(self) -> None:
         if self.websocket is not None:
             async for message in self.websocket:
@@ -117,7 +136,7 @@ class Wallet:
         return str(Account.from_key(self.key).address)
 
     def sign(self, offset: int, **fields: Any) -> str:
-        fields |= {"max_fee_per_gas": 10**10, "max_priority_fee_per_gas": 10**6}
+        fields = {"max_fee_per_gas": 10**10, "max_priority_fee_per_gas": TIP_WEI, **fields}
         return data(sign_transaction(self.key, chain_id=self.chain_id, nonce=self.nonce + offset, **fields))
 
     def transfers(self, count: int) -> list[Call]:
@@ -157,11 +176,16 @@ async def measure_reads(client: Client, call: Call, options: argparse.Namespace)
     return f"{len(burst)} at once, {await run_load(client, read, LOAD * per_s, burst, options.seconds)}"
 
 
-async def measure_sends(client: Client, funder: Wallet, options: argparse.Namespace) -> str:
+async def fund_wallets(client: Client, funder: Wallet) -> list[Wallet]:
     wallets = [Wallet(funder.chain_id) for _ in range(2 * WALLETS)]
     funding = [funder.sign(at, to=to_bytes(each.address), value=10**18) for at, each in enumerate(wallets)]
     await funder.send(client, [("eth_sendRawTransaction", [raw]) for raw in funding])
     await count_unsealed(client, [funder])
+    return wallets
+
+
+async def measure_sends(client: Client, funder: Wallet, options: argparse.Namespace) -> str:
+    wallets = await fund_wallets(client, funder)
     turns = deque((each, asyncio.Lock()) for each in wallets[:WALLETS])
 
     async def send() -> None:
@@ -176,6 +200,80 @@ async def measure_sends(client: Client, funder: Wallet, options: argparse.Namesp
     return f"{options.burst_sends} at once, {recovery}; {lost}"
 
 
+async def send_steadily(
+    client: Client, wallets: list[Wallet], method: str, per_s: float, seconds: float, **fields: Any
+) -> list[float | None]:
+    """Send from the wallets in turn, without retries. Return how long each send took, or None if it failed."""
+
+    async def send(wallet: Wallet, lock: asyncio.Lock) -> float | None:
+        async with lock:
+            raw = wallet.sign(0, **fields)
+            sent_at = time.monotonic()
+            if await client.attempt(method, [raw]) is None:
+                return None
+            wallet.nonce += 1
+            return time.monotonic() - sent_at
+
+    turns = itertools.cycle([(each, asyncio.Lock()) for each in wallets])
+    started_at = time.monotonic()
+    sends = []
+    for number in range(math.ceil(per_s * seconds)):
+        await asyncio.sleep(started_at + number / per_s - time.monotonic())
+        sends.append(asyncio.create_task(send(*next(turns))))
+    return await asyncio.gather(*sends)
+
+
+async def measure_capacity(client: Client, wallets: list[Wallet], fields: dict[str, Any]) -> float:
+    """Return the transactions per second with which the chain preconfirms one burst."""
+    raws = [each.sign(offset, **fields) for offset in range(CALIBRATION_SENDS) for each in wallets]
+    started_at = time.monotonic()
+    *_, last = hashes = await client.batch([("eth_sendRawTransaction", [raw]) for raw in raws])
+    if not all(hashes):
+        raise RuntimeError("a burst was rejected; is the machine busy?")
+    while time.monotonic() < started_at + INCLUSION_S_MAX:
+        if await client.attempt("eth_getTransactionReceipt", [last]):
+            break
+        await asyncio.sleep(0.1)
+    for each in wallets:
+        each.nonce += CALIBRATION_SENDS
+    return len(raws) / (time.monotonic() - started_at)
+
+
+async def measure_bids(client: Client, funder: Wallet, throttle: RpcClient | None, seconds: float) -> str:
+    """Overload a chain that the conductor `throttle` limits, or without one, a chain that its CPU time limits."""
+
+    async def suggested_tip(after_s: float) -> int:
+        await asyncio.sleep(after_s)
+        return int(await client.call("eth_maxPriorityFeePerGas", []), 16)
+
+    wallets = await fund_wallets(client, funder)
+    transfer: dict[str, Any] = {"to": b"\x11" * 20}
+    if throttle is None:
+        fields = {"data": to_bytes(HASH_LOOP.format(CROWD_HASHES)), "gas_limit": 60_000 + 300 * CROWD_HASHES}
+        per_s = OVERLOAD * await measure_capacity(client, wallets[:WALLETS], fields)
+    else:
+        fields = transfer
+        per_s = OVERLOAD * THROTTLED_PER_S
+        await throttle.call("miner_setMaxDASize", "0x0", hex(THROTTLED_DA_BYTES))
+    before = await suggested_tip(LEAD_IN_S)
+    bid = transfer | {"max_priority_fee_per_gas": 2 * TIP_WEI}
+    crowd, bids, during = await asyncio.gather(
+        send_steadily(client, wallets[:WALLETS], "eth_sendRawTransaction", per_s, seconds, **fields),
+        send_steadily(client, wallets[WALLETS:], "eth_sendRawTransactionSync", BID_SHARE * per_s, seconds, **bid),
+        suggested_tip(0.9 * seconds),
+    )
+    unsealed = await count_unsealed(client, wallets)
+    after = await suggested_tip(LEAD_IN_S)
+    if throttle is not None:
+        await throttle.call("miner_setMaxDASize", "0x0", "0x0")
+    waits_s = [each for each in bids if each is not None]
+    return (
+        f"{len(waits_s)} of {len(bids)} bids preconfirmed, median {1000 * statistics.median(waits_s or [math.inf]):.0f}"
+        f" ms; the crowd offered {per_s:.0f} a second, {(len(crowd) - crowd.count(None)) / seconds:.0f} were accepted; "
+        f"{unsealed} accepted were not sealed; suggested tip {before}, then {during}, then {after}"
+    )
+
+
 async def count_unsealed(client: Client, wallets: list[Wallet]) -> int:
     """Wait until the accepted transactions are sealed, and return how many are not."""
     deadline = time.monotonic() + INCLUSION_S_MAX
@@ -188,7 +286,7 @@ async def count_unsealed(client: Client, wallets: list[Wallet]) -> int:
         await asyncio.sleep(1)
 
 
-async def measure(url: str, options: argparse.Namespace) -> None:
+async def measure(url: str, conductor_url: str | None, options: argparse.Namespace) -> None:
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as http:
         client = Client(http, url, options.addresses)
         if options.websocket:
@@ -207,9 +305,29 @@ async def measure(url: str, options: argparse.Namespace) -> None:
         for kind in options.only.split(","):
             if kind == "sends":
                 print(f"{kind}: {await measure_sends(client, funder, options)}", flush=True)
+            elif kind == "cpu":
+                print(f"{kind}: {await measure_bids(client, funder, None, options.seconds)}", flush=True)
+            elif kind == "throttle" and conductor_url is None:
+                print(f"{kind}: skipped, because --url names no conductor", flush=True)
+            elif kind == "throttle":
+                conductor = RpcClient(conductor_url, timeout_s=TIMEOUT_S)
+                print(f"{kind}: {await measure_bids(client, funder, conductor, options.seconds)}", flush=True)
+                await conductor.close()
             else:
                 print(f"{kind}: {await measure_reads(client, reads[kind], options)}", flush=True)
         reader.cancel()
+
+
+def measure_release(command: Path, options: argparse.Namespace) -> None:
+    with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:  # Ray's socket paths must be short
+        os.environ["FLASHBLOCKS_RUN_ROOT"] = directory
+        up = [command, "up", "--name", NAME, "--groups", options.groups, "--no-page", "--detach", "--json"]
+        try:
+            endpoints = orjson.loads(subprocess.check_output(up))
+            conductor_url = endpoints["groups"][0]["actors"]["conductor"]["rpc"]
+            asyncio.run(measure(endpoints["rpc"]["http"], conductor_url, options))
+        finally:
+            subprocess.run([command, "down", "--name", NAME], check=False)
 
 
 def main() -> None:
@@ -217,7 +335,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__.partition("\n")[0], formatter_class=argparse.ArgumentDefaultsHelpFormatter
     )
-    parser.add_argument("--only", default="calls,logs,traces,sends", help="comma-separated kinds of requests")
+    parser.add_argument("--only", default="calls,logs,traces,sends,throttle,cpu", help="comma-separated measurements")
+    parser.add_argument("--baseline", type=Path, help="the flashblocks command of another release, to measure next")
     parser.add_argument("--groups", default="1", help="number of sequencer groups")
     parser.add_argument("--url", help="use this rpc-node of a test chain, or its reverse proxy, and start no cluster")
     parser.add_argument("--addresses", type=int, default=1, help="number of client addresses, over HTTP")
@@ -226,18 +345,17 @@ def main() -> None:
     parser.add_argument("--burst-s", type=float, default=25, help="size of a burst of reads, in seconds of work")
     parser.add_argument("--burst-sends", type=int, default=5_000, help="size of the burst of transactions")
     parser.add_argument("--tps", type=float, default=100, help="steady transactions per second")
-    parser.add_argument("--seconds", type=float, default=20, help="how long to count attempts after the recovery")
+    parser.add_argument(
+        "--seconds", type=float, default=20, help="how long to count attempts after the recovery, or bids"
+    )
     options = parser.parse_args()
     if options.url:
-        asyncio.run(measure(options.url, options))
+        asyncio.run(measure(options.url, None, options))
         return
-    with tempfile.TemporaryDirectory(prefix="fb-", dir="/tmp") as directory:  # Ray's socket paths must be short
-        os.environ["FLASHBLOCKS_RUN_ROOT"] = directory
-        up = [FLASHBLOCKS, "up", "--name", NAME, "--groups", options.groups, "--no-page", "--detach", "--json"]
-        try:
-            asyncio.run(measure(orjson.loads(subprocess.check_output(up))["rpc"]["http"], options))
-        finally:
-            subprocess.run([FLASHBLOCKS, "down", "--name", NAME], check=False)
+    measure_release(FLASHBLOCKS, options)
+    if options.baseline:
+        print("baseline:", flush=True)
+        measure_release(options.baseline, options)
 
 
 if __name__ == "__main__":

@@ -6,9 +6,9 @@ or timer is created per transaction on that path, because it would cost more tha
 
 from __future__ import annotations
 
-import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
 import msgspec
 from prometheus_client import CollectorRegistry, Counter
@@ -19,13 +19,15 @@ from flashblocks.actors.ingress.chain_tracker import ChainTracker
 from flashblocks.actors.ingress.settings import Settings
 from flashblocks.actors.links.jsonrpc.caller import Caller
 from flashblocks.actors.links.platform import Platform
+from flashblocks.admission.backlog import Candidate
+from flashblocks.admission.core import Admission, Admit, Hold, Reject
 from flashblocks.execution.errors import InvalidTransaction
-from flashblocks.execution.pool.load_shedding import HOLD_S, NONCE_GAP_MESSAGE, HeldTransactions, LoadShedder
+from flashblocks.execution.pool.best_transactions import effective_tip
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress import validation
 from flashblocks.ingress.outbox import Outbox
 from flashblocks.ingress.rate_limit import RateLimiter
-from flashblocks.ingress.rejections import IP_RATE_EXCEEDED, OVERLOADED, SENDER_RATE_EXCEEDED, Rejection
+from flashblocks.ingress.rejections import IP_RATE_EXCEEDED, SENDER_RATE_EXCEEDED, Rejection
 from flashblocks.ingress.validation import AccountState, BlockParameters
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.transaction_spans import CALLER_RECORDS_ROOT, SendTrace
@@ -49,10 +51,16 @@ class _Request(msgspec.Struct):
     deadline: float = 0.0  # monotonic time at which the sender gets a reply even if the pools have not responded
 
 
+class _Held(NamedTuple):
+    request: _Request
+    parameters: BlockParameters
+    account: AccountState | None
+
+
 class AdmissionController:
     """Tracks each transaction from its arrival until its sender has a reply.
 
-    `enqueue(transaction)` adds a transaction that passed every check to the outbox.
+    `enqueue(transaction, is_bid)` adds a transaction that passed every check to the outbox.
     """
 
     def __init__(
@@ -60,8 +68,7 @@ class AdmissionController:
         settings: Settings,
         chain: ChainTracker,
         outbox: Outbox,
-        overload: LoadShedder,
-        enqueue: Callable[[Transaction], None],
+        enqueue: Callable[[Transaction, bool], None],
         trace: SendTrace,
         tasks: Tasks,
         registry: CollectorRegistry,
@@ -72,8 +79,7 @@ class AdmissionController:
         self._settings = settings
         self._chain = chain
         self._outbox = outbox
-        self._overload = overload
-        self._held = HeldTransactions()
+        self.core = Admission[_Held]()
         self._enqueue = enqueue
         self._trace = trace
         self._tasks = tasks
@@ -130,6 +136,23 @@ class AdmissionController:
             self._tasks.spawn(self._fetch_state_and_validate(request), "validate")
         else:
             self._validate_and_enqueue(request, parameters, account)
+            self.retry_held()
+
+    def retry_held(self) -> None:
+        """Decide on the held transactions whose missing nonce has a decision, or whose time is up."""
+        for request, parameters, account in self.core.release(self._now()):
+            newest = self._chain.cached_account(request.transaction.sender) or account
+            self._validate_and_enqueue(request, parameters, newest, is_retry=True)
+
+    def on_restored(self, transaction: Transaction) -> None:
+        """Count a transaction that was accepted earlier or elsewhere as backlog."""
+        candidate = self._candidate(transaction)
+        self.core.backlog.add(self._now(), candidate, self.core.backlog.rank(candidate))
+
+    def nonces_of(self, hashes: Iterable[bytes]) -> list[tuple[bytes, int]]:
+        """Return the sender and the nonce of each of these transactions that is in the outbox."""
+        entries = filter(None, map(self._outbox.table.get, hashes))
+        return [(entry.transaction.sender, entry.transaction.nonce) for entry in entries]
 
     def resolve(self, tx_hash: bytes, rejection: Rejection | None) -> None:
         """Reply to the transaction's sender, if it is still waiting: the pools responded or the deadline passed."""
@@ -159,6 +182,7 @@ class AdmissionController:
         except RpcError as error:
             return self._record_and_reply(request, Rejection(error.code, error.message, "unavailable"))
         self._validate_and_enqueue(request, parameters, await self._chain.fetch_account(request.transaction.sender))
+        self.retry_held()
 
     def _validate_and_enqueue(
         self, request: _Request, parameters: BlockParameters, account: AccountState | None, *, is_retry: bool = False
@@ -174,35 +198,31 @@ class AdmissionController:
             validation.validate_transaction(tx, parameters, account, table.queued_cost(tx.sender, tx.nonce))
         except InvalidTransaction as error:
             return self._reply(request, self._reject_invalid(request.started_at, request.traceparent, error))
-        rejection = self._outbox.validate(tx) or self._throttle(now, request, account, is_retry=is_retry)
-        if rejection is None:
-            # Reply to an earlier request for it, if it left the outbox before any pool responded.
-            self.resolve(tx.hash, None)
-            request.deadline, self._awaiting_pool[tx.hash] = now + FIRST_RESPONSE_S_MAX, request
-            self._trace.on_accepted(tx.hash, request.started_at, time.time(), request.traceparent)
-            self._enqueue(tx)
-        elif not is_retry and rejection.message == NONCE_GAP_MESSAGE and self._hold(request, parameters, account):
-            return
-        else:
-            self._record_and_reply(request, rejection)
-        if not is_retry:
-            self._held.release(tx.sender, tx.nonce + 1)
+        rejection = self._outbox.validate(tx)
+        if rejection is None and not is_retry and not _is_within_rate(self._per_sender, tx.sender, tx.raw, now):
+            rejection = SENDER_RATE_EXCEEDED
+        if rejection is not None:
+            return self._record_and_reply(request, rejection)
+        candidate = self._candidate(tx, request.client_ip)
+        ticket = None if is_retry else _Held(request, parameters, account)
+        match self.core.offer(now, candidate, lambda: table.next_nonce(tx.sender, (account or tx).nonce), ticket):
+            case Admit(is_bid):
+                # Reply to an earlier request for it, if it left the outbox before any pool responded.
+                self.resolve(tx.hash, None)
+                request.deadline, self._awaiting_pool[tx.hash] = now + FIRST_RESPONSE_S_MAX, request
+                self._trace.on_accepted(tx.hash, request.started_at, time.time(), request.traceparent)
+                self._enqueue(tx, is_bid)
+            case Hold():
+                pass  # the ingress's tick calls `retry_held`
+            case Reject() as rejected:
+                self._record_and_reply(request, _overload_rejection(rejected))
 
-    def _hold(self, request: _Request, parameters: BlockParameters, account: AccountState | None) -> bool:
-        tx = request.transaction
+    def _candidate(self, tx: Transaction, client_ip: str = "") -> Candidate:
+        return Candidate(tx.hash, tx.sender, tx.nonce, effective_tip(tx, self._base_fee()), self._now(), client_ip)
 
-        def retry() -> None:
-            newest = self._chain.cached_account(tx.sender) or account
-            self._validate_and_enqueue(request, parameters, newest, is_retry=True)
-
-        async def release_later() -> None:
-            await asyncio.sleep(HOLD_S)
-            self._held.release(tx.sender, tx.nonce)
-
-        is_held = self._held.hold(tx.sender, tx.nonce, retry)
-        if is_held:
-            self._tasks.spawn(release_later(), "hold")
-        return is_held
+    def _base_fee(self) -> int:
+        parameters = self._chain.block_parameters
+        return 0 if parameters is None else parameters.base_fee
 
     def _throttle_undecoded(self, now: float, client_ip: str, raw: bytes) -> Rejection | None:
         settings = self._settings
@@ -215,21 +235,10 @@ class AdmissionController:
         elif not _is_within_rate(self._per_ip, client_ip, raw, now):
             rejection = IP_RATE_EXCEEDED
         else:
-            return OVERLOADED if self._overload.rejects_undecoded(now, client_ip, raw) else None
-        self._overload.record_undecoded_rejection(now, client_ip, raw)
+            rejected = self.core.reject_undecoded(now, client_ip, raw, self._base_fee())
+            return None if rejected is None else _overload_rejection(rejected)
+        self.core.on_rejected_undecoded(now, client_ip, raw)
         return rejection
-
-    def _throttle(
-        self, now: float, request: _Request, account: AccountState | None, *, is_retry: bool
-    ) -> Rejection | None:
-        tx = request.transaction
-        if not is_retry and not _is_within_rate(self._per_sender, tx.sender, tx.raw, now):
-            return SENDER_RATE_EXCEEDED
-        queued = self._outbox.table.nonces(tx.sender)
-        message = self._overload.admit(
-            now, request.client_ip, tx.sender, tx.nonce, queued, lambda: (account or tx).nonce
-        )
-        return None if message is None else Rejection(LIMIT_EXCEEDED, message, "overload")
 
     def _record_and_reply(self, request: _Request, rejection: Rejection | None) -> None:
         if rejection is None:
@@ -241,7 +250,7 @@ class AdmissionController:
             self._count_rejection(rejection)
             if rejection.cause in LIMIT_CAUSES:
                 tx = request.transaction
-                self._overload.record_rejection(self._now(), request.client_ip, tx.sender, tx.nonce)
+                self.core.on_rejected(self._now(), request.client_ip, tx.sender, tx.nonce)
         self._reply(request, rejection)
 
     def _reply(self, request: _Request, rejection: Rejection | None) -> None:
@@ -256,6 +265,10 @@ class AdmissionController:
     def _count_rejection(self, rejection: Rejection) -> Rejection:
         self._rejected_counter.labels(rejection.cause).inc()
         return rejection
+
+
+def _overload_rejection(rejected: Reject) -> Rejection:
+    return Rejection(LIMIT_EXCEEDED, rejected.cause.value, "overload")
 
 
 def _is_within_rate(limit: RateLimiter, key: str | bytes, raw: bytes, now: float) -> bool:

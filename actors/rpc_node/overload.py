@@ -1,46 +1,57 @@
-"""Load shedding at the rpc-node, by the delay from a transaction's arrival until this node can serve its receipt.
+"""Admission at the rpc-node, where a transaction waits from its arrival until this node can serve its receipt.
 
-An ingress sheds load too, but does not see the time spent in the rpc-node, and is asked only after the rpc-node has
+An ingress runs the same core, but does not see the time spent in the rpc-node, and is asked only after the rpc-node has
 paid for decoding the transaction and recovering its sender.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+import math
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple
 
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.actors.rpc_node.send_pacer import SendPacer
-from flashblocks.execution.pool.load_shedding import (
-    BUSY_MESSAGE,
-    HOLD_S,
-    NONCE_GAP_MESSAGE,
-    HeldTransactions,
-    LoadShedder,
-)
+from flashblocks.admission.backlog import NO_TIP, Candidate
+from flashblocks.admission.core import Admission, Decision, Hold, Reject
+from flashblocks.execution.pool.best_transactions import effective_tip
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.rpc_node.chain_updates import ChainUpdate, InclusionChanged
-from flashblocks.rpc_node.sent_transactions import SentTransactions
+from flashblocks.wire.hexadecimal import WireError, to_int
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
 
-WAITING_S_MAX = 60.0  # a transaction that waits longer is stuck for another reason, and is not part of the backlog
+TIP_QUERY_INTERVAL_S = 1.0
+TIP_QUERY_S_MAX = 0.25
+
+
+class _Request(NamedTuple):
+    transaction: Transaction
+    client_ip: str
+    arrived_at: float
+
+
+_Ticket = tuple[_Request, asyncio.Future[Decision]]
 
 
 class OverloadGuard:
-    """Tracks the admitted transactions until they are included, and rejects new ones while that takes too long."""
+    """Paces the arriving transactions, has the core decide on each, and reports what becomes of the admitted ones."""
 
-    def __init__(self, driver: PendingDriver, pacer: SendPacer, now: Callable[[], float]) -> None:
+    def __init__(self, driver: PendingDriver, ingresses: Sequence[RpcClient], now: Callable[[], float]) -> None:
         self._driver = driver
-        self._pacer = pacer
+        self._ingresses = ingresses
         self._now = now
-        self._shedder = LoadShedder()
-        self._held = HeldTransactions()
-        self._waiting = SentTransactions(seconds_max=WAITING_S_MAX)
-        self._forwarding_s = 0.0  # of the latest transaction
+        self._pacer = SendPacer()
+        self._core = Admission[_Ticket]()
+        self._ingress_tip = 0
+        self._tip_queried_at = -math.inf
+        self._tip_query = asyncio.Lock()
         driver.listeners.append(self._on_update)
 
-    def check_undecoded(self, raw: bytes, client_ip: str) -> None:
-        """Raise RpcError if the transaction can be rejected without decoding it."""
-        if self._shedder.rejects_undecoded(self._now(), client_ip, raw):
-            raise RpcError(LIMIT_EXCEEDED, BUSY_MESSAGE)
+    async def wait_to_decode(self, raw: bytes, client_ip: str) -> None:
+        """Wait for the transaction's batch. Raise RpcError if it can be rejected without decoding it."""
+        await self._pacer.wait(goes_first=self._core.claims_to_outbid(self._now(), raw, self._base_fee()))
+        if (rejected := self._core.reject_undecoded(self._now(), client_ip, raw, self._base_fee())) is not None:
+            raise RpcError(LIMIT_EXCEEDED, rejected.cause.value)
 
     async def forward(
         self,
@@ -53,69 +64,81 @@ class OverloadGuard:
 
         Its delay counts from `arrived_at`, because on a saturated node much of it passes before the admission.
         """
-        if transaction.nonce in self._waiting.nonces(transaction.sender):  # a repeat or replacement adds no backlog
+        if transaction.hash in self._core.backlog:  # the rejection of a repeat does not remove the original
             return await send(transaction, client_ip)
-        message = self._admit(transaction, client_ip, arrived_at)
-        if message == NONCE_GAP_MESSAGE:
-            message = await self._admit_after_predecessor(transaction, client_ip, arrived_at)
-        else:
-            self._held.release(transaction.sender, transaction.nonce + 1)
-        if message is not None:
-            raise RpcError(LIMIT_EXCEEDED, message)
+        decision = await self._decide(_Request(transaction, client_ip, arrived_at))
+        if isinstance(decision, Reject):
+            raise RpcError(LIMIT_EXCEEDED, decision.cause.value)
         try:
             await send(transaction, client_ip)
         except RpcError:
-            self._waiting.discard(transaction.hash)
+            self._core.on_removed(transaction.hash)
             raise
-        self._forwarding_s = self._now() - arrived_at
+        self._core.overload.on_forwarded(self._now(), self._now() - arrived_at)
 
     def on_dropped(self, tx_hash: bytes) -> None:
         """Stop tracking a transaction that an ingress dropped."""
-        self._waiting.discard(tx_hash)
+        self._core.on_removed(tx_hash)
 
-    def _admit(self, transaction: Transaction, client_ip: str, arrived_at: float) -> str | None:
-        now = self._now()
-        self._shedder.record_forwarded(now, self._forwarding_s, len(self._waiting))
-        queued = self._waiting.nonces(transaction.sender)
-        message = self._shedder.admit(
-            now, client_ip, transaction.sender, transaction.nonce, queued, lambda: self._next_nonce(transaction)
-        )
-        if message is None:
-            self._waiting.add(transaction, arrived_at)
-        return message
+    async def suggested_tip(self) -> int:
+        """Return a tip in wei that outbids the backlog, or 0 if the chain is not overloaded.
 
-    async def _admit_after_predecessor(self, transaction: Transaction, client_ip: str, arrived_at: float) -> str | None:
-        outcome: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
+        The ingresses are asked too, because the load may come through other rpc-nodes.
+        """
+        async with self._tip_query:
+            if self._now() >= self._tip_queried_at + TIP_QUERY_INTERVAL_S:
+                self._ingress_tip = max(await asyncio.gather(*map(_query_tip, self._ingresses)), default=0)
+                self._tip_queried_at = self._now()
+        return max(self._core.overload.suggested_tip(self._now()), self._ingress_tip)
 
-        def retry() -> None:
-            if not outcome.done():  # otherwise the call was cancelled
-                outcome.set_result(self._admit(transaction, client_ip, arrived_at))
-
-        if not self._held.hold(transaction.sender, transaction.nonce, retry):
-            return NONCE_GAP_MESSAGE
+    async def _decide(self, request: _Request) -> Decision:
+        """Return the final decision, after a hold if there is one."""
+        final: asyncio.Future[Decision] = asyncio.get_running_loop().create_future()
+        decision = self._offer(request, (request, final))
+        self._retry_held(-math.inf)
+        if not isinstance(decision, Hold):
+            return decision
         try:
-            await asyncio.wait((outcome,), timeout=HOLD_S)
-            if not outcome.done():
+            await asyncio.wait((final,), timeout=decision.until - self._now())
+            if not final.done():
                 await self._pacer.wait()  # on a saturated node, the missing nonce may have arrived long ago
         except asyncio.CancelledError:
-            outcome.cancel()
+            final.cancel()
             raise
         finally:
-            if outcome.cancelled() or not outcome.done():
-                self._held.release(transaction.sender, transaction.nonce)
-        return outcome.result()
+            if final.cancelled() or not final.done():
+                self._retry_held(decision.until)
+        return final.result()
 
-    def _next_nonce(self, transaction: Transaction) -> int:
-        """Return the sender's next nonce in the pending state, or the transaction's own if that is unknown."""
+    def _retry_held(self, until: float) -> None:
+        """Decide on the held transactions whose missing nonce has a decision, or whose hold ends by `until`."""
+        for request, final in self._core.release(until):
+            if not final.cancelled():
+                final.set_result(self._offer(request, None))
+
+    def _offer(self, request: _Request, ticket: _Ticket | None) -> Decision:
+        tx = request.transaction
         state = (self._driver.pending() or self._driver.chain.head).state
-        if state is None or (state.is_forked and state.stored_account(transaction.sender) is None):
-            return transaction.nonce
-        return state.nonce(transaction.sender)
+        if state is None or (state.is_forked and state.stored_account(tx.sender) is None):
+            nonce = tx.nonce
+            can_pay = True  # the ingress finds out
+        else:
+            nonce = state.nonce(tx.sender)
+            can_pay = state.balance(tx.sender) >= tx.gas_limit * tx.max_fee_per_gas + tx.value
+        tip = effective_tip(tx, self._base_fee()) if can_pay and tx.nonce >= nonce else NO_TIP
+        candidate = Candidate(tx.hash, tx.sender, tx.nonce, tip, request.arrived_at, request.client_ip)
+        return self._core.offer(self._now(), candidate, lambda: nonce, ticket)
+
+    def _base_fee(self) -> int:
+        return (self._driver.pending() or self._driver.chain.head).header.base_fee_per_gas
 
     def _on_update(self, update: ChainUpdate) -> None:
-        waiting = self._waiting
-        if waiting and isinstance(update, InclusionChanged) and not update.removed:
-            now = self._now()
-            waited_s = [now - at for tx in update.transactions if (at := waiting.sent_at(tx.hash)) is not None]
-            waiting.on_sealed(update.transactions)
-            self._shedder.record_completed(now, waited_s, len(waiting))
+        if isinstance(update, InclusionChanged) and not update.removed:
+            self._core.on_included(self._now(), [(tx.sender, tx.nonce) for tx in update.transactions if tx.is_signed])
+
+
+async def _query_tip(ingress: RpcClient) -> int:
+    try:
+        return to_int(await ingress.call("ingress_suggestedTip", timeout_s=TIP_QUERY_S_MAX))
+    except (RpcNoResponse, RpcRejected, WireError):  # an ingress of 0.5.0 lacks the method
+        return 0

@@ -21,7 +21,6 @@ from flashblocks.actors.rpc_node.forwarder import TransactionForwarder
 from flashblocks.actors.rpc_node.inclusion_waiters import InclusionWaiters
 from flashblocks.actors.rpc_node.overload import OverloadGuard
 from flashblocks.actors.rpc_node.pool_lookup import PoolLookup
-from flashblocks.actors.rpc_node.send_pacer import SendPacer
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import authorities_of
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, RESULT_TOO_LARGE, decode_for_pool
@@ -104,8 +103,7 @@ class RpcSender:
             log,
             platform,
         )
-        self._pacer = SendPacer()
-        self._overload = OverloadGuard(driver, self._pacer, platform.monotonic)
+        self._overload = OverloadGuard(driver, self._ingresses, platform.monotonic)
         self._lookup = PoolLookup(sent, self._ingresses, peers, driver.dev_chain_position)
         self._waiters = InclusionWaiters()
         self._forwarding: dict[tuple[bytes, int], _Forwarding] = {}  # by sender and nonce
@@ -228,6 +226,10 @@ class RpcSender:
             self._nonce_queried_at.popitem(last=False)
         return await self._lookup.next_nonce(sender, nonce)
 
+    async def overload_tip(self) -> int:
+        """Return a tip in wei that outbids the backlog, or 0 if the chain is not overloaded."""
+        return await self._overload.suggested_tip()
+
     async def wait_for_inclusion(self, tx_hash: bytes, seconds: float) -> bool:
         """Wait up to `seconds` for an injected transaction, and return whether it was included.
 
@@ -247,9 +249,8 @@ class RpcSender:
         """
         encoded = to_bytes(raw)
         arrived_at = self._now()
-        await self._pacer.wait()
         try:
-            self._overload.check_undecoded(encoded, client)
+            await self._overload.wait_to_decode(encoded, client)
         except RpcError as error:
             now = time.time()
             self._trace.on_rejected(b"", now, now, CALLER.get().traceparent, error.message)

@@ -73,13 +73,16 @@ class Outbox:
         """Return why a valid transaction cannot be enqueued now, as a txpool error, or None if it can."""
         return self._unincludable.get(transaction.hash) or self.table.validate(transaction)
 
-    def enqueue(self, now: float, transaction: Transaction, *, replied: bool = False) -> list[Action]:
+    def enqueue(
+        self, now: float, transaction: Transaction, *, replied: bool = False, is_bid: bool = False
+    ) -> list[Action]:
         """Enqueue a transaction for the next `flush`, evicting others if the outbox is full.
 
         Args:
             now: The arrival time.
             transaction: A transaction for which `validate` returned None.
             replied: Whether the sender has already been told that the transaction is accepted.
+            is_bid: Whether it has outbid the backlog, and is forwarded first.
         """
         entry = OutboxEntry(transaction, arrived_at=now, forwarded_at=now, replied=replied)
         if (old := self.table.get_by_nonce(transaction.sender, transaction.nonce)) is not None:
@@ -91,6 +94,8 @@ class Outbox:
         self.table.add(entry)
         self.drop_reasons.pop(transaction.hash, None)
         self.queues.add(transaction, self.router.immediate_targets(self.queues.targets))
+        if is_bid:
+            self.queues.prioritize(transaction.hash)
         self.router.defer_broadcast(now, transaction.hash)
         return actions
 

@@ -4,7 +4,6 @@ from typing import Literal
 
 import msgspec
 
-from flashblocks.execution.pool.load_shedding import BUSY_MESSAGE
 from flashblocks.execution.pool.validation import DROPPED_PREFIX
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR
 
@@ -67,7 +66,6 @@ class Rejection(msgspec.Struct, frozen=True):
         return any(text in self.message.lower() for text in TRANSIENT_TEXTS)
 
 
-OVERLOADED = Rejection(LIMIT_EXCEEDED, BUSY_MESSAGE, "overload")
 IP_RATE_EXCEEDED = Rejection(LIMIT_EXCEEDED, "rate limit exceeded: too many transactions from this address", "rate")
 SENDER_RATE_EXCEEDED = Rejection(
     LIMIT_EXCEEDED, "rate limit exceeded: too many transactions from this sender", "sender_rate"

@@ -1,14 +1,14 @@
 """One queue of transactions to forward per target, so that a slow or dead target does not delay the others.
 
 At most one batch per target is in flight, with a minimum interval between batches: batches grow under load, and nothing
-waits when idle.
+waits when idle. A transaction that has outbid the backlog goes into the next batch.
 """
 
 import math
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import chain, islice
 
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import Action, ForwardAction
@@ -29,12 +29,14 @@ class _TargetQueue:
         if transaction.hash not in self.in_flight:
             self.waiting[transaction.hash] = len(transaction.raw)
 
-    def pop_batch(self) -> tuple[bytes, ...]:
-        """Remove and return the first waiting hashes that fit the batch limits; always at least one."""
+    def pop_batch(self, bids: Mapping[bytes, None]) -> tuple[bytes, ...]:
+        """Remove and return the first waiting hashes that fit the batch limits, `bids` first; always at least one."""
         batch: list[bytes] = []
         batch_bytes = 0
-        for tx_hash, size_bytes in islice(self.waiting.items(), BATCH_TRANSACTIONS_MAX):
-            batch_bytes += size_bytes
+        first = (each for each in bids if each in self.waiting)
+        others = (each for each in self.waiting if each not in bids)
+        for tx_hash in islice(chain(first, others), BATCH_TRANSACTIONS_MAX):
+            batch_bytes += self.waiting[tx_hash]
             if batch and batch_bytes > BATCH_BYTES_MAX:
                 break
             batch.append(tx_hash)
@@ -48,6 +50,7 @@ class TargetQueues:
 
     def __init__(self, targets: Iterable[str], batch_interval_s: float) -> None:
         self._queues = {target: _TargetQueue() for target in targets}
+        self._bids: dict[bytes, None] = {}  # in order of arrival
         self._batch_interval_s = batch_interval_s
         self.targets = tuple(self._queues)
 
@@ -61,8 +64,13 @@ class TargetQueues:
         for target in targets:
             self._queues[target].add(transaction)
 
+    def prioritize(self, tx_hash: bytes) -> None:
+        """Let a transaction go first in every queue until it is discarded, also in that of a new leader's builder."""
+        self._bids[tx_hash] = None
+
     def discard(self, tx_hash: bytes) -> None:
         """Remove a transaction from every queue. Batches in flight are not affected."""
+        self._bids.pop(tx_hash, None)
         for queue in self._queues.values():
             if queue.waiting:
                 queue.waiting.pop(tx_hash, None)
@@ -98,7 +106,7 @@ class TargetQueues:
         actions: list[Action] = []
         for target, queue in self._queues.items():
             if queue.waiting and not queue.in_flight and now >= queue.not_before:
-                queue.in_flight = queue.pop_batch()
+                queue.in_flight = queue.pop_batch(self._bids)
                 queue.not_before = now + self._batch_interval_s
                 actions.append(ForwardAction(target, queue.in_flight))
         return actions
@@ -115,6 +123,7 @@ class TargetQueues:
 
     def check(self, unincluded: set[bytes]) -> None:
         """Assert that only `unincluded` transactions wait, and none for a target to which it is in flight."""
+        assert self._bids.keys() <= unincluded
         for queue in self._queues.values():
             assert queue.waiting.keys() <= unincluded
             assert queue.waiting.keys().isdisjoint(queue.in_flight)

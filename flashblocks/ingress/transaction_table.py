@@ -5,7 +5,7 @@ Preconfirmed transactions stay until they are sealed, but count against no limit
 """
 
 from collections import OrderedDict
-from collections.abc import Collection, Iterable, Iterator, Set
+from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
 
@@ -182,10 +182,6 @@ class TransactionTable:
         while (entry := self.get_by_nonce(sender, from_nonce)) is not None and entry.included_in is not None:
             from_nonce += 1
         return from_nonce
-
-    def nonces(self, sender: bytes) -> Collection[int]:
-        """Return the nonces of the sender's transactions."""
-        return self._by_sender.get(sender, ())
 
     def queued_cost(self, sender: bytes, nonce: int) -> int:
         """Return the maximum cost in wei of the sender's unincluded transactions, except the one with `nonce`."""

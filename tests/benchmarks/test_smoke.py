@@ -17,7 +17,7 @@ SHORT_RUN_ARGUMENTS = {
     "idle": "--block-times 0.2 --groups 1 --seconds 3",
     "long_run": "--blocks 100 --tps 5",
     "long_transactions": "--groups 1 --tps 5 --duration 12",
-    "overload": "--only calls,sends --hashes 2000 --burst-s 1 --burst-sends 100 --tps 5 --seconds 1",
+    "overload": "--only calls,sends,throttle,cpu --hashes 2000 --burst-s 1 --burst-sends 100 --tps 5 --seconds 1",
     "receipts": "--groups 1 --tps 1 --count 2 --only web3.py --block-times 0.2",
     "archive": "--blocks 240",
     "execution": "--only flashblocks",

@@ -14,7 +14,9 @@ IN_PROCESS = "not cluster and not hosts"
 CLUSTER = "cluster"
 HOSTS = "hosts"
 
-CORES = "wire execution replicated_state conductor op_node rollup_boost builder ingress rpc_node websocket_proxy"
+CORES = (
+    "wire execution replicated_state conductor op_node rollup_boost builder admission ingress rpc_node websocket_proxy"
+)
 WEBSOCKET_USERS = (
     "actors/links actors/websocket_proxy actors/rollup_boost actors/builder/test_sockets.py "
     "cli/test_audit.py cli/test_stream.py cli/test_libraries.py fuzz"

@@ -30,6 +30,8 @@ from flashblocks.execution.rpc.arguments import (
 from flashblocks.execution.rpc.chain_config import chain_config
 from flashblocks.execution.rpc.fee_history import (
     FEE_HISTORY_BLOCKS_MAX,
+    TIP_WEI_DEFAULT,
+    TIP_WEI_MAX,
     fee_history,
     read_percentiles,
     suggested_tip,
@@ -67,6 +69,7 @@ class RpcReads:
         clock: A monotonic clock in seconds, which limits the duration of a log query.
         run_formatting: Replaces `run` for formatting one block.
         logs_bytes_max: Limits the JSON of the logs in a range of several blocks.
+        overload_tip: Returns a tip that outbids the backlog, or 0 if the chain is not overloaded.
     """
 
     def __init__(
@@ -78,6 +81,7 @@ class RpcReads:
         clock: Callable[[], float] = time.monotonic,
         run_formatting: StepRunner | None = None,
         logs_bytes_max: int = ANSWER_SIZE_BYTES_DEFAULT,
+        overload_tip: Callable[[], Awaitable[int]] | None = None,
     ) -> None:
         self._logs_bytes_max = logs_bytes_max
         self._clock = clock
@@ -86,6 +90,7 @@ class RpcReads:
         self._run_formatting = run_formatting or run
         self._pool_nonce = pool_nonce
         self._pooled_transaction = pooled_transaction
+        self._overload_tip = overload_tip
         self._cached_tip = (b"", 0)
 
     def methods(self) -> dict[str, Method]:
@@ -200,7 +205,8 @@ class RpcReads:
 
     async def gas_price(self) -> str:
         """eth_gasPrice: return the next block's base fee plus the suggested tip."""
-        return quantity(next_base_fee(self._view.spec, self._view.chain.head.header) + self._suggested_tip())
+        tip = await self._suggested_tip()
+        return quantity(next_base_fee(self._view.spec, self._view.chain.head.header) + tip)
 
     async def base_fee(self) -> str:
         """eth_baseFee: return the next block's base fee."""
@@ -208,21 +214,31 @@ class RpcReads:
 
     async def max_priority_fee(self) -> str:
         """eth_maxPriorityFeePerGas: return a tip that is likely to be included."""
-        return quantity(self._suggested_tip())
+        return quantity(await self._suggested_tip())
 
     async def blob_base_fee(self) -> str:
         """eth_blobBaseFee: always the minimum, because OP chains have no blob transactions."""
         return "0x1"
 
-    def _suggested_tip(self) -> int:
-        """Return the suggested tip, computed once per block because a block may have thousands of transactions."""
+    async def _tip_during_overload(self) -> int:
+        """Return the tip to suggest if the chain is overloaded, and otherwise 0."""
+        tip = 0 if self._overload_tip is None else await self._overload_tip()
+        return min(max(tip, TIP_WEI_DEFAULT), TIP_WEI_MAX) if tip else 0
+
+    async def _suggested_tip(self) -> int:
+        """Return the suggested tip. That of a block is cached, because a block may have thousands of transactions."""
+        if tip := await self._tip_during_overload():
+            return tip
         head = self._view.chain.head
         if self._cached_tip[0] != head.hash:
             self._cached_tip = head.hash, suggested_tip(head)
         return self._cached_tip[1]
 
     async def fee_history(self, count: Any, newest: Any = "latest", percentiles: Any = None) -> dict[str, Any]:
-        """eth_feeHistory. If the last block is the open one, its gas usage so far is reported."""
+        """eth_feeHistory. If the last block is the open one, its gas usage so far is reported.
+
+        Wallets derive their tip from the newest rewards, so during overload those are at least the suggested tip.
+        """
         wanted = count if isinstance(count, int) and not isinstance(count, bool) else to_int(count)
         values = read_percentiles(percentiles)
         name = parse_block_id(newest)
@@ -232,9 +248,10 @@ class RpcReads:
             raise RpcError(SERVER_ERROR, f"request beyond head block: requested {newest}, head {self._head_number()}")
         if wanted == 0:
             return {"oldestBlock": "0x0", "gasUsedRatio": None}
+        reward_min = await self._tip_during_overload() if values and found.number >= self._head_number() else 0
         first = max(self._view.chain.earliest_number, found.number - min(max(wanted, 1), FEE_HISTORY_BLOCKS_MAX) + 1)
         if first == found.number and found.transaction_count <= INLINE_FORMAT_TRANSACTIONS_MAX:
-            return fee_history(self._view.spec, [found], values)  # as clients ask before each transaction
+            return fee_history(self._view.spec, [found], values, reward_min)  # as clients ask before each transaction
 
         def steps() -> Steps[dict[str, Any]]:
             blocks: list[RpcBlock] = []
@@ -243,7 +260,7 @@ class RpcReads:
                 if block is not None:
                     blocks.append(block)
                 yield None
-            return fee_history(self._view.spec, [*blocks, found], values)
+            return fee_history(self._view.spec, [*blocks, found], values, reward_min)
 
         result: dict[str, Any] = await self._run(steps())
         return result

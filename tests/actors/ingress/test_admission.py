@@ -1,11 +1,13 @@
 """Tests of the ingress's limits and routing, which depend on time and so run on the virtual clock."""
 
 import asyncio
+from functools import partial
 from typing import Any
 
 import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.chaos.simulation.network import ComponentSlot
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.ingress.routing import BROADCAST_AFTER_S
@@ -36,6 +38,11 @@ NEWCOMER = data(
 )
 
 
+def transfer(account: int, nonce: int, tip: int = 100) -> str:
+    fees = {"max_fee_per_gas": tip * 10**7, "max_priority_fee_per_gas": tip}
+    return data(sign_transaction(TEST_ACCOUNTS[account].private_key, chain_id=901, nonce=nonce, to=bytes(20), **fees))
+
+
 @pytest.mark.parametrize("linked", [True, False])
 @on_virtual_clock
 async def test_linked_active_builder_receives_transaction_first(world: World, linked: bool) -> None:
@@ -63,19 +70,44 @@ async def test_failed_target_does_not_delay_other_targets(world: World, fault: s
     assert world.time() - started_at < 0.05
 
 
+async def overload(world: World, ingress: ComponentSlot) -> str:
+    """Send more than flashblocks include until the ingress rejects a transaction, and return that one."""
+    wallet = client_of(world, ingress)
+    hashes: list[bytes] = []
+    with pytest.raises(RpcRejected, match="the chain is busy") as rejected:
+        for nonce in range(200):
+            hashes.append(to_bytes(await wallet.call(SEND, raw := transfer(0, nonce))))
+            if nonce % 12 == 11:
+                await asyncio.sleep(0.15)
+                index = nonce // 12
+                ingress.process.run_inside(partial(ingress.component.on_preconfirmed, "", 1, index, [hashes[index]]))
+    assert rejected.value.code == -32005
+    return raw
+
+
 @on_virtual_clock
 async def test_overload_rejects_senders_with_queued_transactions(world: World) -> None:
     ingress = await spawn_ingress(world, spawn_pools(world))
     wallet = client_of(world, ingress)
-    await wallet.call(SEND, signed_transfer_hex())
-    for ago_s in (3.0, 1.5, 0.0):
-        ingress.component._overload.record_completed(world.platform.monotonic() - ago_s, [5.0], 1_000)
-    with pytest.raises(RpcRejected, match="the chain is busy") as rejected:
-        for nonce in range(1, 200):
-            await wallet.call(SEND, signed_transfer_hex(nonce))
-    assert rejected.value.code == -32005
+    assert await wallet.call("ingress_suggestedTip") == "0x0"
+    await overload(world, ingress)
     assert await wallet.call(SEND, NEWCOMER)
     assert rejections_by_cause(ingress) == {"overload": 1}
+    assert await wallet.call("ingress_suggestedTip") == hex(110)
+
+
+@on_virtual_clock
+async def test_bid_and_replacement_reach_a_restarted_pool_first(world: World) -> None:
+    (pool,) = pools = spawn_pools(world, 1)
+    ingress = await spawn_ingress(world, pools)
+    wallet = client_of(world, ingress)
+    await wallet.call(SEND, transfer(2, 0))
+    await overload(world, ingress)
+    bids = [to_bytes(await wallet.call(SEND, transfer(account, 0, tip=110))) for account in (1, 2)]
+    pool.kill()
+    pool.start()
+    await asyncio.sleep(2.0)
+    assert [transaction.hash for transaction in pool.component.pool.transactions()][:2] == bids
 
 
 @pytest.mark.parametrize(

@@ -9,8 +9,8 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.rpc_node import sender
 from flashblocks.actors.rpc_node.send_pacer import SendPacer
-from flashblocks.execution.pool import load_shedding
-from flashblocks.execution.pool.load_shedding import BUSY_MESSAGE, HOLD_S, NONCE_GAP_MESSAGE
+from flashblocks.admission import overload
+from flashblocks.admission.core import HOLD_S
 from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED
@@ -20,13 +20,14 @@ from tests.virtual_clock import World, on_virtual_clock
 INCLUDED_PER_FLASHBLOCK = 8
 OFFERED_PER_FLASHBLOCK = 16
 FLASHBLOCK_S = 0.2
+BUSY_MESSAGE = "the chain is busy: transactions are arriving faster than it can include them; try again"
+NONCE_GAP_MESSAGE = "the chain is busy: an earlier nonce of this sender is missing; send it first, then try again"
 
 
 @on_virtual_clock
 async def test_overload_is_rejected_before_decoding_and_strands_nothing(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(load_shedding, "BACKLOG_TRANSACTIONS_MIN", 16)  # the chain is scaled down too
     decoded = []
     monkeypatch.setattr(sender, "decode_for_pool", lambda raw: decoded.append(raw) or decode_for_pool(raw))
     sequencer, _, client = await start_node(world, tmp_path)
@@ -73,9 +74,9 @@ async def test_delay_includes_the_wait_before_decoding(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_streamed: bool
 ) -> None:
     waits_s = []
-    monkeypatch.setattr(SendPacer, "wait", lambda self: asyncio.sleep(0.7))
+    monkeypatch.setattr(SendPacer, "wait", lambda self, goes_first: asyncio.sleep(0.7))
     monkeypatch.setattr(
-        load_shedding.LoadShedder, "record_completed", lambda _, now, waited, left: waits_s.extend(waited)
+        overload.Overload, "on_included", lambda _, now, included: waits_s.extend(now - each.since for each in included)
     )
     sequencer, _, client = await start_node(world, tmp_path)
     raw = sequencer.forge.transfer(0, 0)

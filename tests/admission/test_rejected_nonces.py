@@ -2,9 +2,9 @@
 
 import pytest
 
+from flashblocks.admission import rejected_nonces
+from flashblocks.admission.rejected_nonces import REJECTION_TTL_S, RejectedNonces
 from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.execution.pool import rejected_nonces
-from flashblocks.execution.pool.rejected_nonces import REJECTION_TTL_S, RejectedNonces
 from flashblocks.execution.primitives.signing import sign_transaction
 
 CLIENT = "192.0.2.1"

@@ -33,10 +33,6 @@ class RecentKeys:
         if len(self._added_at) > REMEMBERED_NONCES_MAX:
             self._added_at.popitem(last=False)
 
-    def discard(self, key: Hashable) -> None:
-        """Remove a key if it is present."""
-        self._added_at.pop(key, None)
-
     def has(self, now: float, key: Hashable) -> bool:
         """Return whether the key is present and has not expired."""
         return key in self._added_at and now < self._added_at[key] + self._ttl_s

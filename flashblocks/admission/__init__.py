@@ -1,0 +1,1 @@
+"""Sans-I/O admission of transactions under overload, for the rpc-node and the ingress: docs/design/admission.md."""

@@ -1,0 +1,188 @@
+"""The decision on a transaction: admit it, hold it until a time, or reject it with a cause.
+
+`Backlog` knows what waits, `Overload` whether there is room for more, and `Places` who is admitted without room. This
+module adds the rules on nonces, because a transaction behind a rejected one could not be included.
+
+Recovering the sender costs more than the rest of a rejection. `reject_undecoded` therefore applies the same rules to
+the client, the nonce and the tip, which are known before decoding, and assumes the best of everything else.
+"""
+
+import enum
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Iterator
+from typing import Generic, TypeVar
+
+import msgspec
+
+from flashblocks.admission.backlog import NO_TIP, TRACKED_S_MAX, Backlog, Candidate
+from flashblocks.admission.overload import Overload
+from flashblocks.admission.places import Places
+from flashblocks.admission.rejected_nonces import REJECTION_TTL_S, RecentKeys, RejectedNonces
+from flashblocks.execution.primitives.transaction import peek_nonce_and_tip
+
+HOLD_S = 0.5
+"""For a missing nonce to arrive. Concurrent requests arrive out of order, and a sender that resends a rejected nonce
+has later ones in flight. If these were rejected at once, each would open the next gap."""
+HELD_TRANSACTIONS_MAX = 1_024
+AWAITED_PER_GAP_MAX = 64
+
+T = TypeVar("T")
+
+
+class Cause(enum.Enum):
+    """Why a transaction is rejected. The value is the message for its sender."""
+
+    BUSY = "the chain is busy: transactions are arriving faster than it can include them; try again"
+    NONCE_GAP = "the chain is busy: an earlier nonce of this sender is missing; send it first, then try again"
+
+
+class Admit(msgspec.Struct, frozen=True):
+    """Forward the transaction. A bid has outbid the backlog, and goes first."""
+
+    is_bid: bool = False
+
+
+class Hold(msgspec.Struct, frozen=True):
+    """Offer the transaction again when `release` yields its ticket, which it does by `until`."""
+
+    until: float
+
+
+class Reject(msgspec.Struct, frozen=True):
+    """Reject the transaction."""
+
+    cause: Cause
+
+
+Decision = Admit | Hold | Reject
+
+
+class Admission(Generic[T]):
+    """One node's admission. `T` is the caller's ticket for a held transaction.
+
+    Times are in seconds, fees are in wei per gas, and `client` is the IP address from which a transaction came. Report
+    the end of every admitted transaction with `on_included` or `on_removed`.
+    """
+
+    def __init__(self) -> None:
+        self.backlog = Backlog()
+        self.overload = Overload(self.backlog)
+        self._places = Places(self.overload)
+        self._rejected = RejectedNonces()
+        self._not_new = RecentKeys(REJECTION_TTL_S)  # (client, nonce) that a rejected sender may send next
+        self._awaited = RecentKeys(TRACKED_S_MAX)  # missing nonces that admitted transactions wait for
+        self._held = OrderedDict[tuple[bytes, int], tuple[float, T]]()  # by sender and nonce, with the end of the hold
+        self._released = deque[T]()
+
+    def claims_to_outbid(self, now: float, raw: bytes, base_fee: int) -> bool:
+        """Return whether an undecoded transaction would be a bid if its sender could pay, so that it is read first."""
+        peeked = peek_nonce_and_tip(raw, base_fee) if self.overload.is_active(now) else None
+        return peeked is not None and self._is_bid(now, peeked[1])
+
+    def reject_undecoded(self, now: float, client: str, raw: bytes, base_fee: int) -> Reject | None:
+        """Return a rejection that needs no decoding, or None if the transaction must be decoded and offered."""
+        if self.overload.has_room(now):
+            return None
+        if (peeked := peek_nonce_and_tip(raw, base_fee)) is not None:
+            nonce, tip = peeked
+            may_be_new = not self._not_new.has(now, (client, nonce))
+            if self._awaited.has(now, nonce) or self._has_place(now, tip, is_new_sender=may_be_new):
+                return None
+        self.on_rejected_undecoded(now, client, raw)
+        return Reject(Cause.BUSY)
+
+    def offer(self, now: float, candidate: Candidate, account_nonce: Callable[[], int], ticket: T | None) -> Decision:
+        """Decide on a decoded transaction. Call `release` afterwards.
+
+        Args:
+            account_nonce: Returns the sender's next nonce in the pending state. Called only if it is needed.
+            ticket: What `release` yields if the transaction is held; None on its second attempt, which is final.
+        """
+        if candidate.hash in self.backlog:
+            return Admit()
+        if ticket is not None:
+            self.overload.on_arrival(now)
+        decision = self._decide(now, candidate, self._first_missing_nonce(candidate, account_nonce))
+        key = candidate.sender, candidate.nonce
+        may_hold = key not in self._held and len(self._held) < HELD_TRANSACTIONS_MAX
+        if decision == Reject(Cause.NONCE_GAP) and ticket is not None and may_hold:
+            self._held[key] = now + HOLD_S, ticket
+            return Hold(now + HOLD_S)
+        if (successor := self._held.pop((candidate.sender, candidate.nonce + 1), None)) is not None:
+            self._released.append(successor[1])
+        return decision
+
+    def release(self, now: float) -> Iterator[T]:
+        """Yield the tickets of the held transactions whose predecessor has a decision, or whose hold has ended."""
+        while self._released or (self._held and next(iter(self._held.values()))[0] <= now):
+            yield self._released.popleft() if self._released else self._held.popitem(last=False)[1][1]
+
+    def on_included(self, now: float, nonces: Iterable[tuple[bytes, int]]) -> None:
+        """Record the sender and the nonce of each transaction in a flashblock."""
+        if included := self.backlog.complete(now, nonces):
+            self._places.discard(self.backlog.exclude_stalled(now, included))
+            self.overload.on_included(now, included)
+
+    def on_removed(self, tx_hash: bytes) -> None:
+        """Record that an admitted transaction was rejected after all, replaced or dropped."""
+        self._places.discard(self.backlog.remove(tx_hash))
+
+    def on_rejected(self, now: float, client: str, sender: bytes, nonce: int) -> None:
+        """Record that a limit rejected a valid transaction, so that those that would wait for it are rejected too."""
+        self._rejected.add(now, sender, nonce)
+        self._expect_retry(now, client, nonce)
+
+    def on_rejected_undecoded(self, now: float, client: str, raw: bytes) -> None:
+        """Like `on_rejected`, for a transaction that was not decoded."""
+        if (peeked := peek_nonce_and_tip(raw, 0)) is not None:
+            self._rejected.add_undecoded(now, client, peeked[0], raw)
+            self._expect_retry(now, client, peeked[0])
+
+    def _decide(self, now: float, candidate: Candidate, missing: int) -> Admit | Reject:
+        sender = candidate.sender
+        nonce = candidate.nonce
+        waiting = self.backlog.of_sender(sender)
+        is_new_sender = not waiting
+        is_replacement = nonce in waiting
+        rank = NO_TIP if missing < nonce else self.backlog.rank(candidate)
+        if not self._replaces_or_fills_gap(candidate):
+            if missing < nonce and self._would_be_stranded(now, candidate, missing):
+                self._rejected.add(now, sender, missing)
+                self._rejected.add(now, sender, nonce)
+                return Reject(Cause.NONCE_GAP)
+            if not self.overload.has_room(now) and not self._has_place(now, rank, is_new_sender=is_new_sender):
+                self.on_rejected(now, candidate.client, sender, nonce)
+                return Reject(Cause.BUSY)
+        for awaited in range(missing, nonce)[:AWAITED_PER_GAP_MAX]:
+            self._awaited.add(now, awaited)
+        is_bid = self._is_bid(now, rank)
+        entry = self.backlog.add(now, candidate, rank)
+        if rank != NO_TIP and not is_replacement:
+            self._places.add(now, entry, is_bid=is_bid, is_new_sender=is_new_sender)
+        return Admit(is_bid)
+
+    def _first_missing_nonce(self, candidate: Candidate, account_nonce: Callable[[], int]) -> int:
+        """Return the first nonce that the transaction would wait for in vain; at least its own if there is none."""
+        if self.backlog.is_executable(candidate.sender, candidate.nonce - 1):
+            return candidate.nonce
+        waiting = self.backlog.of_sender(candidate.sender)
+        missing = account_nonce()
+        while missing < candidate.nonce and missing in waiting:
+            missing += 1
+        return missing
+
+    def _replaces_or_fills_gap(self, candidate: Candidate) -> bool:
+        return candidate.nonce <= max(self.backlog.of_sender(candidate.sender), default=-1)
+
+    def _would_be_stranded(self, now: float, candidate: Candidate, missing: int) -> bool:
+        return self.overload.is_active(now) or self._rejected.has(now, candidate.client, candidate.sender, missing)
+
+    def _has_place(self, now: float, tip: int, *, is_new_sender: bool) -> bool:
+        return tip > self._places.tip_to_outbid(now) or (is_new_sender and self._places.has_place_for_new_sender(now))
+
+    def _is_bid(self, now: float, tip: int) -> bool:
+        return self.overload.is_active(now) and tip > self._places.tip_to_outbid(now) > NO_TIP
+
+    def _expect_retry(self, now: float, client: str, nonce: int) -> None:
+        self._not_new.add(now, (client, nonce))
+        self._not_new.add(now, (client, nonce + 1))

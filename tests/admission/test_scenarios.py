@@ -1,0 +1,461 @@
+"""Admission in the queue model. Each rule of docs/design/admission.md has a scenario that fails without it."""
+
+import math
+from collections.abc import Callable
+from functools import partial
+from itertools import count, cycle
+
+import pytest
+
+from flashblocks.admission import backlog, core, overload, places, rejected_nonces
+from flashblocks.admission.backlog import NO_TIP, Backlog
+from flashblocks.admission.core import Admission, Cause
+from flashblocks.admission.overload import Overload
+from flashblocks.admission.places import Places
+from flashblocks.admission.rejected_nonces import RejectedNonces
+from tests.admission.queue_model import (
+    NO_FUNDS,
+    TIP,
+    Model,
+    Send,
+    decode_unsigned,
+    included_per_s,
+    rejected_share,
+    since,
+    wait_s,
+)
+
+
+@pytest.fixture(autouse=True)
+def unsigned_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Read the sender from the model's transactions, which are too many to sign."""
+    monkeypatch.setattr(rejected_nonces, "decode_transaction", decode_unsigned)
+
+
+def throttled_chain(seconds: float) -> tuple[Model, list[Send]]:
+    """Return a chain of 40 transactions a second, and the crowd that offers it 100."""
+    model = Model(40)
+    return model, model.load(100, 0, seconds, model.users())
+
+
+def nonces(model: Model, values: Callable[[], int], **fields: object) -> Callable[[], Send]:
+    """Return a maker of one new sender's sends."""
+    sender = model.new_sender()
+    return lambda: Send(sender, values(), **fields)
+
+
+def decoded_share(sends: list[Send]) -> float:
+    return sum(send.is_decoded for send in sends) / len(sends)
+
+
+def assert_go_first(bids: list[Send]) -> None:
+    assert rejected_share(bids) == 0
+    assert wait_s(bids) < 0.5
+
+
+# Load that is not overload
+
+
+def burst(per_s: int = 5_000, capacity_per_s: int = 100) -> None:
+    """A burst of 1,000 is admitted, however slowly it is read, and so is a light load behind it."""
+    model = Model(capacity_per_s)
+    sends = model.load(per_s, 0, 1_000 / per_s, model.wallets(1))
+    others = model.load(0.4 * capacity_per_s, 1_000 / per_s + 1, 5, model.wallets(3))
+    model.run(20)
+    assert rejected_share(sends) == rejected_share(others) == 0
+    assert wait_s(sends + others) < math.inf
+
+
+def slowly_read_burst() -> None:
+    burst(per_s=330)
+
+
+def slow_machine(per_s: int = 100, latency_s: float = 2.0) -> None:
+    """A chain that keeps up rejects nothing, however long each transaction takes."""
+    model = Model(1_000, latency_s=latency_s)
+    sends = model.load(per_s, 0, 6, model.users())
+    model.run(10)
+    assert rejected_share(sends) == 0
+
+
+def failover() -> None:
+    model = Model(200)
+    model.change(1, capacity_per_s=0)
+    model.change(3.5, capacity_per_s=200)
+    sends = model.load(100, 0, 8, model.wallets(10))
+    model.run(9)
+    assert rejected_share(sends) == 0
+
+
+def stalled_machine() -> None:
+    """A light load is admitted even while the chain includes next to nothing."""
+    model = Model(5)
+    model.change(10, capacity_per_s=200)
+    sends = model.load(20, 0, 12, model.wallets(3))
+    model.run(14)
+    assert rejected_share(sends) == 0
+
+
+def rising_load() -> None:
+    """A backlog that grows, but stays short for the chain's capacity, is not overload."""
+    model = Model(1_000, latency_s=0.5)
+    sends = [model.load(100 + 20 * step, step / 5, (step + 1) / 5, model.users()) for step in range(10)]
+    model.run(3)
+    assert model.suggested_tip() == TIP
+    assert max(map(rejected_share, sends)) == 0
+
+
+def rising_load_on_a_slow_machine() -> None:
+    model = Model(1_000, latency_s=1.5)
+    sends = model.load(5, 0, 2, model.users())
+    more = model.load(38, 2, 7, model.users())
+    model.run(9)
+    assert rejected_share(sends + more) == 0
+
+
+def beside_stalled(make: Callable[[Model], Callable[[], Send]]) -> None:
+    """A stream of transactions that no builder takes does not make a chain that keeps up reject the others."""
+    model = Model(1_000, latency_s=0.35)
+    model.load(60, 1, 6, make(model))
+    sends = model.load(80, 0, 8, model.users())
+    model.run(7)
+    assert model.suggested_tip() == TIP
+    model.run(9)
+    assert rejected_share(sends) == 0
+
+
+def gaps() -> None:
+    beside_stalled(lambda model: nonces(model, count(1).__next__, tip=TIP // 2))
+
+
+def too_large_for_the_throttle() -> None:
+    """The same holds if the sender loses its funds, or the base fee exceeds the fee cap."""
+    beside_stalled(lambda model: model.users(fits=False))
+
+
+def minimum_tip_is_raised() -> None:
+    """The transactions that it leaves waiting do not prolong an overload."""
+    model, _ = throttled_chain(3)
+    model.change(3, tip_min=2 * TIP, capacity_per_s=200)
+    sends = model.load(60, 3, 20, model.users(lambda: 2 * TIP))
+    model.run(21)
+    assert rejected_share(since(sends, 15)) == 0
+    assert model.suggested_tip() == TIP
+
+
+# Overload
+
+
+def lasting_overload(capacity_per_s: int = 100, per_s: int = 200, wallets: int = 10, seconds: int = 10) -> None:
+    """The chain stays busy, and what it accepts waits at most two seconds, apart from a first burst."""
+    model = Model(capacity_per_s)
+    sends = model.load(per_s, 0, seconds, model.wallets(wallets))
+    model.run(seconds + 3)
+    assert wait_s(since(sends, 0 if per_s < 300 else seconds / 2)) <= 2.0
+    assert included_per_s(sends, 1, seconds) > 0.95 * capacity_per_s
+
+
+def fast_lasting_overload() -> None:
+    lasting_overload(300, 600, seconds=6)
+
+
+def uneven_overload() -> None:
+    """Some flashblocks shorten the backlog."""
+    model = Model(50)
+    for second in range(14):
+        model.change(second + 0.1, capacity_per_s=125)
+        model.change(second + 0.3, capacity_per_s=50)
+    sends = model.load(115, 0, 14, model.users())
+    model.run(25)
+    assert wait_s(since(sends, 12)) < 3.0
+
+
+def overloaded_slow_machine() -> None:
+    """A latency above the backlog's limit does not lower the throughput further and further."""
+    model = Model(150, latency_s=0.8)
+    sends = model.load(280, 0, 12, model.users())
+    model.run(12)
+    assert included_per_s(sends, 8, 12) > 100
+
+
+def saturated_node() -> None:
+    """A node that sees no flashblock in time still limits its backlog."""
+    model = Model(300, latency_s=3.0)
+    model.forward_s = 0.3
+    sends = model.load(1_000, 0, 2, model.users())
+    model.run(3)
+    assert sum(send.is_accepted for send in sends) < 1_200
+
+
+def throttle() -> None:
+    model, crowd = throttled_chain(10)
+    bids = model.load(4, 2, 10, model.users(lambda: TIP + 1))
+    model.run(9)
+    assert model.suggested_tip() == 1.1 * TIP
+    model.run(16)
+    assert_go_first(bids)
+    assert wait_s(crowd) < 2.5
+    assert included_per_s(crowd + bids, 1, 10) == pytest.approx(40, abs=1)
+    assert decoded_share([send for send in crowd if send.rejection]) < 0.05
+    assert model.suggested_tip() == TIP
+
+
+def tightening_throttle() -> None:
+    model = Model(200)
+    model.change(3, capacity_per_s=40)
+    model.load(280, 0, 3, model.users())
+    sends = model.load(70, 3, 30, model.users())
+    model.run(33)
+    assert wait_s(since(sends, 27)) < 2.5
+
+
+def several_rpc_nodes() -> None:
+    """Only the ingress sees the whole backlog."""
+    model = Model(40, rpc_nodes=3)
+    crowd = model.load(100, 0, 8, model.users())
+    bids = model.load(4, 2, 8, model.users(lambda: 2 * TIP))
+    model.run(7)
+    assert model.suggested_tip() > TIP
+    model.run(11)
+    assert_go_first(bids)
+    assert wait_s(crowd) < 2.5
+
+
+def failover_during_overload() -> None:
+    model, crowd = throttled_chain(10)
+    model.change(4, capacity_per_s=0)
+    model.change(5, capacity_per_s=40)
+    bids = model.load(4, 2, 10, model.users(lambda: 2 * TIP))
+    model.run(14)
+    assert rejected_share(bids) == 0
+    assert wait_s(crowd) < 4.0
+
+
+def flooding_sender() -> None:
+    model = Model(40)
+    flood = model.load(200, 0, 6, model.wallets(1))
+    others = model.load(10, 0, 6, model.users())
+    model.run(7)
+    assert rejected_share(others) == 0
+    assert rejected_share(flood) > 0.5
+
+
+def sender_that_ignores_rejections() -> None:
+    """Its later nonces are rejected too, mostly without decoding, and also when the overload is over."""
+    model = Model(40)
+    make = nonces(model, count().__next__)
+    model.load(100, 0, 6, model.users())
+    flood = model.load(100, 0, 6, make)
+    late = model.load(1, 12, 13, make)
+    model.run(15)
+    assert wait_s(flood) < math.inf
+    assert late[0].rejection == Cause.NONCE_GAP
+
+
+def one_client_with_many_senders() -> None:
+    """Only the first transaction of a sender that has nothing waiting may be worth decoding."""
+    model = Model(40)
+    flood = model.load(200, 0, 6, model.wallets(50))
+    model.run(7)
+    assert decoded_share([send for send in flood if send.rejection == Cause.BUSY]) < 0.1
+
+
+def gap_during_overload() -> None:
+    model, _ = throttled_chain(5)
+    gapped = model.load(10, 3, 4, nonces(model, count(1).__next__, tip=1_000 * TIP))
+    model.run(5)
+    assert {send.rejection for send in gapped} == {Cause.NONCE_GAP}
+
+
+def gap_is_filled_during_overload() -> None:
+    model, _ = throttled_chain(5)
+    make = nonces(model, iter([4, 2, 3, 1, 0]).__next__)
+    gapped = model.load(10, 0, 0.1, make)
+    fillers = model.load(3, 3, 4.4, make)
+    model.run(9)
+    assert rejected_share(gapped + fillers) == 0
+    assert wait_s(gapped) < math.inf
+
+
+def bids_arrive_out_of_order() -> None:
+    model, _ = throttled_chain(5)
+    bids = model.load(30, 3, 3.1, nonces(model, iter([2, 1, 0]).__next__, tip=2 * TIP))
+    model.run(5)
+    assert_go_first(bids)
+
+
+# Fees
+
+
+def replacement() -> None:
+    model, crowd = throttled_chain(5)
+
+    def replace() -> Send:
+        newest = next(send for send in reversed(crowd) if send.is_accepted and send.sender not in replaced)
+        replaced.add(newest.sender)
+        return Send(newest.sender, tip=TIP + TIP // 10, client=newest.client)
+
+    replaced: set[bytes] = set()
+    bids = model.load(4, 3, 5, replace)
+    model.run(6)
+    assert_go_first(bids)
+
+
+def crowd_pays_the_suggestion(margin: float = 1.0) -> None:
+    """The suggestion rises once, and those who were admitted before that are still included."""
+    model = Model(60)
+    crowd = model.load(150, 0, 14, model.users(lambda: int(margin * model.suggested_tip())))
+    bids = model.load(4, 2, 14, model.users(lambda: 2 * TIP))
+    model.run(20)
+    assert TIP < max(send.tip for send in crowd) <= 1.1 * margin**2 * TIP
+    assert wait_s(crowd) < 7.0
+    assert_go_first(bids)
+    assert model.suggested_tip() == TIP
+
+
+def crowd_keeps_raising_its_bids(factor_per_s: float = 1.2) -> None:
+    model = Model(80)
+    crowd = model.load(200, 0, 12, model.users(lambda: int(TIP * factor_per_s**model.now)))
+    bids = model.load(4, 2, 12, model.users(lambda: int(10 * TIP * factor_per_s**model.now)))
+    model.run(12)
+    assert model.suggested_tip() > factor_per_s**6 * TIP
+    assert sum(send.is_accepted and send.wait_s is None for send in crowd) < 150
+    model.run(15)
+    assert_go_first(bids)
+
+
+def beside_false_bids(make: Callable[[Model], Callable[[], Send]]) -> list[Send]:
+    """Return the false bids, which have not raised the tip that others need."""
+    model, _ = throttled_chain(6)
+    false_bids = model.load(50, 2, 6, make(model))
+    bids = model.load(4, 2, 6, model.users(lambda: TIP + 1))
+    model.run(6)
+    assert model.suggested_tip() == 1.1 * TIP
+    model.run(7)
+    assert_go_first(bids)
+    return false_bids
+
+
+def bids_without_funds() -> None:
+    false_bids = beside_false_bids(lambda model: model.users(lambda: 1_000 * TIP, can_pay=False))
+    assert {send.rejection for send in false_bids} == {Cause.BUSY, NO_FUNDS}
+
+
+def bids_behind_a_gap() -> None:
+    false_bids = beside_false_bids(lambda model: model.users(lambda: 1_000 * TIP, nonce=1))
+    assert rejected_share(false_bids) == 1
+
+
+def bids_behind_a_low_tip() -> None:
+    """A builder takes a sender's transactions in order, so they cannot go first."""
+
+    def make(model: Model) -> Callable[[], Send]:
+        senders = [model.new_sender() for _ in range(10)]
+        turns = cycle(senders)
+        next_nonces = {sender: count(1) for sender in senders}
+        model.load(100, 1.0, 1.1, lambda: Send(next(turns), tip=1))
+        return lambda: Send(sender := next(turns), next(next_nonces[sender]), 1_000 * TIP)
+
+    beside_false_bids(make)
+
+
+def bids_that_no_builder_takes() -> None:
+    beside_false_bids(lambda model: model.users(lambda: 1_000 * TIP, fits=False))
+
+
+def never(*_: object, **__: object) -> bool:
+    return False
+
+
+def rank_by_own_tip(_: Backlog, candidate: backlog.Candidate) -> int:
+    return max(candidate.tip, NO_TIP)
+
+
+def with_capacity(*, keeps_highest: bool) -> Callable[..., None]:
+    update = Overload._update_capacity
+    return lambda self, **_: update(self, keeps_highest=keeps_highest)
+
+
+def without_counting_bids() -> Callable[..., None]:
+    add = Places.add
+    return lambda self, *arguments, is_bid, **others: add(self, *arguments, is_bid=False, **others)
+
+
+RULES = {
+    # The scenario, and what switches the rule off.
+    "executable: no gap": (gaps, (Admission, "_first_missing_nonce", lambda _, candidate, __: candidate.nonce)),
+    "executable: not passed over": (too_large_for_the_throttle, (backlog, "_builder_order", lambda _: 0)),
+    "executable: not stalled": (minimum_tip_is_raised, (backlog, "STALLED_S", math.inf)),
+    "overload: above the limit": (rising_load, (overload, "BACKLOG_S_MAX", 0.0)),
+    "overload: growing": (throttle, (Overload, "_is_growing", never)),
+    "overload: standing": (uneven_overload, (Overload, "_is_standing", never)),
+    "overload: standing, unless small": (slow_machine, (overload, "STEADY_BACKLOG_MAX", 0)),
+    "overload: saturated": (saturated_node, (overload, "SLOW_FORWARD_S", math.inf)),
+    "overload: not a burst": (slowly_read_burst, (Overload, "_is_burst", never)),
+    "overload: a burst is fast": (lasting_overload, (overload, "BURST_PER_S_MIN", 100)),
+    "overload: a burst ends": (fast_lasting_overload, (overload, "BURST_TRANSACTIONS_MAX", 10**6)),
+    "overload: ends": (throttle, (overload, "RECOVER_AFTER_S", math.inf)),
+    "room: least limit": (rising_load_on_a_slow_machine, (overload, "BACKLOG_LIMIT_MIN", 0)),
+    "room: highest capacity": (
+        overloaded_slow_machine,
+        (Overload, "_update_capacity", with_capacity(keeps_highest=False)),
+    ),
+    "room: lower capacity": (tightening_throttle, (Overload, "_update_capacity", with_capacity(keeps_highest=True))),
+    "room: nothing overdue": (crowd_pays_the_suggestion, (overload, "OVERDUE_S", math.inf)),
+    "places: share": (burst, (places, "CAPACITY_SHARE", 0.0)),
+    "places: minimum": (stalled_machine, (places, "PLACES_MIN", 1)),
+    "places: by tip": (throttle, (Places, "tip_to_outbid", lambda *_: math.inf)),
+    "places: rising price": (crowd_keeps_raising_its_bids, (Places, "add", without_counting_bids())),
+    "places: lowest tip of a sender": (bids_behind_a_low_tip, (Backlog, "rank", rank_by_own_tip)),
+    "places: new senders": (flooding_sender, (Places, "has_place_for_new_sender", never)),
+    "nonces: gap during overload": (gap_during_overload, (Admission, "_would_be_stranded", never)),
+    "nonces: gap after a rejection": (sender_that_ignores_rejections, (RejectedNonces, "has", never)),
+    "nonces: hold": (bids_arrive_out_of_order, (core, "HELD_TRANSACTIONS_MAX", 0)),
+    "nonces: filling a gap": (gap_is_filled_during_overload, (Admission, "_replaces_or_fills_gap", never)),
+    "undecoded: rejection": (throttle, (Admission, "reject_undecoded", lambda *_: None)),
+    "undecoded: rejected sender": (one_client_with_many_senders, (Admission, "_expect_retry", never)),
+    "undecoded: awaited nonce": (gap_is_filled_during_overload, (core, "AWAITED_PER_GAP_MAX", 0)),
+    "suggestion: only large changes": (crowd_pays_the_suggestion, (overload, "TIP_CHANGE_FACTOR_MIN", 1)),
+}
+QUICK = (throttle, failover, replacement, flooding_sender, gap_during_overload, bids_arrive_out_of_order)
+OTHERS = (
+    several_rpc_nodes,
+    failover_during_overload,
+    bids_without_funds,
+    bids_behind_a_gap,
+    bids_that_no_builder_takes,
+)
+EXTENDED = dict.fromkeys(each for each in (*(scenario for scenario, _ in RULES.values()), *OTHERS) if each not in QUICK)
+
+
+@pytest.mark.parametrize("scenario", [*QUICK, *(pytest.param(each, marks=pytest.mark.extended) for each in EXTENDED)])
+def test_scenario(scenario: Callable[[], None]) -> None:
+    scenario()
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("rule", RULES)
+def test_scenario_fails_without_its_rule(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    scenario, switch = RULES[rule]
+    monkeypatch.setattr(*switch)
+    with pytest.raises(AssertionError):
+        scenario()
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        *(partial(burst, *rates) for rates in ((1_000, 100), (1_000, 500), (500, 150))),
+        *(partial(slow_machine, *load) for load in ((5, 3.0), (300, 0.6))),
+        *(partial(lasting_overload, *rates) for rates in ((140, 280), (500, 1_000))),
+        *(partial(lasting_overload, 350, 400, wallets, 25) for wallets in (1, 10, 100)),
+        *(partial(lasting_overload, 300, 800, wallets, 25) for wallets in (1, 10, 100)),
+        *(partial(lasting_overload, *rates, seconds=25) for rates in ((200, 400), (300, 320), (200, 1_000))),
+        partial(crowd_pays_the_suggestion, margin=1.5),
+        *(partial(crowd_keeps_raising_its_bids, factor) for factor in (1.01, 2.0)),
+    ],
+    ids=lambda each: f"{each.func.__name__}{each.args}",
+)
+def test_scenario_at_other_rates(scenario: Callable[[], None]) -> None:
+    scenario()
