@@ -56,8 +56,9 @@ OVERLOAD = 2.5
 BID_SHARE = 0.04
 THROTTLED_PER_S = 40
 THROTTLED_DA_BYTES = 8_000  # per block of 2 s; a transfer counts as 100
-CROWD_HASHES = 500
-CALIBRATION_SENDS = 5  # per wallet
+CROWD_HASHES = 1_500
+CALIBRATION_PER_S = 250  # more than two cores can include, and too slow for a burst
+CALIBRATION_S = 8.0
 
 Call = tuple[str, list[Any]]
 Job = Coroutine[Any, Any, Any]
@@ -224,19 +225,20 @@ async def send_steadily(
 
 
 async def measure_capacity(client: Client, wallets: list[Wallet], fields: dict[str, Any]) -> float:
-    """Return the transactions per second with which the chain preconfirms one burst."""
-    raws = [each.sign(offset, **fields) for offset in range(CALIBRATION_SENDS) for each in wallets]
-    started_at = time.monotonic()
-    *_, last = hashes = await client.batch([("eth_sendRawTransaction", [raw]) for raw in raws])
-    if not all(hashes):
-        raise RuntimeError("a burst was rejected; is the machine busy?")
-    while time.monotonic() < started_at + INCLUSION_S_MAX:
-        if await client.attempt("eth_getTransactionReceipt", [last]):
-            break
-        await asyncio.sleep(0.1)
-    for each in wallets:
-        each.nonce += CALIBRATION_SENDS
-    return len(raws) / (time.monotonic() - started_at)
+    """Overload the chain, and return how many transactions it preconfirms per second in the second half."""
+
+    async def count_preconfirmed(after_s: float) -> tuple[int, float]:
+        await asyncio.sleep(after_s)
+        nonces = await client.batch([("eth_getTransactionCount", [address, "latest"]) for address in addresses])
+        return sum(int(nonce, 16) for nonce in nonces), time.monotonic()
+
+    addresses = [each.address for each in wallets]
+    _, (first, first_at), (last, last_at) = await asyncio.gather(
+        send_steadily(client, wallets, "eth_sendRawTransaction", CALIBRATION_PER_S, CALIBRATION_S, **fields),
+        count_preconfirmed(CALIBRATION_S / 2),
+        count_preconfirmed(CALIBRATION_S),
+    )
+    return (last - first) / (last_at - first_at)
 
 
 async def measure_bids(client: Client, funder: Wallet, throttle: RpcClient | None, seconds: float) -> str:
@@ -247,6 +249,7 @@ async def measure_bids(client: Client, funder: Wallet, throttle: RpcClient | Non
         return int(await client.call("eth_maxPriorityFeePerGas", []), 16)
 
     wallets = await fund_wallets(client, funder)
+    before = await suggested_tip(0)
     transfer: dict[str, Any] = {"to": b"\x11" * 20}
     if throttle is None:
         fields = {"data": to_bytes(HASH_LOOP.format(CROWD_HASHES)), "gas_limit": 60_000 + 300 * CROWD_HASHES}
@@ -255,7 +258,7 @@ async def measure_bids(client: Client, funder: Wallet, throttle: RpcClient | Non
         fields = transfer
         per_s = OVERLOAD * THROTTLED_PER_S
         await throttle.call("miner_setMaxDASize", "0x0", hex(THROTTLED_DA_BYTES))
-    before = await suggested_tip(LEAD_IN_S)
+        await asyncio.sleep(LEAD_IN_S)  # it applies from the next block
     bid = transfer | {"max_priority_fee_per_gas": 2 * TIP_WEI}
     crowd, bids, during = await asyncio.gather(
         send_steadily(client, wallets[:WALLETS], "eth_sendRawTransaction", per_s, seconds, **fields),

@@ -4,7 +4,8 @@
 module adds the rules on nonces, because a transaction behind a rejected one could not be included.
 
 Recovering the sender costs more than the rest of a rejection. `reject_undecoded` therefore applies the same rules to
-the client, the nonce and the tip, which are known before decoding, and assumes the best of everything else.
+the client, the nonce and the tip, which are known before decoding. It cannot recognise a replacement, which therefore
+needs room or a place like any other transaction.
 """
 
 import enum
@@ -108,7 +109,7 @@ class Admission(Generic[T]):
         if decision == Reject(Cause.NONCE_GAP) and ticket is not None and may_hold:
             self._held[key] = now + HOLD_S, ticket
             return Hold(now + HOLD_S)
-        if (successor := self._held.pop((candidate.sender, candidate.nonce + 1), None)) is not None:
+        if key not in self._held and (successor := self._held.pop((candidate.sender, candidate.nonce + 1), None)):
             self._released.append(successor[1])
         return decision
 

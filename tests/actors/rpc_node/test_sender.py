@@ -97,3 +97,12 @@ async def test_recovered_ingress_receives_bypassed_transactions(sequencer: Singl
         assert data(late.received[0]) == tx_hash
         await wallet.close()
         await server.close()
+
+
+async def test_tip_is_suggested_beside_an_ingress_that_knows_none(
+    sequencer: SingleSequencer, ingress: FakeIngress
+) -> None:
+    async with following_rpc_node(sequencer, ingress_urls=[ingress.server.url], stale_after_ms=60_000) as node:
+        wallet = RpcClient(node.server.url, timeout_s=30)
+        assert await wallet.call("eth_maxPriorityFeePerGas") == hex(1_000_000)
+        await wallet.close()
