@@ -123,8 +123,9 @@ class OverloadGuard:
             nonce = tx.nonce
             can_pay = True  # the ingress finds out
         else:
-            nonce = state.nonce(tx.sender)
-            can_pay = state.balance(tx.sender) >= tx.gas_limit * tx.max_fee_per_gas + tx.value
+            account = state.account(tx.sender)
+            nonce, balance = (account.nonce, account.balance) if account else (0, 0)
+            can_pay = balance >= tx.gas_limit * tx.max_fee_per_gas + tx.value
         tip = effective_tip(tx, self._base_fee()) if can_pay and tx.nonce >= nonce else NO_TIP
         candidate = Candidate(tx.hash, tx.sender, tx.nonce, tip, request.arrived_at, request.client_ip)
         return self._core.offer(self._now(), candidate, lambda: nonce, ticket)

@@ -305,7 +305,7 @@ def crowd_pays_the_suggestion(margin: float = 1.0) -> None:
     """The suggestion rises once, and those who were admitted before that are still included."""
     model = Model(60)
     crowd = model.load(150, 0, 14, model.users(lambda: int(margin * model.suggested_tip())))
-    bids = model.load(4, 2, 14, model.users(lambda: 2 * TIP))
+    bids = model.load(4, 2, 14, model.users(lambda: int(2 * margin**2 * TIP)))
     model.run(20)
     assert TIP < max(send.tip for send in crowd) <= 1.1 * margin**2 * TIP
     assert wait_s(crowd) < 7.0

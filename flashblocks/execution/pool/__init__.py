@@ -1,1 +1,1 @@
-"""The transaction pool: validation, ordering, eviction and load shedding."""
+"""The transaction pool: validation, ordering and eviction."""
