@@ -19,6 +19,8 @@ BACKLOG_S_MAX = 0.8
 BACKLOG_LIMIT_MIN = 64
 GROWING_FLASHBLOCKS = 5
 """A backlog that this many consecutive flashblocks have each left larger keeps growing."""
+FLASHBLOCK_S_MIN = 0.15
+"""Flashblocks that follow sooner do not count for that, as when a node catches up, or blocks are mined on demand."""
 STEADY_BACKLOG_MAX = 256
 """A backlog up to this size is overload only if it keeps growing: the machine may be slow, or may have stalled."""
 BURST_TRANSACTIONS_MAX = 1_024  # such as one full JSON-RPC batch
@@ -44,6 +46,7 @@ class Overload:
         self._arrivals = deque[float](maxlen=BURST_TRANSACTIONS_MAX)
         self._included = deque[tuple[float, Entry]]()  # in the last WINDOW_S, with the time
         self._backlogs = deque[int](maxlen=GROWING_FLASHBLOCKS + 1)  # after the latest flashblocks
+        self._sampled_at = -math.inf
 
     def is_active(self, now: float) -> bool:
         """Return whether the chain is overloaded."""
@@ -72,7 +75,9 @@ class Overload:
     def on_included(self, now: float, included: Sequence[Entry]) -> None:
         """Measure the chain after a flashblock with these transactions, which the backlog no longer has."""
         was_active = self.is_active(now)
-        self._backlogs.append(len(self._backlog))
+        if now >= self._sampled_at + FLASHBLOCK_S_MIN:
+            self._sampled_at = now
+            self._backlogs.append(len(self._backlog))
         self._included.extend((now, entry) for entry in included)
         while self._included[0][0] <= now - WINDOW_S:
             self._included.popleft()

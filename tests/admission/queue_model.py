@@ -92,6 +92,7 @@ class Model:
         self.capacity_per_s = capacity_per_s
         self.latency_s = latency_s
         self.forward_s = LINK_S  # from an rpc-node to the ingress
+        self.flashblock_s = FLASHBLOCK_S
         self.tip_min = 0
         self.seen_nonces = defaultdict[bytes, int](int)
         self.ingress = Node(self, self._add_to_pool)
@@ -191,7 +192,7 @@ class Model:
         best = [each for sender in self._pool for each in self._next_of(sender)]
         heapify(best)
         included: list[Send] = []
-        while best and len(included) < round(self.capacity_per_s * FLASHBLOCK_S):
+        while best and len(included) < round(self.capacity_per_s * self.flashblock_s):
             included.append(send := heappop(best)[2])
             del self._pool[send.sender][send.nonce]
             self._nonces[send.sender] += 1
@@ -200,7 +201,7 @@ class Model:
             if not self._pool[send.sender]:
                 del self._pool[send.sender]
         self.at(self.now + self.latency_s, partial(self._publish, included))
-        self.at(self.now + FLASHBLOCK_S, self._build)
+        self.at(self.now + self.flashblock_s, self._build)
 
     def _publish(self, included: list[Send]) -> None:
         for send in included:

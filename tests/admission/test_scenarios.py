@@ -70,6 +70,14 @@ def slowly_read_burst() -> None:
     burst(per_s=330)
 
 
+def small_burst_beside_blocks_on_demand() -> None:
+    model = Model(100, latency_s=0.01)
+    model.flashblock_s = 0.01
+    sends = model.load(1_000, 0.2, 0.45, model.wallets(1))
+    model.run(4)
+    assert rejected_share(sends) == 0
+
+
 def slow_machine(per_s: int = 100, latency_s: float = 2.0) -> None:
     """A chain that keeps up rejects nothing, however long each transaction takes."""
     model = Model(1_000, latency_s=latency_s)
@@ -388,6 +396,7 @@ RULES = {
     "executable: not stalled": (minimum_tip_is_raised, (backlog, "STALLED_S", math.inf)),
     "overload: above the limit": (rising_load, (overload, "BACKLOG_S_MAX", 0.0)),
     "overload: growing": (throttle, (Overload, "_is_growing", never)),
+    "overload: growing for long": (small_burst_beside_blocks_on_demand, (overload, "FLASHBLOCK_S_MIN", 0.0)),
     "overload: standing": (uneven_overload, (Overload, "_is_standing", never)),
     "overload: standing, unless small": (slow_machine, (overload, "STEADY_BACKLOG_MAX", 0)),
     "overload: saturated": (saturated_node, (overload, "SLOW_FORWARD_S", math.inf)),
