@@ -62,6 +62,7 @@ from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.conductor import events
 from flashblocks.conductor.edge import EdgeCut
+from flashblocks.conductor.health import Readiness
 from flashblocks.raft.channel import check_tls_policy
 from flashblocks.raft.leader_loss import LeaderLoss
 from flashblocks.raft.node import RaftCallbacks, RaftNode
@@ -155,6 +156,7 @@ class Conductor:
             published=lambda: self.stream.published_count,
             publishing=lambda: self.control.core.epoch is not None,
             overridden=lambda: self.control.core.override.is_set,
+            can_lead=lambda: self.control.core.control.readiness in (Readiness.WITHOUT_BUILDER, Readiness.READY),
             clock_offset_s=self.clock.offset_s,
         )
 

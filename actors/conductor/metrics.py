@@ -33,6 +33,7 @@ class ConductorMetrics(Collector):
         published: Callable[[], int],
         publishing: Callable[[], bool],
         overridden: Callable[[], bool],
+        can_lead: Callable[[], bool],
         clock_offset_s: Callable[[], float | None],
     ) -> None:
         self._rollup_boost = rollup_boost
@@ -58,6 +59,11 @@ class ConductorMetrics(Collector):
             (f"{PREFIX}leader_overridden", "1 while the leader override is set on this node", overridden),
             ("flashblocks_conductor_leader", "1 while this node is the Raft leader", lambda: raft.is_leader),
             ("flashblocks_conductor_publishing", "1 while this node publishes the public stream", publishing),
+            (
+                "flashblocks_conductor_can_lead",
+                "1 while this group could take over as leader",
+                can_lead,
+            ),
             (
                 "flashblocks_ledger_head",
                 "Number of the newest sealed block in this node's replicated state",

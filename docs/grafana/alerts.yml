@@ -2,10 +2,11 @@
 # components themselves (`flashblocks-components`). docs/runbooks/alerts.md says what to do about each.
 groups:
   - name: flashblocks
+    interval: 5s  # Prometheus's default of a minute would miss a short outage
     rules:
       - alert: NotOneLeader
         expr: sum(flashblocks_conductor_publishing) != 1 or absent(flashblocks_conductor_publishing) * 0
-        for: 5s
+        for: 10s
         annotations:
           summary: "{{ $value }} conductors are publishing to the public stream; expected exactly one"
       - alert: FollowerEmits
@@ -18,6 +19,11 @@ groups:
         for: 2s
         annotations:
           summary: "{{ $labels.name }} has received no flashblock for {{ $value }} s; its `pending` block is stale"
+      - alert: TransactionsWaiting
+        # While newer transactions are included, one that the builder passes over stops counting within 10 s.
+        expr: ingress_backlog_wait_seconds > 12
+        annotations:
+          summary: "{{ $labels.name }}: an executable transaction has waited for {{ $value }} s, and no newer one was included"
       - alert: Divergence
         expr: flashblocks_divergence_total > 0
         annotations:
@@ -30,6 +36,11 @@ groups:
         expr: websocket_proxy_stream_equivocations > 0
         annotations:
           summary: "{{ $labels.name }} received two different flashblocks with the same block number and index"
+      - alert: NoStandby
+        expr: sum(flashblocks_conductor_can_lead unless flashblocks_conductor_leader == 1) == 0
+        for: 15s
+        annotations:
+          summary: "no follower can take over as leader"
       - alert: FollowerBehind
         # Compares the heads of each group's conductor, op-node and execution clients with the committed head of 30 s
         # ago, because a number of blocks depends on the block time. Unlike `offset`, the minimum follows a rewind

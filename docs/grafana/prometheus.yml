@@ -3,6 +3,7 @@
 # it collects from all hosts.
 global:
   scrape_interval: 5s
+  evaluation_interval: 5s
 rule_files: [alerts.yml]
 scrape_configs:
   - job_name: flashblocks

@@ -97,3 +97,37 @@ tests:
           - exp_labels: {name: sequencer-0, host: 192.0.2.11}
             exp_annotations:
               summary: the clock of sequencer-0 on 192.0.2.11 is -300 s off the majority's; beyond 3 s, that group does not lead
+  - interval: 5s
+    name: one follower restarts, and later both are paused
+    input_series:
+      - {series: 'flashblocks_conductor_leader{name="sequencer-0"}', values: "1x20"}
+      - {series: 'flashblocks_conductor_leader{name="sequencer-1"}', values: "0x20"}
+      - {series: 'flashblocks_conductor_leader{name="sequencer-2"}', values: "0x20"}
+      - {series: 'flashblocks_conductor_can_lead{name="sequencer-0"}', values: "1x20"}
+      - {series: 'flashblocks_conductor_can_lead{name="sequencer-1"}', values: "0x20"}
+      - {series: 'flashblocks_conductor_can_lead{name="sequencer-2"}', values: "1x11 0x8"}
+    alert_rule_test:
+      - {eval_time: 55s, alertname: NoStandby, exp_alerts: []}
+      - eval_time: 80s
+        alertname: NoStandby
+        exp_alerts:
+          - exp_annotations: {summary: no follower can take over as leader}
+  - interval: 5s
+    name: a single group has no followers
+    input_series:
+      - {series: 'flashblocks_conductor_leader{name="sequencer-0"}', values: "1x20"}
+      - {series: 'flashblocks_conductor_can_lead{name="sequencer-0"}', values: "1x20"}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: NoStandby, exp_alerts: []}
+  - interval: 5s
+    name: a congested chain passes transactions over, and later includes none
+    input_series:
+      - {series: 'ingress_backlog_wait_seconds{name="ingress-0"}', values: "0 4 9 10 3 8 13 18"}
+    alert_rule_test:
+      - {eval_time: 15s, alertname: TransactionsWaiting, exp_alerts: []}
+      - eval_time: 30s
+        alertname: TransactionsWaiting
+        exp_alerts:
+          - exp_labels: {name: ingress-0}
+            exp_annotations:
+              summary: "ingress-0: an executable transaction has waited for 13 s, and no newer one was included"
