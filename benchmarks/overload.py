@@ -4,7 +4,8 @@
 
 Clients use 40 % of the node's measured capacity for a kind of read, or send `--tps` transfers. Like viem, they time out
 after 10 s and retry three times. Then one burst arrives, whose requests are retried too. The goal is that 99 % of the
-attempts succeed from 10 s after the burst, and that every accepted transaction is included.
+attempts that begin from 10 s after the burst succeed, and that every accepted transaction is included. The reads of the
+burst itself are counted separately, because they wait for their turn until they time out.
 
 With `throttle` and `cpu`, a crowd offers 2.5 times the chain's capacity, which a throttle or the CPU time of its
 transactions limits. Bids at twice its tip add 4 % to the load, and nobody retries. The goal is that 99 % of the bids
@@ -65,7 +66,7 @@ Job = Coroutine[Any, Any, Any]
 
 
 class Client:
-    """Sends calls with retries, and records when each attempt ended and whether it succeeded."""
+    """Sends calls with retries, and records when each attempt began and whether it succeeded."""
 
     def __init__(self, http: aiohttp.ClientSession, url: str, addresses: int) -> None:
         self.attempts: list[tuple[float, bool]] = []
@@ -82,7 +83,7 @@ class Client:
             raise RuntimeError(f"{method} failed without a burst; is the machine busy?")
         return result
 
-    async def batch(self, calls: list[Call]) -> list[Any]:
+    async def batch(self, calls: list[Call], *, is_recorded: bool = True) -> list[Any]:
         """Return the result of each call, or None if all of its attempts failed."""
         address = next(self._addresses)
         results: list[Any] = [None] * len(calls)
@@ -91,10 +92,12 @@ class Client:
             if not missing:
                 break
             await asyncio.sleep(delay_s)
+            began_at = time.monotonic()
             for at, response in zip(missing, await self._attempt([calls[at] for at in missing], address), strict=True):
                 message = response.get("error", {}).get("message", "")
                 results[at] = message if message.startswith(RESENT_MESSAGES) else response.get("result")
-                self.attempts.append((time.monotonic(), results[at] is not None))
+                if is_recorded:
+                    self.attempts.append((began_at, results[at] is not None))
         return results
 
     async def attempt(self, method: str, params: list[Any]) -> Any:
@@ -160,7 +163,7 @@ async def run_load(client: Client, steady: Callable[[], Job], per_s: float, burs
             tasks.create_task(steady())
     late = [is_ok for at, is_ok in client.attempts if at >= burst_at + RECOVERY_S]
     failed_s = [at - burst_at for at, is_ok in client.attempts if at >= burst_at and not is_ok]
-    last = f"the last failure came after {max(failed_s):.1f} s" if failed_s else "nothing failed"
+    last = f"the last failed attempt began after {max(failed_s):.1f} s" if failed_s else "nothing failed"
     return f"beside {per_s:.1f} a second; {last}; from {RECOVERY_S:g} s, {sum(late)} of {len(late)} attempts succeeded"
 
 
@@ -168,13 +171,19 @@ async def measure_reads(client: Client, call: Call, options: argparse.Namespace)
     async def read() -> None:
         await client.batch([call])
 
+    async def read_in_burst() -> None:
+        (result,) = await client.batch([call], is_recorded=False)
+        served.append(result is not None)
+
+    served: list[bool] = []
     await client.call(*call)
     started_at = time.monotonic()
     for _ in range(4):
         await asyncio.gather(client.call(*call), client.call(*call))
     per_s = 8 / (time.monotonic() - started_at)
-    burst = [read() for _ in range(min(BURST_READS_MAX, round(options.burst_s * per_s)))]
-    return f"{len(burst)} at once, {await run_load(client, read, LOAD * per_s, burst, options.seconds)}"
+    burst = [read_in_burst() for _ in range(min(BURST_READS_MAX, round(options.burst_s * per_s)))]
+    recovery = await run_load(client, read, LOAD * per_s, burst, options.seconds)
+    return f"{len(burst)} at once, {recovery}; {sum(served)} of the burst were served"
 
 
 async def fund_wallets(client: Client, funder: Wallet) -> list[Wallet]:
