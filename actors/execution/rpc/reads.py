@@ -220,25 +220,17 @@ class RpcReads:
         """eth_blobBaseFee: always the minimum, because OP chains have no blob transactions."""
         return "0x1"
 
-    async def _tip_during_overload(self) -> int:
-        """Return the tip to suggest if the chain is overloaded, and otherwise 0."""
-        tip = 0 if self._overload_tip is None else await self._overload_tip()
-        return min(max(tip, TIP_WEI_DEFAULT), TIP_WEI_MAX) if tip else 0
-
     async def _suggested_tip(self) -> int:
         """Return the suggested tip. That of a block is cached, because a block may have thousands of transactions."""
-        if tip := await self._tip_during_overload():
-            return tip
+        if self._overload_tip is not None and (tip := await self._overload_tip()):
+            return min(max(tip, TIP_WEI_DEFAULT), TIP_WEI_MAX)
         head = self._view.chain.head
         if self._cached_tip[0] != head.hash:
             self._cached_tip = head.hash, suggested_tip(head)
         return self._cached_tip[1]
 
     async def fee_history(self, count: Any, newest: Any = "latest", percentiles: Any = None) -> dict[str, Any]:
-        """eth_feeHistory. If the last block is the open one, its gas usage so far is reported.
-
-        Wallets derive their tip from the newest rewards, so during overload those are at least the suggested tip.
-        """
+        """eth_feeHistory. If the last block is the open one, its gas usage so far is reported."""
         wanted = count if isinstance(count, int) and not isinstance(count, bool) else to_int(count)
         values = read_percentiles(percentiles)
         name = parse_block_id(newest)
@@ -248,10 +240,9 @@ class RpcReads:
             raise RpcError(SERVER_ERROR, f"request beyond head block: requested {newest}, head {self._head_number()}")
         if wanted == 0:
             return {"oldestBlock": "0x0", "gasUsedRatio": None}
-        reward_min = await self._tip_during_overload() if values and found.number >= self._head_number() else 0
         first = max(self._view.chain.earliest_number, found.number - min(max(wanted, 1), FEE_HISTORY_BLOCKS_MAX) + 1)
         if first == found.number and found.transaction_count <= INLINE_FORMAT_TRANSACTIONS_MAX:
-            return fee_history(self._view.spec, [found], values, reward_min)  # as clients ask before each transaction
+            return fee_history(self._view.spec, [found], values)  # as clients ask before each transaction
 
         def steps() -> Steps[dict[str, Any]]:
             blocks: list[RpcBlock] = []
@@ -260,7 +251,7 @@ class RpcReads:
                 if block is not None:
                     blocks.append(block)
                 yield None
-            return fee_history(self._view.spec, [*blocks, found], values, reward_min)
+            return fee_history(self._view.spec, [*blocks, found], values)
 
         result: dict[str, Any] = await self._run(steps())
         return result

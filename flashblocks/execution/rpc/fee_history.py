@@ -30,12 +30,10 @@ def read_percentiles(value: Any) -> list[float]:
     return percentiles
 
 
-def fee_history(
-    spec: ChainSpec, blocks: Sequence[RpcBlock], percentiles: Sequence[float], reward_min: int = 0
-) -> dict[str, Any]:
+def fee_history(spec: ChainSpec, blocks: Sequence[RpcBlock], percentiles: Sequence[float]) -> dict[str, Any]:
     """Build the eth_feeHistory result for one or more consecutive `blocks`, oldest first.
 
-    The last base fee in the result is that of the block after them. Rewards below `reward_min` are raised to it.
+    The last base fee in the result is that of the block after them.
     """
     response: dict[str, Any] = {
         "oldestBlock": quantity(blocks[0].number),
@@ -48,9 +46,7 @@ def fee_history(
         "blobGasUsedRatio": [block.header.blob_gas_used / block.header.gas_limit for block in blocks],
     }
     if percentiles:
-        response["reward"] = [
-            [quantity(max(tip, reward_min)) for tip in _rewards(block, percentiles)] for block in blocks
-        ]
+        response["reward"] = [[quantity(tip) for tip in _rewards(block, percentiles)] for block in blocks]
     return response
 
 

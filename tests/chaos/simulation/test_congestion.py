@@ -67,14 +67,9 @@ class Congestion(DefaultScenario):
         return results[0]
 
     def suggestions(self, node):
-        """Return the tip according to each of the three methods."""
-        history = self.ask("eth_feeHistory", "0x1", "latest", [10], node=node)
+        """Return the tip according to each of the two methods."""
         price, base_fee = (to_int(self.ask(method, node=node)) for method in ("eth_gasPrice", "eth_baseFee"))
-        return [
-            to_int(self.ask("eth_maxPriorityFeePerGas", node=node)),
-            price - base_fee,
-            to_int(history["reward"][0][0]),
-        ]
+        return [to_int(self.ask("eth_maxPriorityFeePerGas", node=node)), price - base_fee]
 
     def preconfirmation_s(self, raw):
         sent_at = self.clock.now
@@ -86,14 +81,14 @@ class Congestion(DefaultScenario):
 def test_suggested_tip_rises_and_a_transaction_that_pays_it_goes_first_also_after_a_failover():
     with Congestion() as s:
         tip = TIP_WEI_DEFAULT * 11 // 10
-        assert s.suggestions(node=0) == s.suggestions(node=1) == [tip] * 3, "the second node has had no sends"
+        assert s.suggestions(node=0) == s.suggestions(node=1) == [tip] * 2, "the second node has had no sends"
         assert max(s.preconfirmation_s(transfer(BIDDER, nonce, tip)) for nonce in range(3)) < 0.5
 
         assert s.ask("eth_sendRawTransaction", transfer(REPLACER, 0)).startswith("0x")
         assert s.preconfirmation_s(transfer(REPLACER, 0, tip)) < 0.5
         assert s.ask("eth_sendRawTransaction", transfer(WITHOUT_FUNDS, 0, 1_000 * tip)).startswith("insufficient funds")
         assert s.ask("eth_sendRawTransaction", transfer(GAPPED, 5, 1_000 * tip)) == GAP_MESSAGE
-        assert s.suggestions(node=0) == [tip] * 3
+        assert s.suggestions(node=0) == [tip] * 2
 
         s.act("kill", s.leader)
         assert s.preconfirmation_s(transfer(BIDDER, 3, tip)) < 1.0
@@ -104,4 +99,4 @@ def test_suggested_tip_rises_and_a_transaction_that_pays_it_goes_first_also_afte
         assert s.until(lambda: s.is_streamed(s.accepted[-1]), 5.0)
         assert set(s.errors) == {BUSY_MESSAGE}
         s.wait(3.0)
-        assert s.suggestions(node=0)[:2] == s.suggestions(node=1)[:2] == [TIP_WEI_DEFAULT] * 2
+        assert s.suggestions(node=0) == s.suggestions(node=1) == [TIP_WEI_DEFAULT] * 2
