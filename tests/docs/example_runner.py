@@ -63,9 +63,10 @@ UNTIL_INTERRUPTED = {
 
 EXIT_STATUSES = {"flashblocks drill simulate --seeds 5 --mutant no-fence": 1}
 
+EARLIER_EXPECTED_OUTPUT = {'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))': "'result'"}
+"""For examples that only the manuals of earlier releases have."""
 EXPECTED_OUTPUT = {
     'w3 = Web3(Web3.HTTPProvider("http://127.0.0.1:8545/public"))': "preconfirmed in block",
-    'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))': "'result'",  # in the manuals of earlier releases
     'node = Web3(Web3.HTTPProvider("http://127.0.0.1:8545"))': "'result'",
     "flashblocks drill simulate --seeds 5 --mutant no-fence": "stale epoch",
     "ray list actors": "sequencer-0/conductor",
@@ -111,5 +112,5 @@ def run_examples(page_name: str, printed: list[Example], home: Path, preparation
             started = time.monotonic()
             output = outputs[example.key] = run_example(terminal, example)
             print(f"$ {example.key}  ({time.monotonic() - started:.0f} s)\n{output}")
-            assert EXPECTED_OUTPUT.get(example.key, "") in output, example.key
+            assert (EARLIER_EXPECTED_OUTPUT | EXPECTED_OUTPUT).get(example.key, "") in output, example.key
     return outputs
