@@ -16,12 +16,14 @@ from tests.docs.example_runner import (
     run_examples,
 )
 from tests.docs.pages import CODE_BLOCK, MANUAL, ROOT, SHELL_LANGUAGES, examples
-from tests.promises.preparations import RELEASED_PREPARATIONS, Preparations
+from tests.promises.preparations import RELEASED_PREPARATIONS, Preparations, start_cluster
 
 README = ROOT / "README.md"
 
 
-PREPARATIONS: Preparations = {}
+PREPARATIONS: Preparations = {
+    ("test-an-app.md", 'node = Web3(Web3.HTTPProvider("http://127.0.0.1:8545"))'): start_cluster
+}
 """What a page's text tells or assumes the reader to have done before an example that no release has printed yet."""
 
 

@@ -15,6 +15,7 @@ PAGES = [
     ("0.2.0", "README.md"),
     *(("0.2.0", f"docs/{name}.md") for name in ("developers", "drills", "operators", "simulation", "tracing")),
     ("0.3.0", "docs/how-to/read-traces.md"),
+    ("0.3.0", "docs/how-to/test-an-app.md"),
     ("0.3.0", "docs/tutorials/chaos-test.md"),
     ("0.3.0+8f4c52ad", "README.md"),
 ]
