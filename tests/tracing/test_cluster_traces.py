@@ -317,7 +317,7 @@ def test_jaeger_returns_the_same_spans(cluster: Cluster, receiver: Receiver, jae
 def metrics_in_query(expression: str) -> set[str]:
     """Return the metric names in a PromQL expression: words outside selectors that are not functions or labels."""
     bare = re.sub(r"\{[^}]*\}|\[[^\]]*\]|\bby \([^)]*\)", "", expression)
-    return set(re.findall(r"[a-z_]+(?![a-z_]*\()\b", bare)) - {"sum", "min", "max", "by", "and", "or"}
+    return set(re.findall(r"[a-z_]+(?![a-z_]*\()\b", bare)) - {"sum", "min", "max", "by", "and", "or", "unless"}
 
 
 def stage_names(spans: list[Span]) -> set[str]:
