@@ -77,6 +77,8 @@ def describe_open_block(core: ConductorCore, block_time_s: float, *, is_dev_chai
     block, progress, control = state.open_block, core.sealer.progress, core.control
     if block is None or progress.block_id != (block.number, block.payload_id):
         return
+    if core.observed.head_number < state.head_number:
+        return  # the group lacks sealed blocks, which `describe_group` explains, and a rewind to the head would not help
     is_responsible = control.leader and (control.active or not (control.paused or control.stopped)) and not is_dev_chain
     if (progress.failure or is_responsible) and core.context.now - progress.opened_at >= block_time_s + OVERDUE_S:
         yield (
