@@ -19,7 +19,7 @@ from flashblocks.actors.ingress.chain_tracker import ChainTracker
 from flashblocks.actors.ingress.settings import Settings
 from flashblocks.actors.links.jsonrpc.caller import Caller
 from flashblocks.actors.links.platform import Platform
-from flashblocks.admission.backlog import Candidate
+from flashblocks.admission.backlog import NO_TIP, Candidate
 from flashblocks.admission.core import Admission, Admit, Hold, Reject
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.best_transactions import effective_tip
@@ -145,9 +145,16 @@ class AdmissionController:
             self._validate_and_enqueue(request, parameters, newest, is_retry=True)
 
     def on_restored(self, transaction: Transaction) -> None:
-        """Count a transaction that was accepted earlier or elsewhere as backlog."""
+        """Track a transaction that was accepted earlier or elsewhere.
+
+        Unless it is known to be executable, it counts as backlog only once a block has used the nonce before it.
+        """
+        backlog = self.core.backlog
         candidate = self._candidate(transaction)
-        self.core.backlog.add(self._now(), candidate, self.core.backlog.rank(candidate))
+        account = self._chain.cached_account(transaction.sender)
+        is_next = account is not None and account.nonce == transaction.nonce
+        is_executable = is_next or backlog.is_executable(transaction.sender, transaction.nonce - 1)
+        backlog.add(self._now(), candidate, backlog.rank(candidate) if is_executable else NO_TIP)
 
     def nonces_of(self, hashes: Iterable[bytes]) -> list[tuple[bytes, int]]:
         """Return the sender and the nonce of each of these transactions that is in the outbox."""

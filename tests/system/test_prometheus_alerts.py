@@ -67,7 +67,7 @@ def check_routine(endpoints):
     flashblocks("rollout", root=run_root())
     time.sleep(SETTLE_S)
     assert query("flashblocks_conductor_publishing == 1")
-    assert fired("1h") == set()
+    assert not (names := fired("1h")), names
 
 
 def check_incidents(endpoints):

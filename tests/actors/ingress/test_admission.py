@@ -2,6 +2,7 @@
 
 import asyncio
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -94,6 +95,24 @@ async def test_overload_rejects_senders_with_queued_transactions(world: World) -
     assert await wallet.call(SEND, NEWCOMER)
     assert rejections_by_cause(ingress) == {"overload": 1}
     assert await wallet.call("ingress_suggestedTip") == hex(110)
+
+
+@on_virtual_clock
+async def test_transaction_behind_a_gap_is_no_backlog_before_or_after_a_restart(world: World, tmp_path: Path) -> None:
+    def sample(name: str) -> float:
+        return ingress.component.server.registry.get_sample_value(name)
+
+    ingress = await spawn_ingress(world, spawn_pools(world, 1), data_dir=str(tmp_path))
+    await client_of(world, ingress).call(SEND, transfer(1, 5))
+    for _ in range(2):
+        await asyncio.sleep(3.0)
+        assert (sample("ingress_transactions_held"), sample("ingress_backlog_wait_seconds")) == (1, 0)
+        ingress.kill()
+        ingress.start()
+    await asyncio.sleep(1.0)
+    await client_of(world, ingress).call(SEND, transfer(2, 0))
+    await asyncio.sleep(3.0)
+    assert sample("ingress_backlog_wait_seconds") == pytest.approx(3.0, abs=0.1)
 
 
 @on_virtual_clock
