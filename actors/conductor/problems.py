@@ -78,7 +78,7 @@ def describe_open_block(core: ConductorCore, block_time_s: float, *, is_dev_chai
     if block is None or progress.block_id != (block.number, block.payload_id):
         return
     if core.observed.head_number < state.head_number:
-        return  # the group lacks sealed blocks, which `describe_group` explains, and a rewind to the head would not help
+        return  # `describe_group` explains the missing sealed blocks, and a rewind to the head would not help
     is_responsible = control.leader and (control.active or not (control.paused or control.stopped)) and not is_dev_chain
     if (progress.failure or is_responsible) and core.context.now - progress.opened_at >= block_time_s + OVERDUE_S:
         yield (
