@@ -8,7 +8,7 @@ attempts that begin from 10 s after the burst succeed, and that every accepted t
 burst itself are counted separately, because they wait for their turn until they time out.
 
 With `throttle` and `cpu`, a crowd offers 2.5 times the chain's capacity, which a throttle or the CPU time of its
-transactions limits. Bids at twice its tip add 4 % to the load, and nobody retries. The goal is that 99 % of the bids
+transactions limits. Bids at twice its tip add 4 % to the load, without retries. The goal is that 99 % of the bids
 are admitted, with a median preconfirmation within 500 ms.
 """
 

@@ -163,7 +163,7 @@ class Admission(Generic[T]):
         return Admit(is_bid)
 
     def _first_missing_nonce(self, candidate: Candidate, account_nonce: Callable[[], int]) -> int:
-        """Return the first nonce that the transaction would wait for in vain; at least its own if there is none."""
+        """Return the first missing nonce before the transaction; at least its own nonce if none is missing."""
         if self.backlog.is_executable(candidate.sender, candidate.nonce - 1):
             return candidate.nonce
         waiting = self.backlog.of_sender(candidate.sender)

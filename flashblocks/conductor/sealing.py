@@ -229,7 +229,7 @@ class Sealer:
             self.progress.has_get_payload_failed = True
 
     def seal_abandoned_block(self) -> None:
-        """Seal the published part of an open block that the op-node has given up, if it cannot be resumed."""
+        """Seal the published part of an open block that the op-node has abandoned, if it cannot be resumed."""
         is_due = not self._jobs and self._context.now >= self._abandoned_retry_at
         if is_due and self.strategy.builder_resumes and self.epoch is not None and self._state.open_block is not None:
             self._jobs.append(_Job(self.epoch, None, None, is_abandoned=True))

@@ -57,7 +57,7 @@ def test_oversized_transaction_gets_a_flashblock_among_better_paying_ones_and_su
         await asyncio.sleep(0.2)
         large, following = await send(chain, random_logs(0, 15), transfer(0, 1))
         while not flashblocks_with(chain, large):
-            assert not paying.done(), "it waits until nobody pays more"
+            assert not paying.done(), "it was not included while higher tips kept coming"
             await asyncio.sleep(0.01)
         leader = chain.leader
         chain.kill(chain.cluster.network.slots[f"{leader}/conductor"], 0.0, 3.0)
