@@ -199,7 +199,8 @@ def test_every_transaction_has_one_complete_trace(cluster: Cluster, receiver: Re
 
     def complete(traces: dict[str, list[Span]]) -> list[list[Span]]:
         found = roots_named(traces, names.SEND)
-        return found if len(found) >= 20 and not any(map(missing, found)) else []
+        # Each process exports on its own, so the second proxy's span may precede the first one's, which is a parent.
+        return found if len(found) >= 20 and not any(map(missing, found)) and not any(map(orphan_spans, found)) else []
 
     def why(traces: dict[str, list[Span]]) -> str:
         found = roots_named(traces, names.SEND)
@@ -212,6 +213,7 @@ def test_every_transaction_has_one_complete_trace(cluster: Cluster, receiver: Re
             for spans in found
             if missing(spans)
         ]
+        lines += [f"without a parent: {describe_spans(orphans)}" for orphans in map(orphan_spans, found) if orphans]
         lines += [f"without a root: {describe_spans(spans)}" for spans in rootless]
         return "\n".join(lines)
 
@@ -235,6 +237,7 @@ def test_block_trace_spans_seven_services_on_every_group(cluster: Cluster, recei
             spans
             for spans in roots_named(traces, names.BLOCK)
             if {span.service for span in spans} >= services
+            and not orphan_spans(spans)
             and groups(spans, names.IMPORT, "op-node") == 3
             and groups(spans, names.APPLY, "fallback-el") == 3
             and groups(spans, names.NEW_PAYLOAD, "rollup-boost") == 3  # the ELs already have the flashblocks
@@ -245,7 +248,6 @@ def test_block_trace_spans_seven_services_on_every_group(cluster: Cluster, recei
         return "\n".join(f"{stage} ({service}): {count}" for (stage, service), count in seen.items())
 
     for spans in wait_for_traces(receiver, complete, "a complete block trace", why):
-        assert not orphan_spans(spans)
         assert {names.FORKCHOICE_UPDATED, names.GET_PAYLOAD, names.SEAL} <= stage_names(spans)
         built = {span.attributes[names.FLASHBLOCK_INDEX] for span in spans if span.stage == names.BUILD}
         committed = {span.attributes[names.FLASHBLOCK_INDEX] for span in spans if span.stage == names.COMMIT}
