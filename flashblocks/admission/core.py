@@ -89,7 +89,7 @@ class Admission(Generic[T]):
             may_be_new = not self._not_new.has(now, (client, nonce))
             if self._awaited.has(now, nonce) or self._has_place(now, tip, is_new_sender=may_be_new):
                 return None
-        self.on_rejected_undecoded(now, client, raw)
+            self._record_undecoded(now, client, nonce, raw)
         return Reject(Cause.BUSY)
 
     def offer(self, now: float, candidate: Candidate, account_nonce: Callable[[], int], ticket: T | None) -> Decision:
@@ -136,8 +136,7 @@ class Admission(Generic[T]):
     def on_rejected_undecoded(self, now: float, client: str, raw: bytes) -> None:
         """Like `on_rejected`, for a transaction that was not decoded."""
         if (peeked := peek_nonce_and_tip(raw, 0)) is not None:
-            self._rejected.add_undecoded(now, client, peeked[0], raw)
-            self._expect_retry(now, client, peeked[0])
+            self._record_undecoded(now, client, peeked[0], raw)
 
     def _decide(self, now: float, candidate: Candidate, missing: int) -> Admit | Reject:
         sender = candidate.sender
@@ -183,6 +182,10 @@ class Admission(Generic[T]):
 
     def _is_bid(self, now: float, tip: int) -> bool:
         return self.overload.is_active(now) and tip > self._places.tip_to_outbid(now) > NO_TIP
+
+    def _record_undecoded(self, now: float, client: str, nonce: int, raw: bytes) -> None:
+        self._rejected.add_undecoded(now, client, nonce, raw)
+        self._expect_retry(now, client, nonce)
 
     def _expect_retry(self, now: float, client: str, nonce: int) -> None:
         self._not_new.add(now, (client, nonce))

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Sequence
 from itertools import pairwise
 from statistics import median_low
+from typing import NamedTuple
 
 from flashblocks.admission.backlog import Backlog, Entry
 
@@ -33,6 +34,12 @@ TIP_CHANGE_FACTOR_MIN = 2
 """The suggestion follows only larger changes of the included tips, or it would rise whenever wallets pay it."""
 
 
+class _Flashblock(NamedTuple):
+    at: float
+    included: Sequence[Entry]
+    longest_wait_s: float
+
+
 class Overload:
     """Measures the chain from one node's transactions. Times are in seconds."""
 
@@ -44,7 +51,7 @@ class Overload:
         self._is_overdue = False
         self._tip = 0
         self._arrivals = deque[float](maxlen=BURST_TRANSACTIONS_MAX)
-        self._included = deque[tuple[float, Entry]]()  # in the last WINDOW_S, with the time
+        self._recent = deque[_Flashblock]()  # in the last WINDOW_S
         self._backlogs = deque[int](maxlen=GROWING_FLASHBLOCKS + 1)  # after the latest flashblocks
         self._sampled_at = -math.inf
 
@@ -78,10 +85,10 @@ class Overload:
         if now >= self._sampled_at + FLASHBLOCK_S_MIN:
             self._sampled_at = now
             self._backlogs.append(len(self._backlog))
-        self._included.extend((now, entry) for entry in included)
-        while self._included[0][0] <= now - WINDOW_S:
-            self._included.popleft()
-        longest_wait_s = max(at - entry.since for at, entry in self._included)
+        self._recent.append(_Flashblock(now, included, now - min(entry.since for entry in included)))
+        while self._recent[0].at <= now - WINDOW_S:
+            self._recent.popleft()
+        longest_wait_s = max(each.longest_wait_s for each in self._recent)
         self._is_overdue = max(longest_wait_s, self._backlog.longest_wait_s(now)) > OVERDUE_S
         self._update_capacity(keeps_highest=was_active and not self._is_overdue)
         if was_active:
@@ -101,8 +108,8 @@ class Overload:
         return sum(before < after for before, after in pairwise(self._backlogs)) == GROWING_FLASHBLOCKS
 
     def _is_standing(self) -> bool:
-        is_large = len(self._backlog) > STEADY_BACKLOG_MAX
-        return is_large and median_low([at - entry.since for at, entry in self._included]) > BACKLOG_S_MAX
+        waits_s = (each.at - entry.since for each in self._recent for entry in each.included)
+        return len(self._backlog) > STEADY_BACKLOG_MAX and median_low(waits_s) > BACKLOG_S_MAX
 
     def _is_burst(self, now: float) -> bool:
         """Return whether transactions arrive fast, but have not done so for more than a burst."""
@@ -113,10 +120,11 @@ class Overload:
         return arrive_fast(BURST_PER_S_MIN) and not arrive_fast(BURST_TRANSACTIONS_MAX)
 
     def _update_capacity(self, *, keeps_highest: bool) -> None:
-        self.capacity_per_s = max(len(self._included) / WINDOW_S, self.capacity_per_s if keeps_highest else 0.0)
+        count = sum(len(each.included) for each in self._recent)
+        self.capacity_per_s = max(count / WINDOW_S, self.capacity_per_s if keeps_highest else 0.0)
 
     def _update_tip(self) -> None:
         """Suggest 10 % above the median of the included tips, as op-geth does after a full block."""
-        paid = median_low([entry.tip for _, entry in self._included])
+        paid = median_low([entry.tip for each in self._recent for entry in each.included])
         if not self._tip / TIP_CHANGE_FACTOR_MIN < paid < self._tip * TIP_CHANGE_FACTOR_MIN:
             self._tip = max(paid + paid // 10, 0)
