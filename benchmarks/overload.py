@@ -233,8 +233,8 @@ async def send_steadily(
     return await asyncio.gather(*sends)
 
 
-async def measure_capacity(client: Client, wallets: list[Wallet], fields: dict[str, Any]) -> float:
-    """Overload the chain, and return how many transactions it preconfirms per second in the second half."""
+async def preconfirmed_per_s(client: Client, wallets: list[Wallet], seconds: float) -> float:
+    """Return how many of the wallets' transactions are preconfirmed per second in the second half of `seconds`."""
 
     async def count_preconfirmed(after_s: float) -> tuple[int, float]:
         await asyncio.sleep(after_s)
@@ -242,12 +242,17 @@ async def measure_capacity(client: Client, wallets: list[Wallet], fields: dict[s
         return sum(int(nonce, 16) for nonce in nonces), time.monotonic()
 
     addresses = [each.address for each in wallets]
-    _, (first, first_at), (last, last_at) = await asyncio.gather(
-        send_steadily(client, wallets, "eth_sendRawTransaction", CALIBRATION_PER_S, CALIBRATION_S, **fields),
-        count_preconfirmed(CALIBRATION_S / 2),
-        count_preconfirmed(CALIBRATION_S),
-    )
+    (first, first_at), (last, last_at) = await asyncio.gather(*map(count_preconfirmed, (seconds / 2, seconds)))
     return (last - first) / (last_at - first_at)
+
+
+async def measure_capacity(client: Client, wallets: list[Wallet], fields: dict[str, Any]) -> float:
+    """Overload the chain, and return how many transactions it preconfirms per second."""
+    _, per_s = await asyncio.gather(
+        send_steadily(client, wallets, "eth_sendRawTransaction", CALIBRATION_PER_S, CALIBRATION_S, **fields),
+        preconfirmed_per_s(client, wallets, CALIBRATION_S),
+    )
+    return per_s
 
 
 async def measure_bids(client: Client, funder: Wallet, throttle: RpcClient | None, seconds: float) -> str:
@@ -269,10 +274,11 @@ async def measure_bids(client: Client, funder: Wallet, throttle: RpcClient | Non
         await throttle.call("miner_setMaxDASize", "0x0", hex(THROTTLED_DA_BYTES))
         await asyncio.sleep(LEAD_IN_S)  # it applies from the next block
     bid = transfer | {"max_priority_fee_per_gas": 2 * TIP_WEI}
-    crowd, bids, during = await asyncio.gather(
+    crowd, bids, during, included_per_s = await asyncio.gather(
         send_steadily(client, wallets[:WALLETS], "eth_sendRawTransaction", per_s, seconds, **fields),
         send_steadily(client, wallets[WALLETS:], "eth_sendRawTransactionSync", BID_SHARE * per_s, seconds, **bid),
         suggested_tip(0.9 * seconds),
+        preconfirmed_per_s(client, wallets[:WALLETS], seconds),
     )
     unsealed = await count_unsealed(client, wallets)
     after = await suggested_tip(LEAD_IN_S)
@@ -281,7 +287,8 @@ async def measure_bids(client: Client, funder: Wallet, throttle: RpcClient | Non
     waits_s = [each for each in bids if each is not None]
     return (
         f"{len(waits_s)} of {len(bids)} bids preconfirmed, median {1000 * statistics.median(waits_s or [math.inf]):.0f}"
-        f" ms; the crowd offered {per_s:.0f} a second, {(len(crowd) - crowd.count(None)) / seconds:.0f} were accepted; "
+        f" ms; the crowd offered {per_s:.0f} a second, {(len(crowd) - crowd.count(None)) / seconds:.0f} were accepted, "
+        f"and {included_per_s:.0f} preconfirmed in the second half; "
         f"{unsealed} accepted were not sealed; suggested tip {before}, then {during}, then {after}"
     )
 
