@@ -23,7 +23,7 @@ from flashblocks.actors.rpc_node.overload import OverloadGuard
 from flashblocks.actors.rpc_node.pool_lookup import PoolLookup
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import authorities_of
-from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, RESULT_TOO_LARGE, decode_for_pool
+from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, decode_for_pool
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.serialization import receipt_json
 from flashblocks.fork.requests import StateKey
@@ -184,15 +184,14 @@ class RpcSender:
         """eth_getTransactionReceipt. For a transaction just sent through this node, wait for its flashblock.
 
         Most clients ask once and then not until the next block number, so a null that is 200 ms early costs them
-        seconds. A drop for a cause that other nodes do not have is an error, which ends the client's polling.
+        seconds. A transaction that a fork could not serve is an error, which ends the client's polling.
         """
         wanted = to_bytes(tx_hash, 32)
         transaction, sent_at = self._sent.get(wanted), self._sent.sent_at(wanted)
         if transaction is not None and sent_at is not None:
             await self._wait_for_receipt(transaction, sent_at)
         location = self._view.find_transaction_for_caller(wanted)
-        reason = self._sent.drop_reason(wanted) or ""
-        if location is None and (FORK_STATE_UNAVAILABLE in reason or RESULT_TOO_LARGE in reason):
+        if location is None and FORK_STATE_UNAVAILABLE in (reason := self._sent.drop_reason(wanted) or ""):
             raise RpcError(SERVER_ERROR, reason, data(wanted))
         return None if location is None else receipt_json(*location)
 

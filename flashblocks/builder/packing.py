@@ -16,7 +16,6 @@ import msgspec
 
 from flashblocks.builder.best_transactions import BestTransactions, RankedTransaction
 from flashblocks.builder.budget import BlockUsage, ExceededLimit, FlashblockBudget
-from flashblocks.execution.pool.validation import RESULT_TOO_LARGE
 from flashblocks.wire.sizes import ENTRY_CONTENT_BYTES_MAX
 
 
@@ -150,7 +149,7 @@ class TransactionPacker:
         size_bytes_max = ENTRY_CONTENT_BYTES_MAX - outcome.shared_bytes
         opens_block = self.index <= 1 and not self.included  # later, the balances of other transactions take room
         if outcome.size_bytes > (size_bytes_max if opens_block else ENTRY_CONTENT_BYTES_MAX):
-            self._undo_and_drop(ranked, f"{RESULT_TOO_LARGE}{outcome.size_bytes} bytes, limit {max(0, size_bytes_max)}")
+            self._undo_and_drop(ranked, f"its result has {outcome.size_bytes} bytes, limit {max(0, size_bytes_max)}")
         elif self.size_bytes + outcome.size_bytes > size_bytes_max or (
             self.included and not self._fits(outcome.size_bytes)
         ):

@@ -28,8 +28,6 @@ chain.
 """
 NONCE_END = (1 << 64) - 1  # EIP-2681
 DROPPED_PREFIX = "transaction dropped: "  # followed by the reason why the transaction can never be included
-RESULT_TOO_LARGE = "its result has "
-"""Starts the reason for the drop of a transaction that no flashblock can hold."""
 FORK_STATE_UNAVAILABLE = "the transaction's state could not be fetched from the forked chain: "
 """Starts the reason for a drop that is not the transaction's fault, so that it may be sent again."""
 

@@ -82,8 +82,9 @@ def test_sender_learns_that_a_result_is_too_large_and_that_its_next_nonce_waits(
         with pytest.raises(RpcRejected, match=r"transaction dropped: its result has 88\d{5} bytes, limit 83\d{5}"):
             await chain.call("eth_sendRawTransactionSync", data(too_large))
         with pytest.raises(RpcRejected, match="transaction dropped: its result has"):
-            await chain.call("eth_getTransactionReceipt", hash_of(too_large))
-        assert await chain.call("eth_getTransactionReceipt", hash_of(following)) is None
+            await chain.call("eth_sendRawTransaction", data(too_large))
+        for raw in too_large, following:
+            assert await chain.call("eth_getTransactionReceipt", hash_of(raw)) is None
         await send(chain, transfer(0, 0))
         assert (await sealed_receipt(chain, hash_of(following)))["status"] == "0x1"
 
