@@ -383,7 +383,7 @@ class RpcServer(RpcDispatcher):
             return orjson.dumps(error_response(None, error))
         if not isinstance(obj, list):
             single = await self._handle_call(obj, session)
-            return None if single is None else self._encode_response(obj, single, 0)
+            return None if single is None else self._encode_response(obj, single, 0, may_exceed=True)
         calls_max = self._limits.batch_calls_max
         if not obj or len(obj) > calls_max:
             text = "empty batch" if not obj else f"batch too large: {len(obj)} calls, at most {calls_max}"
@@ -395,6 +395,7 @@ class RpcServer(RpcDispatcher):
     ) -> bytes | None:
         encoded: list[bytes] = []
         size_bytes = 0
+        may_exceed = True
         deadline = time.monotonic() + self._limits.batch_s_max
         for group in self._group_calls(calls):
             if session is None and is_disconnected():  # a session cancels its calls when it ends
@@ -414,8 +415,11 @@ class RpcServer(RpcDispatcher):
                 responses = await self._handle_concurrently(group, session)
             for call, one in zip(group, responses, strict=True):
                 if one is not None:
-                    encoded.append(self._encode_response(call, one, size_bytes))
-                    size_bytes += len(encoded[-1])
+                    encoded.append(self._encode_response(call, one, size_bytes, may_exceed=may_exceed))
+                    if may_exceed and size_bytes + len(encoded[-1]) > self._limits.answer_size_bytes_max:
+                        may_exceed = False  # it is not counted, so that the later calls keep their room
+                    else:
+                        size_bytes += len(encoded[-1])
         return b"[" + b",".join(encoded) + b"]" if encoded else None
 
     async def _handle_concurrently(self, calls: list[Any], session: RpcSession | None) -> list[dict[str, Any] | None]:
@@ -426,16 +430,16 @@ class RpcServer(RpcDispatcher):
             tasks.append(asyncio.create_task(self._handle_call(call, session), context=context))
         return await asyncio.gather(*tasks)
 
-    def _encode_response(self, call: Any, one: dict[str, Any], before_bytes: int) -> bytes:
+    def _encode_response(self, call: Any, one: dict[str, Any], before_bytes: int, *, may_exceed: bool) -> bytes:
         """Encode one response, or a "response too large" error if it would take the batch over the size limit.
 
-        A response about one block may be the one that does so.
+        With `may_exceed`, a response about one block may do so.
         """
         limits = self._limits
         encoded = orjson.dumps(one)
         if before_bytes + len(encoded) <= limits.answer_size_bytes_max or "error" in one:
             return encoded
-        has_room = before_bytes <= limits.answer_size_bytes_max and len(encoded) <= limits.block_answer_size_bytes_max
+        has_room = may_exceed and len(encoded) <= limits.block_answer_size_bytes_max
         if has_room and call["method"].startswith(BLOCK_METHOD_PREFIXES):
             return encoded
         self._errors.labels(str(RESPONSE_TOO_LARGE)).inc()

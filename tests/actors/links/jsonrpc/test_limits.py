@@ -65,6 +65,20 @@ async def test_one_read_of_a_block_may_exceed_the_response_size_limit_unless_tha
     await server.close()
 
 
+async def test_calls_after_a_large_read_of_a_block_are_answered_within_the_limit(monkeypatch):
+    monkeypatch.setattr("flashblocks.actors.links.jsonrpc.limits.ANSWER_SIZE_BYTES_DEFAULT", 10_000)
+
+    async def much(size):
+        return "x" * size
+
+    server = await serve({"eth_getBlockReceipts": much}, answer_size_bytes_max=10_000)
+    sizes = [4_000, 20_000, 4_000, 20_000, 4_000, 1_000]
+    calls = [{"jsonrpc": "2.0", "id": 1, "method": "eth_getBlockReceipts", "params": [size]} for size in sizes]
+    body, _ = await post(server, orjson.dumps(calls))
+    assert [len(each.get("result", "")) for each in orjson.loads(body)] == [4_000, 20_000, 4_000, 0, 0, 1_000]
+    await server.close()
+
+
 async def test_one_address_cannot_take_every_connection():
     server = await serve({"add": add}, connections_max=6, connections_per_ip_max=4, idle_s_max=0.3)
     idle = [await asyncio.open_connection("127.0.0.1", server.port) for _ in range(5)]
