@@ -155,7 +155,7 @@ class RpcSubscriptions:
         self._notify(update, block)
         if isinstance(update, HeadChanged):
             self._head_changes += 1
-            self._filters.drop_idle(self._now())
+            self._filters.discard_idle_changes(self._now())
 
     def _notify(self, update: ChainUpdate, block: int | None) -> None:
         self._filters.on_update(update)

@@ -53,7 +53,7 @@ class FilterRegistry:
 
     def install(self, emit: Emitter, now: float, owner: str = "", criteria: Any = None) -> str:
         """Install a filter and return its id. `criteria` is stored for log filters and returned by `get_criteria`."""
-        self.drop_idle(now)
+        self._drop_idle(now)
         if len(self._filters) >= FILTERS_MAX:
             ((top_owner, _),) = Counter(each.owner for each in self._filters.values()).most_common(1)
             owned = [filter_id for filter_id, each in self._filters.items() if each.owner == top_owner]
@@ -68,8 +68,8 @@ class FilterRegistry:
     def uninstall(self, filter_id: Any) -> bool:
         """Remove a filter, and return whether it existed."""
         found = self._filters.pop(filter_id, None) if isinstance(filter_id, str) else None
-        while found is not None and found.changes:
-            self._pop_oldest(found)
+        if found is not None:
+            self._discard_changes(found)
         return found is not None
 
     def on_update(self, update: ChainUpdate) -> None:
@@ -90,7 +90,7 @@ class FilterRegistry:
         Raises:
             RpcError: If the filter does not exist, or has a result that no response can hold. That ends the filter.
         """
-        self.drop_idle(now)
+        self._drop_idle(now)
         found = self._find(filter_id)
         found.polled_at = now
         changes: list[Any] = []
@@ -110,10 +110,10 @@ class FilterRegistry:
                     raise RpcError(RESPONSE_TOO_LARGE, "response too large")
         return changes
 
-    def drop_idle(self, now: float) -> None:
-        """Remove the filters that have not been polled for too long."""
-        for filter_id in [filter_id for filter_id, each in self._filters.items() if each.polled_at < now - IDLE_S_MAX]:
-            self.uninstall(filter_id)
+    def discard_idle_changes(self, now: float) -> None:
+        """Free the changes that no poll can return any more. A client may still use such a filter's criteria."""
+        for filter_id in self._idle_ids(now):
+            self._discard_changes(self._filters[filter_id])
 
     def get_criteria(self, filter_id: Any) -> Any:
         """Return a log filter's criteria. Raise RpcError if the filter does not exist or is not a log filter."""
@@ -135,6 +135,17 @@ class FilterRegistry:
         if found is None:
             raise RpcError(SERVER_ERROR, FILTER_NOT_FOUND)
         return found
+
+    def _idle_ids(self, now: float) -> list[str]:
+        return [filter_id for filter_id, each in self._filters.items() if each.polled_at < now - IDLE_S_MAX]
+
+    def _drop_idle(self, now: float) -> None:
+        for filter_id in self._idle_ids(now):
+            self.uninstall(filter_id)
+
+    def _discard_changes(self, reader: _Filter) -> None:
+        while reader.changes:
+            self._pop_oldest(reader)
 
     def _hold(self, reader: _Filter, batch: ResultBatch) -> None:
         reader.size_bytes += batch.stored_bytes

@@ -54,6 +54,19 @@ def test_an_idle_filter_is_dropped_and_a_polled_one_stays() -> None:
         filters.poll(idle, IDLE_S_MAX + 1)
 
 
+def test_an_idle_filter_keeps_its_criteria_but_not_its_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """web3.py's `get_all_entries` calls `eth_getFilterLogs`, and never polls."""
+    monkeypatch.setattr(rules, "CHANGES_BYTES_MAX", 2_000)
+    filters = new_registry()
+    name = filters.install(counting_emitter(), 0.0, criteria={})
+    for _ in range(100):  # together, their changes would evict the filter
+        filters.on_update(UPDATE)
+        filters.discard_idle_changes(IDLE_S_MAX + 1)
+    assert filters.get_criteria(name) == {}
+    with pytest.raises(RpcError, match="filter not found"):
+        filters.poll(name, IDLE_S_MAX + 1)
+
+
 def test_filter_count_is_bounded() -> None:
     filters = new_registry()
     first = filters.install(counting_emitter(), 0.0)
