@@ -120,9 +120,9 @@ class RpcClient:
         """Close the connections; the client opens new ones when it is used again."""
         if self._pool is not None:
             self._pool.close()
-        if self._session is not None:
-            await self._session.close()
-            self._session = None
+        if (session := self._session) is not None:
+            self._session = None  # first, so that a call which begins meanwhile opens a new one
+            await session.close()
 
     async def _post(
         self, url: str, body: bytes, content_type: str, timeout_s: float | None, headers: dict[str, str] | None

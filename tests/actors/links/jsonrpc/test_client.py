@@ -1,12 +1,14 @@
-"""The JSON-RPC client's handling of oversized responses and malformed errors."""
+"""The JSON-RPC client's handling of oversized responses, malformed errors and closing."""
 
 import asyncio
 
 import orjson
 import pytest
+import structlog
 
 from flashblocks.actors.links.jsonrpc import client as rpc_client
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected, RpcResponseTooLarge
+from flashblocks.actors.links.jsonrpc.server import RpcServer
 
 SIZE_BYTES_MAX = 100_000
 
@@ -49,6 +51,17 @@ async def test_response_at_the_size_limit_is_read(monkeypatch: pytest.MonkeyPatc
         client = RpcClient(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
         assert await client.get("/") == (200, bytes(SIZE_BYTES_MAX))
         await client.close()
+
+
+async def test_call_that_begins_during_close_opens_a_new_connection() -> None:
+    server = RpcServer("127.0.0.1", 0, {}, name="test", log=structlog.get_logger())
+    await server.start()
+    client = RpcClient(f"http://localhost:{server.port}")  # only a host name needs aiohttp's session
+    assert (await client.get("/livez"))[0] == 200
+    _, (status, _) = await asyncio.gather(client.close(), client.get("/livez"))
+    assert status == 200
+    await client.close()
+    await server.close()
 
 
 @pytest.mark.parametrize("code", [None, "x", [], {}, 1.5])
