@@ -15,7 +15,10 @@ from flashblocks.actors.component.registry import COMPONENTS, PROGRAM_KEY
 from flashblocks.actors.component.settings import SettingsError, field_types, load
 
 OVERRIDABLE = frozenset(
-    {"log_level", "idle_s_max", "per_ip_connection_limit", "instance_connection_limit", "second_opinions"}
+    {
+        *("log_level", "idle_s_max", "per_ip_connection_limit", "instance_connection_limit", "second_opinions"),
+        "stale_after_ms",
+    }
 )
 """The settings that the plan chooses, but on which no other component depends."""
 SECRET_SUFFIXES = ("_keys", "_token")

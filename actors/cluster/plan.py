@@ -47,6 +47,8 @@ UINT64_MAX = 2**64 - 1
 NAME_LENGTH_MAX = 16  # the name is part of Ray's socket paths, which are limited to 107 bytes
 NAME_PATTERN = re.compile(rf"[a-z0-9][a-z0-9-]{{0,{NAME_LENGTH_MAX - 1}}}")
 PROXY_CONNECTIONS_MAX = 2_000
+PROXY_STALE_AFTER_MS_DEFAULT = 5_000
+STALE_AFTER_FLASHBLOCKS = 3  # as at an rpc-node
 SINGLE_FLASHBLOCK_BLOCK_TIME_S = 0.2
 SLOW_BLOCK_TIME_S = 2
 IDLE_TIMEOUT_S_RANGE = (30, 86_400)  # the cluster's own clients reuse a connection for 20 s
@@ -572,6 +574,9 @@ class _PlanBuilder:
             "per_ip_connection_limit": PROXY_CONNECTIONS_PER_IP_MAX,
             "instance_connection_limit": PROXY_CONNECTIONS_MAX,
         }
+        stale_after_ms = STALE_AFTER_FLASHBLOCKS * self.options.flashblock_time_ms
+        if stale_after_ms > PROXY_STALE_AFTER_MS_DEFAULT:
+            settings["stale_after_ms"] = stale_after_ms
         if self.options.dev_access != "local":
             settings["allow_faults"] = "always" if self.options.dev_access == "open" else "never"
         return self._plan("websocket-proxy", f"proxy-{index}", index, host, addresses, settings)

@@ -31,6 +31,16 @@ def test_override_reaches_every_instance_of_its_component():
 
 
 @pytest.mark.parametrize(
+    ("flashblock_time_ms", "assignments", "expected"),
+    [(200, (), 5_000), (1_500, (), 5_000), (8_000, (), 24_000), (8_000, ("websocket-proxy.stale_after_ms=9",), 9)],
+)
+def test_proxy_stays_ready_between_slow_flashblocks_unless_overridden(flashblock_time_ms, assignments, expected):
+    plan = plan_of(checked(*assignments, block_time_s=24, flashblock_time_ms=flashblock_time_ms))
+    proxies = [load(settings_type(each.component), each.settings) for each in plan if "proxy" in each.component]
+    assert [each.stale_after_ms for each in proxies] == [expected] * 2
+
+
+@pytest.mark.parametrize(
     ("assignment", "message"),
     [
         ("builder", "expected COMPONENT.KEY=VALUE"),
