@@ -16,6 +16,5 @@ WORKDIR /home/flashblocks
 ENV FLASHBLOCKS_CONTAINER=1
 # RPC, the two flashblock streams, ingress, live page
 EXPOSE 8545 8550 8560 8080 8090
-# The image has no curl. Unlike urllib, http.client ignores the proxy variables that Docker may set.
-HEALTHCHECK --interval=5s --timeout=5s --start-period=2m CMD ["python", "-I", "-S", "-c", "import http.client, sys; rpc = http.client.HTTPConnection('127.0.0.1', 8545); rpc.request('GET', '/readyz'); reply = rpc.getresponse(); print(reply.read().decode()); sys.exit(reply.status != 200)"]
+HEALTHCHECK --interval=5s --timeout=5s --start-period=2m CMD ["python", "-I", "-m", "flashblocks.cli.health_check"]
 ENTRYPOINT ["flashblocks", "up", "--host", "0.0.0.0", "--insecure-dev-access"]

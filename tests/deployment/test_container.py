@@ -175,6 +175,7 @@ def test_compose_publishes_the_documented_ports_on_loopback_only(services: dict[
 def test_compose_command_exports_spans_and_a_stalled_chain_is_unhealthy(image: Image, services: dict[str, Any]) -> None:
     """A stand-in receives the spans, because no package has Jaeger v2."""
     options = [*services["chain"]["command"], "--groups", "1", "--proxies", "1", "--data-dir", "/data"]
+    options += ["--port", "7545"]  # the health check finds it
     with (
         machine_and_neighbour() as (network, jaeger),
         running(jaeger, COLLECTOR, NEIGHBOUR_ADDRESS) as exports,
