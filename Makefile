@@ -38,6 +38,17 @@ test-extended: tools  ## the other tests of every commit: one for each promise (
 test-all: tools  ## all remaining tests, with a new seed (as root; hours); resumes an interrupted run; narrow with SUITE=drills
 	@$(RUN_TIER) release $(SUITE)
 
+# The targets of release 0.5.0 and earlier, which are now suites of `make test-all`.
+.PHONY: test-install test-part stalls pythons web3-7
+PARTS := components execution simulator cluster drills earlier-releases manual hosts second-day upstream
+test-install: SUITE = installation
+test-part: SUITE = $(or $(word $(or $(PART),11),$(PARTS)),$(error choose a part from 1 to 10, as in: make test-part PART=1))
+stalls: SUITE = stalls
+pythons: SUITE = python3.11 python3.12 python3.13 python3.14
+web3-7: SUITE = web3-7 web3-7-cluster
+test-install test-part stalls pythons web3-7: tools
+	@$(RUN_TIER) release $(SUITE)
+
 mutants: tools  ## list the mutants of the high-availability code that no quick test catches (hours); narrow with ONLY='*.rejoin.*'
 	@$(PIP) mutmut==3.10.0
 	PYTHONHASHSEED=0 $(BIN)/python -P tests/mutation.py run --max-children $(shell expr 2 \* $$(nproc)) $(if $(ONLY),'$(ONLY)')
