@@ -256,7 +256,7 @@ class ConductorCore:
                 if active is not None:
                     control.on_active(active)
                 if control.paused or control.stopped:
-                    self.watchdog.restart(self.context.now)
+                    self.watchdog.on_resumed(self.context.now)
                 control.paused = False
                 control.stopped = False
             case events.ConductorStoppedEvent():
@@ -344,7 +344,7 @@ class ConductorCore:
         if leading:
             self.context.peers.on_elected(self.context.now, after_outage=after_outage)
             self.history.on_elected(self.context.now, self.context.node)
-            self.watchdog.restart_recovery(self.context.now)
+            self.watchdog.on_elected(self.context.now)
         if self.context.raft_status.overridden:
             # The override takes precedence; an epoch is still claimed, so that a quorum commits the standalone blocks.
             return
@@ -470,11 +470,11 @@ class ConductorCore:
                 self.sealer.on_rollup_boost_call_failed(op_node.head_timestamp)
         if event.request is None:
             self.observed.has_lost_client = event.lost_client
-        if event.no_flashblocks:
-            self.watchdog.on_keepalive(now)
-        if status is not None and self._rollup_boost_up:
+        if not self._rollup_boost_up:
+            status = None
+        if status is not None:
             self.observed.on_rollup_boost_health(now, status)
-            self.watchdog.has_builder = status == ROLLUP_BOOST_HEALTHY
+        self.watchdog.on_rollup_boost_health(now, status, is_keepalive=event.no_flashblocks)
 
     # Re-evaluation after an event
 
@@ -572,12 +572,12 @@ class ConductorCore:
         observed = self.observed
         sync = self._sync
         strategy = self.sealer.strategy
-        awaits_reset = sync.phase is SyncPhase.REWINDING and sync.pushes_are_queued  # it begins at the next L1 block
-        if awaits_reset:
-            self.watchdog.on_op_node_resetting(now)
-        if awaits_reset or (self.control.claimed and not self.control.active):
-            self.watchdog.restart_recovery(now)
-        self.watchdog.no_flashblocks = strategy.is_stream_idle
+        self.watchdog.observe(
+            now,
+            is_stream_idle=strategy.is_stream_idle,
+            is_starting=self.control.claimed and not self.control.active,
+            awaits_reset=sync.phase is SyncPhase.REWINDING and sync.pushes_are_queued,  # it begins at the next L1 block
+        )
         observed.committed_heads.record(now, self.context.raft_status.replicated_state.head_number)
         observed.diverged_at = sync.rewound_at if observed.op_node_up and sync.rewind_pending else NEVER
         if self._is_on_other_branch():

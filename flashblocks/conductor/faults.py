@@ -96,9 +96,18 @@ class FaultRow(NamedTuple):
 
 
 def _build_table() -> dict[Fault, FaultRow]:
-    unable, behind, unknown, degraded, ready = Readiness
-    certain, timeout, none = Evidence
-    runs, waits, stops = Sequencer
+    # Short names, so that each row fits on a line.
+    unable = Readiness.UNABLE
+    behind = Readiness.BEHIND
+    unknown = Readiness.UNKNOWN
+    without_builder = Readiness.WITHOUT_BUILDER
+    ready = Readiness.READY
+    certain = Evidence.CERTAIN
+    timeout = Evidence.TIMEOUT
+    none = Evidence.NONE
+    runs = Sequencer.RUNS
+    waits = Sequencer.WAITS
+    stops = Sequencer.STOPS
     rows = {
         Fault.STOPPED: (unable, certain, runs, Reason.NONE, "", "conductor stopped"),
         Fault.PAUSED: (unable, certain, runs, Reason.NONE, "", "conductor paused"),
@@ -108,7 +117,7 @@ def _build_table() -> dict[Fault, FaultRow]:
         Fault.OP_NODE_DOWN: (unable, certain, waits, Reason.CONNECTION_DOWN, OP_NODE, CLOSED),
         Fault.ROLLUP_BOOST_DOWN: (unable, certain, runs, Reason.ROLLUP_BOOST_DOWN, ROLLUP_BOOST, CLOSED),
         Fault.FALLBACK_EL_DOWN: (unable, certain, runs, Reason.ROLLUP_BOOST_UNHEALTHY, FALLBACK_EL, REPORTED),
-        Fault.STARVED: (degraded, certain, runs, Reason.STARVED, CONDUCTOR, "starved of CPU"),
+        Fault.STARVED: (without_builder, certain, runs, Reason.STARVED, CONDUCTOR, "starved of CPU"),
         Fault.OP_NODE_SILENT: (unable, timeout, waits, Reason.CONNECTION_DOWN, OP_NODE, SILENT),
         Fault.ROLLUP_BOOST_SILENT: (unable, timeout, runs, Reason.ROLLUP_BOOST_DOWN, ROLLUP_BOOST, SILENT),
         Fault.LAGGING: (behind, timeout, runs, Reason.LAGGING, OP_NODE, LAGS),
@@ -117,17 +126,17 @@ def _build_table() -> dict[Fault, FaultRow]:
         Fault.STARTING: (unknown, certain, waits, Reason.STARTING, OP_NODE, "still starting"),
         Fault.FALLBACK_EL_UNHEALTHY: (unable, timeout, runs, Reason.ROLLUP_BOOST_UNHEALTHY, FALLBACK_EL, REPORTED),
         Fault.EDGE_CUT: (behind, certain, runs, Reason.EDGE_UNREACHABLE, CONDUCTOR, UNREACHABLE),
-        Fault.EDGE_PARTLY_CUT: (degraded, certain, runs, Reason.EDGE_UNREACHABLE, CONDUCTOR, UNREACHABLE),
-        Fault.RECOVER_MODE: (degraded, certain, runs, Reason.NONE, "", "op-node in recover mode"),
-        Fault.DISK_SLOW: (degraded, timeout, runs, Reason.DISK_SLOW, CONDUCTOR, "slow disk"),
+        Fault.EDGE_PARTLY_CUT: (without_builder, certain, runs, Reason.EDGE_UNREACHABLE, CONDUCTOR, UNREACHABLE),
+        Fault.RECOVER_MODE: (without_builder, certain, runs, Reason.NONE, "", "op-node in recover mode"),
+        Fault.DISK_SLOW: (without_builder, timeout, runs, Reason.DISK_SLOW, CONDUCTOR, "slow disk"),
         Fault.START_FAILED: (behind, timeout, runs, Reason.NONE, OP_NODE, "sequencer did not start"),
         Fault.NO_PROGRESS: (behind, timeout, runs, Reason.NO_PROGRESS, BUILDER, NO_OUTPUT),
-        Fault.BUILDER_DOWN: (degraded, certain, runs, Reason.ROLLUP_BOOST_PARTIAL, BUILDER, CLOSED),
-        Fault.BUILDER_BEHIND: (degraded, timeout, runs, Reason.ROLLUP_BOOST_PARTIAL, BUILDER, LAGS),
-        Fault.BUILDER_UNHEALTHY: (degraded, timeout, runs, Reason.ROLLUP_BOOST_PARTIAL, BUILDER, REPORTED),
+        Fault.BUILDER_DOWN: (without_builder, certain, runs, Reason.ROLLUP_BOOST_PARTIAL, BUILDER, CLOSED),
+        Fault.BUILDER_BEHIND: (without_builder, timeout, runs, Reason.ROLLUP_BOOST_PARTIAL, BUILDER, LAGS),
+        Fault.BUILDER_UNHEALTHY: (without_builder, timeout, runs, Reason.ROLLUP_BOOST_PARTIAL, BUILDER, REPORTED),
         Fault.NO_BLOCKS: (behind, timeout, runs, Reason.CHAIN_STALLED, BUILDER, NO_OUTPUT),
         Fault.CHAIN_STALLED: (ready, none, runs, Reason.CHAIN_STALLED, "", ""),
-        Fault.BUILDER_TOLERATED: (degraded, none, runs, Reason.NONE, "", ""),
+        Fault.BUILDER_TOLERATED: (without_builder, none, runs, Reason.NONE, "", ""),
     }
     return {fault: FaultRow(*row) for fault, row in rows.items()}
 

@@ -139,7 +139,7 @@ def find_faults(
             yield Fault.START_FAILED
         if watchdog.is_stuck(context.now):
             yield Fault.NO_PROGRESS
-        if is_stalled and context.now >= watchdog.recovery_deadline(is_resetting=observed.op_node_resetting):
+        if is_stalled and context.now >= watchdog.trial_deadline(is_resetting=observed.op_node_resetting):
             yield Fault.NO_BLOCKS
 
 

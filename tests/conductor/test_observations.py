@@ -81,7 +81,7 @@ def test_leader_is_blamed_for_a_stalled_chain_only_after_its_trial(is_stalled, i
     if not is_stalled:
         monitor.on_block_imported(now, 11)
     watchdog = ProgressWatchdog(0.2, 2.0)
-    watchdog.restart_recovery(now - TRIAL_S * is_due)
+    watchdog.on_elected(now - TRIAL_S * is_due)
     faults = faults_of(monitor, watchdog, leader=True, paused=paused)
     assert (Fault.NO_BLOCKS in faults) is (is_stalled and is_due and not paused)
 

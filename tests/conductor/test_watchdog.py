@@ -1,5 +1,6 @@
 import pytest
 
+from flashblocks.conductor.health import ROLLUP_BOOST_HEALTHY, ROLLUP_BOOST_PARTIAL
 from flashblocks.conductor.history import TRIAL_S
 from flashblocks.conductor.watchdog import BUSY_TIMEOUT_S, START_GRACE_S, ProgressWatchdog
 
@@ -11,6 +12,19 @@ def leader_watchdog(failures: int = 0) -> ProgressWatchdog:
         watchdog.history.on_claim(100.0, "a")
     watchdog.on_claim(100.0, own=True)
     return watchdog
+
+
+def keep_alive(watchdog: ProgressWatchdog, now: float) -> None:
+    watchdog.on_rollup_boost_health(now, None, is_keepalive=True)
+
+
+def report_builder(watchdog: ProgressWatchdog, *, is_healthy: bool) -> None:
+    status = ROLLUP_BOOST_HEALTHY if is_healthy else ROLLUP_BOOST_PARTIAL
+    watchdog.on_rollup_boost_health(100.0, status, is_keepalive=False)
+
+
+def observe(watchdog: ProgressWatchdog, now: float = 100.0, **conditions: bool) -> None:
+    watchdog.observe(now, **{"is_stream_idle": False, "is_starting": False, "awaits_reset": False, **conditions})
 
 
 def test_follower_is_never_stuck() -> None:
@@ -44,10 +58,10 @@ def test_leader_under_load_survives_a_pause_but_not_a_hang(late_s: float, is_ann
     watchdog.on_commit(100.0, own=True)
     now = 100.0 + late_s
     if is_announced:
-        watchdog.no_flashblocks = True
-        watchdog.on_keepalive(now - 0.1)
+        observe(watchdog, is_stream_idle=True)
+        keep_alive(watchdog, now - 0.1)
     watchdog.on_commit(now, own=True)
-    watchdog.no_flashblocks = False
+    observe(watchdog, is_stream_idle=False)
     for slot in range(1, 11):
         watchdog.on_commit(now + slot * 0.2, own=True)
     assert not watchdog.is_stuck(now + 2.0 + 1.1)
@@ -72,8 +86,8 @@ def test_new_leader_gets_start_grace_period() -> None:
 @pytest.mark.parametrize("why", ["no builder", "a fork's first block"])
 def test_without_flashblocks_a_block_counts_as_progress(why: str) -> None:
     watchdog = leader_watchdog()
-    watchdog.has_builder = why != "no builder"
-    watchdog.no_flashblocks = why != "no builder"
+    report_builder(watchdog, is_healthy=why != "no builder")
+    observe(watchdog, is_stream_idle=why != "no builder")
     watchdog.on_commit(101.0, own=True)
     assert not watchdog.is_stuck(103.5)
     assert watchdog.is_stuck(103.7)
@@ -83,8 +97,8 @@ def test_without_flashblocks_a_block_counts_as_progress(why: str) -> None:
 def test_deadlines_grow_with_the_backoff(failures: int, factor: int) -> None:
     watchdog = leader_watchdog(failures)
     assert watchdog.deadline == pytest.approx(100.0 + (0.6 + START_GRACE_S) * factor)
-    assert watchdog.recovery_deadline(is_resetting=False) == 100 + 5 * factor
-    assert watchdog.recovery_deadline(is_resetting=True) == (140 if failures else 105)
+    assert watchdog.trial_deadline(is_resetting=False) == 100 + 5 * factor
+    assert watchdog.trial_deadline(is_resetting=True) == (140 if failures else 105)
 
 
 def test_timeout_resets_after_stable_leadership() -> None:
@@ -114,18 +128,18 @@ def test_commit_clears_stuck_state() -> None:
 def test_keepalives_postpone_deadline() -> None:
     watchdog = leader_watchdog()
     watchdog.on_commit(100.2, own=True)
-    watchdog.no_flashblocks = True
+    observe(watchdog, is_stream_idle=True)
     for second in range(101, 120):
-        watchdog.on_keepalive(float(second))
+        keep_alive(watchdog, float(second))
         assert not watchdog.is_stuck(second + 0.99)
-    watchdog.no_flashblocks = False
+    observe(watchdog, is_stream_idle=False)
     assert watchdog.is_stuck(120.0)
 
 
 def stuck_after_fallback_blocks(*, failures=0, behind_s=0.0, has_builder=True, streams_every=0):
     """Return after how many 200 ms blocks without flashblocks the leader is stuck, or None."""
     watchdog = leader_watchdog(failures)
-    watchdog.has_builder = has_builder
+    report_builder(watchdog, is_healthy=has_builder)
     watchdog.on_head(100.0 - behind_s)
     watchdog.on_commit(100.0, own=True)
     for count in range(1, 100):
@@ -159,7 +173,7 @@ def test_unstreamed_block_keeps_the_deadline_until_a_keepalive_or_a_claim(is_cla
     if is_claim:
         watchdog.on_claim(101.0, own=True)
     else:
-        watchdog.on_keepalive(101.0)
+        keep_alive(watchdog, 101.0)
     assert watchdog.deadline == pytest.approx(101.6 + START_GRACE_S * is_claim)
 
 
@@ -176,3 +190,25 @@ def test_reset_allows_a_block_time_and_the_grace_of_a_start() -> None:
     watchdog.on_commit(100.0, own=True)
     watchdog.on_op_node_resetting(100.0)
     assert watchdog.deadline == pytest.approx(102.6 + START_GRACE_S)
+
+
+@pytest.mark.parametrize(
+    ("conditions", "deadline", "trial_began_at"),
+    [({}, 101.1, 100.0), ({"is_starting": True}, 101.1, 103.0), ({"awaits_reset": True}, 106.6, 103.0)],
+    ids=str,
+)
+def test_trial_does_not_run_while_the_leader_cannot_begin_a_block(conditions, deadline, trial_began_at) -> None:
+    watchdog = leader_watchdog()
+    observe(watchdog, 103.0, **conditions)
+    assert watchdog.deadline == pytest.approx(deadline)
+    assert watchdog.trial_deadline(is_resetting=False) == trial_began_at + TRIAL_S
+
+
+def test_resumption_renews_a_leaders_deadlines_and_does_not_arm_a_follower() -> None:
+    watchdog = leader_watchdog()
+    watchdog.on_resumed(110.0)
+    assert watchdog.deadline == pytest.approx(110.6 + START_GRACE_S)
+    assert watchdog.trial_deadline(is_resetting=False) == 110.0 + TRIAL_S
+    watchdog.on_leadership_lost()
+    watchdog.on_resumed(120.0)
+    assert watchdog.deadline is None
