@@ -2,6 +2,9 @@
 
 The core logic is in `flashblocks.execution`. This module adds the clock, threads, and yielding to the event loop. The
 client's ports, payload source and backfill depend on this module, not the other way round.
+
+State with a life cycle of its own is in `Eras` (from rewind to rewind), `OpenBlocks` (from head to head) and
+`StoreMaintenance` (from a failed write to the next stored block).
 """
 
 from __future__ import annotations
@@ -9,16 +12,19 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
 from flashblocks.actors.component.switches import SwitchStore
+from flashblocks.actors.execution.eras import DevChainEras, Eras
 from flashblocks.actors.execution.evm.cross_check import CrossChecker
 from flashblocks.actors.execution.fork.prefetch import ForkStatePrefetcher
 from flashblocks.actors.execution.miner import Miner, MinerSwitches
+from flashblocks.actors.execution.open_blocks import OpenBlocks
+from flashblocks.actors.execution.store.maintenance import StoreMaintenance
 from flashblocks.actors.execution.time_slicing import Steps, run_in_slices
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.jsonrpc.caller import CALLER
@@ -32,7 +38,7 @@ from flashblocks.execution.chain.flashblock_executor import FlashblockExecutor, 
 from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.stagger import ExecutionStagger
 from flashblocks.execution.chain.store import StoreError
-from flashblocks.execution.errors import InvalidTransaction, MissingState
+from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN, PoolLimits, TransactionPool, authorities_of
 from flashblocks.execution.pool.validation import PoolHead, decode_for_pool
 from flashblocks.execution.primitives.header import Block, Header
@@ -43,14 +49,13 @@ from flashblocks.tracing.builder_spans import BuildTrace
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.wire.flashblock import Flashblock
-from flashblocks.wire.payload_id import is_earlier_era, payload_era
+from flashblocks.wire.payload_id import payload_era
 
 T = TypeVar("T")
 
 BAD_BLOCKS_KEPT = 10
 MAINTENANCE_INTERVAL_S = 1.0
 EXECUTION_BUCKETS_S = (0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5)
-EARLY_TRANSACTIONS_MAX = 16_384  # further ones are dropped at the new era, and wait until the ingress resends them
 
 
 class ChainCallbacks(NamedTuple):
@@ -63,6 +68,29 @@ class ChainCallbacks(NamedTuple):
     """Called after forkchoice moved the head."""
     on_submitted: Callable[[bytes], None] = lambda tx_hash: None
     """Called after the pool accepted a transaction."""
+
+
+class _Metrics:
+    """The metrics of a `LiveChain`."""
+
+    def __init__(self, registry: CollectorRegistry, chain: Chain, pool: TransactionPool) -> None:
+        Gauge("chain_head_block", "Number of the head block", registry=registry).set_function(lambda: chain.head.number)
+        Gauge("txpool_transactions", "Transactions in the pool", registry=registry).set_function(lambda: len(pool))
+        self.validation_results = Counter(
+            "flashblocks_judged", "Flashblocks validated, by validation result", ["status"], registry=registry
+        )
+        self.apply_seconds = Histogram(
+            "flashblocks_apply_seconds",
+            "Time to execute one flashblock, in seconds",
+            buckets=EXECUTION_BUCKETS_S,
+            registry=registry,
+        )
+        self.import_seconds = Histogram(
+            "chain_import_seconds",
+            "Time to import one block, in seconds",
+            buckets=EXECUTION_BUCKETS_S,
+            registry=registry,
+        )
 
 
 class LiveChain:
@@ -93,44 +121,44 @@ class LiveChain:
         platform: Platform = REAL_PLATFORM,
     ) -> None:
         self.platform = platform
-        self.reader = reader
-        self.arrival = asyncio.Event()
-        """Wakes the builder when a transaction, a bundle or fork state arrives. The builder clears it."""
-        self.crash_guard = crash_guard or CrashGuard()
-        self.prefetcher = (
-            None if reader is None else ForkStatePrefetcher(reader, self.on_prefetch_done, log, self.crash_guard)
-        )
-        self.chain = chain
-        self.spec = chain.spec
         self.stages = stages
         self.log = log
         self.build_trace = BuildTrace(stages, chain.spec.chain_id)
-        self.executor = FlashblockExecutor(chain, on_bad_shared_result=self._on_bad_shared_result)
-        self.pool = TransactionPool(self.spec, self._pool_head(), pool, self._pending_state, self._pending_transactions)
-        for tx_hash, record in self.crash_guard.records.items():
-            if reason := record.drop_reason:  # the ingress learns of it when it connects
-                log.error("dropped a transaction that crashes this client", tx="0x" + tx_hash.hex(), reason=reason)
-                self.pool.reject_permanently(tx_hash, reason)
         self._callbacks = callbacks
         self._request_block = request_block
-        self.bundles = BundlePool()  # stays empty on a fallback EL
-        self.miner = Miner(switches, self.pool)
-        self.bad_blocks: deque[ChainBlock] = deque(maxlen=BAD_BLOCKS_KEPT)  # for debug_getBadBlocks
-        self.store_error: str | None = None
+
+        # Sealed blocks
+        self.chain = chain
+        self.spec = chain.spec
         self.is_dev_chain = is_dev_chain
-        self.era = -1  # the rewind count of the newest payload, or -1 before the first
-        self._early_eras: dict[bytes, int] = {}  # of the transactions that were forwarded before their era began here
-        self._rewound_tips: set[tuple[bytes, int]] = set()
-        """The payload id and last index of each followed block, if the latest head change removed blocks."""
-        self._stagger = ExecutionStagger(group, LONG_RUNNING_GAS_MIN)
+        self.persistence = persistence
+        self.bad_blocks: deque[ChainBlock] = deque(maxlen=BAD_BLOCKS_KEPT)  # for debug_getBadBlocks
+        self._store = StoreMaintenance(chain, persistence, log, sync_every_block=sync_every_block)
+        self._import_lock = asyncio.Lock()  # blocks are imported one at a time
+
+        # Open blocks
+        self.executor = FlashblockExecutor(chain, on_bad_shared_result=self._on_bad_shared_result)
+        self.apply_lock = asyncio.Lock()  # flashblocks are executed or built one at a time
         self.has_received_flashblocks = False
         self.building_number: int | None = None  # of the last block that op-node asked for
-        self.apply_lock = asyncio.Lock()  # flashblocks are executed or built one at a time
-        self._import_lock = asyncio.Lock()  # blocks are imported one at a time
-        self._restore_lock = asyncio.Lock()  # old states are rebuilt one at a time
-        self.persistence = persistence
-        self._sync_every_block = sync_every_block
-        self._create_metrics(registry)
+        self._eras = DevChainEras(self._drop_all_except) if is_dev_chain else Eras()
+        self._open_blocks = OpenBlocks(chain, self.executor, self._eras)
+        self._stagger = ExecutionStagger(group, LONG_RUNNING_GAS_MIN)
+
+        # Transactions
+        self.arrival = asyncio.Event()
+        """Wakes the builder when a transaction, a bundle or fork state arrives. The builder clears it."""
+        self.crash_guard = crash_guard or CrashGuard()
+        self.reader = reader
+        self.prefetcher = (
+            None if reader is None else ForkStatePrefetcher(reader, self.on_prefetch_done, log, self.crash_guard)
+        )
+        self.pool = TransactionPool(self.spec, self._pool_head(), pool, self._pending_state, self._pending_transactions)
+        self._reject_crashing_transactions()
+        self.bundles = BundlePool()  # stays empty on a fallback EL
+        self.miner = Miner(switches, self.pool)
+
+        self._metrics = _Metrics(registry, chain, self.pool)
         self._cross_checker = CrossChecker(chain, registry, log, enabled=cross_check and not platform.simulated)
 
     def close(self) -> None:
@@ -140,6 +168,12 @@ class LiveChain:
             self.persistence.close()
 
     # Transactions
+
+    def _reject_crashing_transactions(self) -> None:
+        for tx_hash, record in self.crash_guard.records.items():
+            if reason := record.drop_reason:  # the ingress learns of it when it connects
+                self.log.error("dropped a transaction that crashes this client", tx="0x" + tx_hash.hex(), reason=reason)
+                self.pool.reject_permanently(tx_hash, reason)
 
     async def submit(self, raw: bytes) -> bytes:
         """Validate a transaction, add it to the pool and return its hash. Raises InvalidTransaction."""
@@ -210,7 +244,25 @@ class LiveChain:
             await self.recover_senders(fresh)
         return tuple(known)
 
-    # Blocks
+    # Eras
+
+    @property
+    def era(self) -> int:
+        """The rewind count of the newest payload, or `UNKNOWN_ERA` before the first."""
+        return self._eras.current
+
+    def enter_era(self, era: int) -> None:
+        """Record the current era. On a development chain, a new era drops older transactions."""
+        self._eras.enter(era)
+
+    def accepts_era(self, tx_hash: bytes, era: int) -> bool:
+        """Return whether the pool takes a transaction that was forwarded in this era."""
+        return self._eras.accepts(tx_hash, era)
+
+    def _drop_all_except(self, kept: Container[bytes]) -> None:
+        self.drop_by_operator([tx.hash for tx in self.pending_transactions() if tx.hash not in kept])
+
+    # Flashblocks
 
     async def apply(
         self, flashblock: Flashblock, *, committed: bool, shared_result: ExecutionResult = EMPTY_RESULT
@@ -247,10 +299,10 @@ class LiveChain:
             took = self.platform.monotonic() - began
             if result.status in ("VALID", "DUPLICATE"):
                 self._callbacks.on_applied(flashblock, committed)
-        self._validation_results.labels(result.status).inc()
+        self._metrics.validation_results.labels(result.status).inc()
         self._callbacks.on_validated(result, took)
         if result.status == "VALID":
-            self._apply_seconds.observe(took)
+            self._metrics.apply_seconds.observe(took)
             if result.error:
                 self._on_bad_shared_result(flashblock.number, result.error)
         elif result.status == "UNKNOWN_PARENT" and flashblock.base is not None:
@@ -284,36 +336,11 @@ class LiveChain:
             return False
         return followed.flashblock(flashblock.index) == flashblock
 
-    def enter_era(self, era: int) -> None:
-        """Record the current era (rewind count). On a development chain, a new era drops older transactions."""
-        before = self.era
-        self.era = era
-        if self.is_dev_chain and before not in (-1, era):
-            early, self._early_eras = self._early_eras, {}
-            self.drop_by_operator([tx.hash for tx in self.pending_transactions() if early.get(tx.hash) != era])
+    def open_blocks(self) -> list[FollowedBlock]:
+        """Return the followed blocks above the head, newest last, except those that a rewind or reorg discarded."""
+        return self._open_blocks.all()
 
-    def accepts_era(self, tx_hash: bytes, era: int) -> bool:
-        """Return whether the pool takes a transaction that was forwarded in this era. The first one dates the pool."""
-        if self.is_dev_chain and self.era == -1:
-            self.era = era
-        if self.is_dev_chain and is_earlier_era(self.era, era) and len(self._early_eras) < EARLY_TRANSACTIONS_MAX:
-            self._early_eras[tx_hash] = era
-        return not (self.is_dev_chain and is_earlier_era(era, self.era))
-
-    async def restore_state(self, block_hash: bytes) -> None:
-        """Rebuild a block's state if it left memory, so that a reorg or a rewind can build on the block."""
-        if self.persistence is None or self._has_state(block_hash):
-            return
-        async with self._restore_lock:  # a retry of a slow rewind waits here for the first attempt's result
-            known = None if self._has_state(block_hash) else self.chain.block(block_hash)
-            if known is not None:
-                with suppress(MissingState):  # the caller treats the block as too old
-                    steps = self.persistence.historical_states.rewind_steps(self.chain, known)
-                    self.chain.restore_state(known, await run_in_slices(steps))
-
-    def _has_state(self, block_hash: bytes) -> bool:
-        block = self.chain.block_in_memory(block_hash)
-        return block is not None and block.state is not None
+    # Sealed blocks
 
     async def import_block(self, block: Block) -> ImportResult:
         """Import a complete block, yielding to the event loop every few milliseconds.
@@ -349,9 +376,9 @@ class LiveChain:
         except StoreError as error:
             self.on_store_error(error)
             raise
-        self.store_error = None
+        self._store.on_block_stored()
         if result.status == "VALID":
-            self._import_seconds.observe(time.perf_counter() - began)
+            self._metrics.import_seconds.observe(time.perf_counter() - began)
         elif result.status == "INVALID":
             self.bad_blocks.append(ChainBlock(block.header, decoded, (), None))
             self.log.warning(
@@ -384,13 +411,12 @@ class LiveChain:
 
     async def jump_to(self, pivot: Header, install: Callable[[], HeadChange]) -> None:
         """Run `install`, which makes a downloaded block the head, once no block is being executed."""
-        async with self.apply_lock, self._import_lock, self._restore_lock:
+        async with self.apply_lock, self._import_lock, self._store.restore_lock:
             self._on_head_change(install())
 
     def _on_head_change(self, change: HeadChange) -> None:
         if change.added or change.removed:
-            outdated = self.executor.blocks() if change.removed else ()
-            self._rewound_tips = {(followed.payload_id, followed.last_index) for followed in outdated}
+            self._open_blocks.on_head_change(change)
             now = self.platform.schedule_time()
             joined = {tx_hash for block in change.added for tx_hash in block.transaction_hashes()}
             relevant_blocks = change.added if len(self.pool) else ()  # a follower's pool is usually empty
@@ -406,89 +432,46 @@ class LiveChain:
             self.build_trace.on_transactions_included(*joined)
             self._callbacks.on_head_changed(change)
 
+    # What the pool validates against
+
     def _pool_head(self) -> PoolHead:
         head = self.chain.head
         assert head.state is not None, "the head always has its state"
         return PoolHead.from_header(self.spec, head.header, self._with_fork_cache(head.state))
 
-    def open_blocks(self) -> list[FollowedBlock]:
-        """Return the followed blocks above the head, newest last, without those that a rewind or reorg has discarded.
-
-        The executor keeps discarded blocks, because the head may return to their branch.
-        """
-        return [
-            followed
-            for followed in self.executor.blocks()
-            if followed.number > self.chain.head.number
-            and payload_era(followed.payload_id) == self.era
-            and (followed.payload_id, followed.last_index) not in self._rewound_tips
-        ]
-
-    def _pending_blocks(self) -> list[FollowedBlock]:
-        """Return the newest payload on top of the head, and its descendants: flashblocks can arrive before a seal."""
-        by_parent = {followed.parent_hash: followed for followed in self.open_blocks() if followed.steps}
-        blocks = []
-        parent_hash = self.chain.head.hash
-        while (followed := by_parent.pop(parent_hash, None)) is not None:
-            blocks.append(followed)
-            parent_hash = followed.steps[-1].block_hash
-        return blocks
-
     def _pending_transactions(self) -> Iterator[Transaction]:
-        return (tx for block in self._pending_blocks() for tx in block.transactions())
+        return (tx for block in self._open_blocks.pending() for tx in block.transactions())
 
     def _pending_state(self) -> WorldState | None:
         """Return the state after the flashblocks on top of the head, or None."""
-        blocks = self._pending_blocks()
+        blocks = self._open_blocks.pending()
         return self._with_fork_cache(blocks[-1].header_and_state()[1]) if blocks else None
 
     def _with_fork_cache(self, state: WorldState) -> WorldState:
         return state if self.prefetcher is None else state.with_fork_source(self.prefetcher.cache)
 
+    # The store
+
+    @property
+    def store_error(self) -> str | None:
+        """Why the client cannot store blocks, or None if it can."""
+        return self._store.error
+
     def on_store_error(self, error: StoreError) -> None:
         """Report the client as unhealthy until a block has been stored again."""
-        if self.store_error is None:
-            self.log.error("failed to write to the chain store", error=str(error))
-        self.store_error = str(error)
+        self._store.on_error(error)
 
-    # Background maintenance
+    async def restore_state(self, block_hash: bytes) -> None:
+        """Rebuild a block's state if it left memory, so that a reorg or a rewind can build on the block."""
+        await self._store.restore_state(block_hash)
 
     async def maintain(self) -> None:
         """Begin checkpoints and fsync the log, until cancelled. Raises StoreCorrupt if the store needs repair."""
-        synced = self.chain.head.hash
         while True:
-            if self.persistence is not None:
-                self.persistence.maintain(self.chain)
+            self._store.begin_checkpoint()
             self._cross_checker.step()
-            head = self.chain.head.hash
-            if head != synced and self.persistence is not None and self._sync_every_block:
-                try:
-                    await asyncio.to_thread(self.persistence.store.sync)
-                    synced = head
-                except StoreError as error:
-                    self.on_store_error(error)
+            await self._store.sync()
             await asyncio.sleep(MAINTENANCE_INTERVAL_S)
-
-    def _create_metrics(self, registry: CollectorRegistry) -> None:
-        Gauge("chain_head_block", "Number of the head block", registry=registry).set_function(
-            lambda: self.chain.head.number
-        )
-        Gauge("txpool_transactions", "Transactions in the pool", registry=registry).set_function(lambda: len(self.pool))
-        self._validation_results = Counter(
-            "flashblocks_judged", "Flashblocks validated, by validation result", ["status"], registry=registry
-        )
-        self._apply_seconds = Histogram(
-            "flashblocks_apply_seconds",
-            "Time to execute one flashblock, in seconds",
-            buckets=EXECUTION_BUCKETS_S,
-            registry=registry,
-        )
-        self._import_seconds = Histogram(
-            "chain_import_seconds",
-            "Time to import one block, in seconds",
-            buckets=EXECUTION_BUCKETS_S,
-            registry=registry,
-        )
 
 
 def _recover_senders_steps(transactions: Sequence[Transaction]) -> Steps[None]:

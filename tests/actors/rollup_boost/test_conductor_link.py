@@ -2,12 +2,13 @@
 
 import asyncio
 
+import orjson
 import pytest
 
 from flashblocks.rollup_boost.get_payload import COMMIT_WAIT_S_MAX
 from flashblocks.wire.engine import ForkchoiceState
 from flashblocks.wire.frames import LeadershipFrame, RejectedFrame, RewindFrame, SealedFrame, frame_for_protocol
-from tests.actors.rollup_boost.boost_harness import SimulatedSubscriber, running_harness
+from tests.actors.rollup_boost.boost_harness import ChainFiles, SimulatedSubscriber, running_harness
 from tests.virtual_clock import on_virtual_clock
 from tests.waiting import until
 from tests.wire.additions import frame_with_additions
@@ -84,11 +85,15 @@ async def test_every_direct_subscriber_gets_a_flashblock_only_after_its_commit(w
 @pytest.mark.parametrize("rewindable", [False, True])
 @on_virtual_clock
 async def test_rewind_empties_the_pools_only_on_a_development_chain(world, tmp_path, rewindable):
-    async with running_harness(tmp_path, platform=world.platform, scripted=True, rewindable=rewindable) as harness:
+    files = ChainFiles(tmp_path, world.platform)
+    files.document["config"]["devChain"] = True  # for both clients, so that only rollup-boost's setting decides
+    (tmp_path / "genesis.json").write_bytes(orjson.dumps(files.document))
+    async with running_harness(
+        tmp_path, platform=world.platform, scripted=True, files=files, rewindable=rewindable
+    ) as harness:
         await until(lambda: harness.boost.core.leading, "it leads")
         clients = [each.client.live for each in (harness.el, harness.builder)]
         for client in clients:
-            client.is_dev_chain = True  # so that only rollup-boost's setting decides
             client.enter_era(0)
         await harness.send(0, 0)
         harness.conductor.link.send(RewindFrame(2, 0, harness.head.hash, 1, "why"))

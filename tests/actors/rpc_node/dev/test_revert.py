@@ -132,7 +132,9 @@ def test_snapshot_omits_the_queue_of_a_component_that_has_missed_a_revert(laggin
         await live.submit(to_bytes(raw))
         dropped = await chain.call("eth_sendRawTransaction", raw)
         # A revert first clears the queues, except for the preconfirmed transactions.
-        while not any(tx.raw == to_bytes(raw) for tx in live._pending_transactions()):  # noqa: ASYNC110 – no event
+        while not any(  # noqa: ASYNC110 – no event
+            tx.raw == to_bytes(raw) for block in live.open_blocks() for tx in block.transactions()
+        ):
             await asyncio.sleep(0.001)
         missed = []
         if lagging == "pool":
