@@ -10,7 +10,8 @@ import pytest
 import structlog
 
 from flashblocks.actors.links.jsonrpc.server import RpcServer
-from flashblocks.chaos.clients import load
+from flashblocks.chaos import history
+from flashblocks.chaos.clients import load, load_sender, load_tracker
 from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions, LoadTarget, quantiles
 from flashblocks.cli.load import _print_report
 from flashblocks.execution.primitives.transaction import decode_transaction
@@ -127,8 +128,9 @@ async def serving(node: FakeNode) -> AsyncIterator[dict[str, Any]]:
 @pytest.fixture
 def short_timeouts(idle_clock: IdleClock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(load, "SEND_S_MAX", 0.5)
-    monkeypatch.setattr(load, "RETRY_S", 0.01)
-    monkeypatch.setattr(load, "SEALED_POLL_S", 0.01)
+    monkeypatch.setattr(load, "SETTLE_POLL_S", 0.01)
+    monkeypatch.setattr(load_sender, "RETRY_S", 0.01)
+    monkeypatch.setattr(load_tracker, "SEALED_POLL_S", 0.01)
 
 
 @pytest.mark.extended
@@ -161,7 +163,7 @@ class SharedNode(FakeNode):
 
 @pytest.mark.usefixtures("short_timeouts")
 async def test_gas_of_other_senders_is_not_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(load, "SEALED_POLL_S", 0.15)
+    monkeypatch.setattr(load_tracker, "SEALED_POLL_S", 0.15)
     async with serving(SharedNode()) as endpoints:
         report = await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=50, duration_s=0.4)).run()
     assert (report.sealed, report.gas_sealed) == (20, 20 * 21_000)
@@ -183,6 +185,18 @@ async def test_nonce_used_by_another_transaction_is_a_rejection() -> None:
     async with serving(node) as endpoints:
         report = await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=50, duration_s=0.1)).run()
     assert (report.due, report.sent, report.sealed, report.refused, report.never_seen) == (5, 2, 2, 3, 0)
+
+
+@pytest.mark.usefixtures("short_timeouts")
+async def test_load_of_a_drill_records_each_stage_and_has_no_verdict_of_its_own() -> None:
+    node = FakeNode()
+    events: list[Any] = []
+    async with serving(node) as endpoints:
+        options = LoadOptions(tps=50, duration_s=0.1)
+        report = await LoadGenerator(LoadTarget.of(endpoints), options, events.append).run()
+    assert (report.sealed, report.verdict) == (5, "inconclusive")
+    for stage in (history.TransactionSent, history.TransactionAcknowledged, history.TransactionIncluded):
+        assert sorted(each.transaction for each in events if isinstance(each, stage)) == sorted(node.hashes)
 
 
 class StuckNode(FakeNode):
@@ -241,23 +255,24 @@ async def test_waiting_for_connection_does_not_count_towards_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(load, "SEND_S_MAX", 1.5)
-    monkeypatch.setattr(load, "CONNECTIONS_MAX", 1)
+    for module in (load, load_sender):
+        monkeypatch.setattr(module, "CONNECTIONS_MAX", 1)
     async with serving(SlowNode()) as endpoints:
         report = await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=1000, duration_s=0.015)).run()
     assert (report.due, report.sent, report.errors) == (15, 15, {})
 
 
 @pytest.mark.usefixtures("short_timeouts")
-async def test_sealed_transactions_are_released_while_the_load_runs() -> None:
+async def test_sealed_transactions_are_released_while_the_load_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     kept = []
 
-    class WatchingNode(FakeNode):
-        async def transaction(self, raw: Any) -> str:
-            kept.append(len(generator._timings))
-            return await super().transaction(raw)
+    class CountingTracker(load_tracker.LoadTracker):
+        def on_signed(self, *arguments: Any) -> None:
+            super().on_signed(*arguments)
+            kept.append(len(self.timings))
 
-    async with serving(WatchingNode()) as endpoints:
-        generator = LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=20, duration_s=1))
-        report = await generator.run()
+    monkeypatch.setattr(load, "LoadTracker", CountingTracker)
+    async with serving(FakeNode()) as endpoints:
+        report = await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=20, duration_s=1)).run()
     assert report.sealed == 20
     assert max(kept) < 10

@@ -1,0 +1,131 @@
+"""What becomes of a load's events. The purpose of the load decides, and each purpose has a class."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+from typing import Any
+
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.chaos import history
+from flashblocks.chaos.clients.load_history import LoadHistory
+
+POLL_RECEIPT_S = 0.05
+CONCURRENT_RECEIPT_POLLS_MAX = 32
+"""Limit on transactions whose receipt is polled at once, so that polling does not overload a lagging node."""
+
+
+class LoadObserver:
+    """Ignores every event, as a load does that only keeps a chain busy. Transactions are named by their hash."""
+
+    needs_stream = False
+    """Whether the load must have subscribed before it sends."""
+    follows_rewinds = False
+    """Whether `on_sealed` must also be called for a transaction that is sealed again after a rewind."""
+
+    def on_signed(self, transaction: str) -> None:
+        """Handle a transaction that is about to be sent."""
+
+    def on_accepted(self, transaction: str, at: float, *, is_sealed: bool) -> None:
+        """Handle the node's response. The transaction may have been sealed before that arrived."""
+
+    def on_stream_event(self, event: history.HistoryEvent) -> None:
+        """Handle any event of the stream."""
+
+    def on_streamed(self, transaction: str, number: int) -> None:
+        """Handle the first appearance of one of the load's transactions in a flashblock."""
+
+    def on_block(self, block: history.ObservedBlock) -> None:
+        """Handle the next sealed block."""
+
+    def on_sealed(self, transaction: str, number: int, at: float) -> None:
+        """Handle one of the load's transactions in a sealed block."""
+
+    def conclude(self, doubts: Sequence[str], node_error: str) -> dict[str, Any]:
+        """Return the verdict's fields of a `LoadReport`, or none if the load has no verdict."""
+        return {}
+
+
+class VerdictObserver(LoadObserver):
+    """Runs the checker, for a load that has a verdict of its own."""
+
+    needs_stream = True
+
+    def __init__(self, first_head: int, *, has_stream: bool) -> None:
+        self._history = LoadHistory(first_head, has_stream=has_stream)
+
+    def on_accepted(self, transaction: str, at: float, *, is_sealed: bool) -> None:
+        """Require that the transaction is sealed."""
+        if not is_sealed:
+            self._history.expect(history.TransactionAcknowledged(at, transaction))
+
+    def on_stream_event(self, event: history.HistoryEvent) -> None:
+        """Pass the event to the checker."""
+        self._history.record(event)
+
+    def on_block(self, block: history.ObservedBlock) -> None:
+        """Pass the block to the checker."""
+        self._history.record(block)
+
+    def conclude(self, doubts: Sequence[str], node_error: str) -> dict[str, Any]:
+        """Return the checker's verdict."""
+        return self._history.conclude(doubts, node_error)
+
+
+class DrillObserver(LoadObserver):
+    """Records each transaction's stages in the history of a drill, whose load also runs while the proxies are down.
+
+    Args:
+        spawn: Runs a request in the background.
+    """
+
+    follows_rewinds = True
+
+    def __init__(
+        self,
+        record: Callable[[history.HistoryEvent], None],
+        rpc: RpcClient,
+        spawn: Callable[[Coroutine[Any, Any, None]], None],
+        first_head: int,
+    ) -> None:
+        self._record = record
+        self._rpc = rpc
+        self._spawn = spawn
+        self._sealed_up_to = first_head
+        self._poll_count = 0
+
+    def on_signed(self, transaction: str) -> None:
+        """Record the send."""
+        self._record(history.TransactionSent(time.time(), transaction))
+
+    def on_accepted(self, transaction: str, at: float, *, is_sealed: bool) -> None:
+        """Record the acknowledgement."""
+        self._record(history.TransactionAcknowledged(at, transaction))
+
+    def on_streamed(self, transaction: str, number: int) -> None:
+        """Poll for the receipt as a wallet would, and record it if it arrives before the block is sealed."""
+        self._spawn(self._poll_receipt(transaction, number))
+
+    def on_block(self, block: history.ObservedBlock) -> None:
+        """End the polls for this block's receipts."""
+        self._sealed_up_to = block.number
+
+    def on_sealed(self, transaction: str, number: int, at: float) -> None:
+        """Record the inclusion."""
+        self._record(history.TransactionIncluded(at, transaction, number))
+
+    async def _poll_receipt(self, transaction: str, number: int) -> None:
+        if self._poll_count >= CONCURRENT_RECEIPT_POLLS_MAX:
+            return
+        self._poll_count += 1
+        try:
+            while self._sealed_up_to < number:
+                with suppress(RpcNoResponse, RpcRejected):
+                    if await self._rpc.call("eth_getTransactionReceipt", transaction) is not None:
+                        self._record(history.TransactionPreconfirmed(time.time(), transaction, number))
+                        return
+                await asyncio.sleep(POLL_RECEIPT_S)
+        finally:
+            self._poll_count -= 1

@@ -1,0 +1,217 @@
+"""Sign a load's transactions, and send each at its due time."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import time
+from collections import Counter
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import msgspec
+
+from flashblocks.actors.links.backoff import Backoff
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.chaos.clients.load_options import SWAP, LoadOptions
+from flashblocks.chaos.clients.load_tracker import LoadTracker, TransactionTiming
+from flashblocks.chaos.clients.senders import Sender, SenderPool
+from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.keccak import keccak256
+
+CONCURRENT_SENDS_MAX = 4_096
+OVERDUE_SENDS_MAX = 64  # started at once, before responses are read again
+CONNECTIONS_MAX = 900
+"""Concurrent connections, as if each transaction came from its own wallet. A node allows 1,024 per address."""
+RETRY_S = 0.25
+RETRY_S_MAX = 2.0
+RESEND_AFTER_S = 4.0
+ALREADY_KNOWN_ERRORS = ("already known", "already imported")
+GATEWAY_STATUSES = frozenset((408, 500, 502, 504, *range(520, 528)))
+"""HTTP statuses with which a gateway says that it does not know what the node did."""
+NONCE_USED_ERROR = "nonce too low"
+REPORTED_ERROR_NAMES = {
+    "RpcRejected": "RpcRefused",
+    "RpcNoResponse": "RpcUnknown",
+    "RpcResponseTooLarge": "RpcAnswerTooLarge",
+}
+"""The released name of each exception class in the keys of a report's `errors`, which `--json` prints."""
+
+Signer = Callable[[Sender, bytes], tuple[bytes, int]]
+"""Signs one kind of transaction, given its sender and a recipient. Returns the raw transaction and its nonce."""
+
+
+class Signed(NamedTuple):
+    """A transaction that is ready to be sent."""
+
+    sender: Sender
+    raw: bytes
+    nonce: int
+
+
+class Workload:
+    """The transactions of a load, on a chain that is prepared for them.
+
+    Args:
+        signers: The signer for each kind in `mix`.
+        traders: The sender of each next swap.
+        first_head: The head before the preparation.
+    """
+
+    def __init__(
+        self,
+        mix: Sequence[str],
+        signers: Mapping[str, Signer],
+        senders: SenderPool,
+        traders: Iterator[Sender],
+        first_head: int,
+    ) -> None:
+        self.first_head = first_head
+        self._mix = mix
+        self._signers = signers
+        self._senders = senders
+        self._traders = traders
+        self._rejected: dict[tuple[Sender, int], Signed] = {}  # by sender and released nonce
+
+    def sign(self, number: int) -> Signed:
+        """Return the transaction with this sequence number. A rejected one is reused, because signing is costly."""
+        sender, recipient = self._senders.sender_and_recipient(number)
+        kind = self._mix[number % len(self._mix)]
+        if kind == SWAP:
+            sender = next(self._traders)
+        if sender.lowest_released_nonce is not None:
+            return self._rejected.pop((sender, sender.take_nonce()))
+        return Signed(sender, *self._signers[kind](sender, bytes.fromhex(recipient.address[2:])))
+
+    def release(self, rejected: Signed) -> None:
+        """Make a rejected transaction its sender's next one, so that its nonce leaves no gap."""
+        rejected.sender.release_nonce(rejected.nonce)
+        self._rejected[rejected.sender, rejected.nonce] = rejected
+
+
+class SendCounts(msgspec.Struct):
+    """How many transactions were due, and what became of their sends."""
+
+    due: int = 0
+    accepted: int = 0
+    rejected: int = 0
+    not_sent_in_time: int = 0
+
+    @property
+    def unknown(self) -> int:
+        """The number of sends without a response."""
+        return self.due - self.accepted - self.rejected - self.not_sent_in_time
+
+
+class Requests:
+    """A load's sends and receipt polls that are in progress."""
+
+    def __init__(self) -> None:
+        self.tasks: set[asyncio.Task[None]] = set()
+        self.is_cancelled = False
+
+    def spawn(self, request: Coroutine[Any, Any, None]) -> None:
+        """Run a request in the background."""
+        task = asyncio.create_task(request)
+        self.tasks.add(task)
+        task.add_done_callback(self.tasks.discard)
+
+    def cancel(self) -> None:
+        """Cancel every request."""
+        self.is_cancelled = True
+        for task in self.tasks:
+            task.cancel()
+
+
+class LoadSender:
+    """Sends a workload at the rate of `options`, and hands each transaction to the tracker."""
+
+    def __init__(
+        self, rpc: RpcClient, options: LoadOptions, workload: Workload, tracker: LoadTracker, requests: Requests
+    ) -> None:
+        self._rpc = rpc
+        self._options = options
+        self._workload = workload
+        self._tracker = tracker
+        self._requests = requests
+        self._connection_slots = asyncio.Semaphore(CONNECTIONS_MAX)
+        self._unsealed: dict[bytes, bytes] = {}  # raw transactions by hash, oldest first; only with `resends`
+        self.counts = SendCounts()
+        self.errors: Counter[str] = Counter()
+
+    async def send_all(self) -> float:
+        """Start each send at its due time without waiting for responses. Return the elapsed seconds."""
+        options = self._options
+        started_at = time.time()
+        for number in itertools.count() if options.is_endless else range(round(options.tps * options.duration_s)):
+            due_at = started_at + number / options.tps
+            if (early_s := due_at - time.time()) > 0 or number % OVERDUE_SENDS_MAX == 0:
+                await asyncio.sleep(early_s)
+            self.counts.due += 1
+            if len(self._requests.tasks) < CONCURRENT_SENDS_MAX:
+                self._requests.spawn(self._send(number, due_at))
+            else:
+                self.counts.not_sent_in_time += 1
+        return time.time() - started_at
+
+    async def _send(self, number: int, due_at: float) -> None:
+        # Wait for a connection first. Otherwise queued calls would all time out, or follow a nonce rejected meanwhile.
+        async with self._connection_slots:
+            await self._submit_until_answered(self._workload.sign(number), due_at)
+
+    async def _submit_until_answered(self, signed: Signed, due_at: float) -> None:
+        transaction = keccak256(signed.raw)
+        timing = TransactionTiming(signed.sender, signed.nonce, due_at)
+        self._tracker.on_signed(transaction, timing)
+        backoff = Backoff(RETRY_S, RETRY_S_MAX)
+        is_resend = False
+        while not self._requests.is_cancelled:  # the HTTP client loses a cancellation that coincides with a timeout
+            try:
+                await submit(self._rpc, signed.raw, is_resend=is_resend)
+            # Outcome unknown: resend the same bytes, or the account's later nonces would be blocked.
+            except RpcNoResponse as error:
+                self.errors[_error_summary(error)] += 1
+                is_resend = True
+                await asyncio.sleep(backoff.next_delay_s(0.0))
+            except RpcRejected as error:
+                self.counts.rejected += 1
+                self.errors[_error_summary(error)] += 1
+                if NONCE_USED_ERROR not in str(error):
+                    self._workload.release(signed)
+                return
+            else:
+                self.counts.accepted += 1
+                if self._options.resends:
+                    self._unsealed[transaction] = signed.raw
+                self._tracker.on_accepted(transaction, timing)
+                return
+
+    async def resend_overdue(self) -> None:
+        """Send again the accepted transactions that are not sealed in time, until cancelled."""
+        while True:
+            await asyncio.sleep(RESEND_AFTER_S / 2)
+            for transaction, raw in list(self._unsealed.items()):
+                timing = self._tracker.timings.get(transaction)
+                if timing is None or timing.sealed_at:
+                    del self._unsealed[transaction]
+                elif time.time() - timing.accepted_at > RESEND_AFTER_S:
+                    with suppress(RpcNoResponse, RpcRejected):
+                        await submit(self._rpc, raw, is_resend=True)
+
+
+async def submit(rpc: RpcClient, raw: bytes, *, is_resend: bool) -> None:
+    """Submit a transaction once. It counts as accepted if the node has it, or an earlier attempt used its nonce."""
+    try:
+        await rpc.call("eth_sendRawTransaction", data(raw))
+    except RpcRejected as error:
+        if error.code in GATEWAY_STATUSES:
+            raise RpcNoResponse(f"HTTP {error.code}") from None
+        is_included = is_resend and NONCE_USED_ERROR in str(error)
+        if not is_included and not any(text in str(error) for text in ALREADY_KNOWN_ERRORS):
+            raise
+
+
+def _error_summary(error: Exception) -> str:
+    name = type(error).__name__
+    return f"{REPORTED_ERROR_NAMES.get(name, name)}: {error}"[:120]
