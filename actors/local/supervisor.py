@@ -5,19 +5,20 @@
 `start` launches it through `reaper`. In the run directory it writes ``progress.jsonl`` (one event per line, for the
 CLI) and ``endpoints.json`` (all addresses and pids, replaced atomically whenever a pid changes). It exits on SIGTERM,
 or when its starter dies without detaching.
+
+`Supervisor` orders the cluster's start, resizing and shutdown. `RayInstance` starts Ray, `RayHealth` follows Ray's
+processes, and `ActorMonitor` follows the actors.
 """
 
 from __future__ import annotations
 
 import asyncio
-import itertools
 import os
 import signal
 import sys
 import time
 import traceback
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Awaitable, Coroutine, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -26,25 +27,25 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import LocalRay, describe_endpoints
-from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE, operator_config
 from flashblocks.actors.cluster.plan import ComponentPlan, count_needed_for_first_block
 from flashblocks.actors.cluster.preparation import watching_preparations
-from flashblocks.actors.cluster.process_registry import OUT_OF_MEMORY, MemoryKills, ProcessRegistry
+from flashblocks.actors.cluster.process_registry import MemoryKills, ProcessRegistry
 from flashblocks.actors.cluster.progress import WARNING_EVENT, ProgressWriter
-from flashblocks.actors.cluster.ray_actor import create_wake_pipe, read_pid_file, read_start_error, start_error_path
-from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
+from flashblocks.actors.cluster.ray_environment import RAY_PROCESSES
 from flashblocks.actors.cluster.ray_logs import LATEST_SESSION, ROTATION_VARIABLE, TRIM_INTERVAL_S, trim_ray_logs
-from flashblocks.actors.cluster.reaper import descendants, find_descendants_by_name
+from flashblocks.actors.cluster.reaper import find_descendants_by_name
 from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, clean_after_crash
 from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instances_of, not_in, remove_instances
 from flashblocks.actors.cluster.storage import data_directory
 from flashblocks.actors.cluster.storage.stored_secrets import LocalSecrets
-from flashblocks.actors.component.host_health import describe_host_problems, with_host_problems
-from flashblocks.actors.component.processes import EXIT_POLL_S, is_alive, is_stalled, wait_for_exit
-from flashblocks.actors.local.fast_start.preloaded_workers import PreloadedWorkers
+from flashblocks.actors.component.host_health import with_host_problems
+from flashblocks.actors.component.processes import is_alive, wait_for_exit
+from flashblocks.actors.local.actor_monitor import ActorMonitor, log_exception
+from flashblocks.actors.local.ray_health import RayHealth
+from flashblocks.actors.local.ray_instance import RayInstance
 from flashblocks.actors.local.request_server import RequestServer
 from flashblocks.actors.local.rollout import LocalRollout
 from flashblocks.actors.local.run_files import RunFileKeeper
@@ -54,22 +55,13 @@ from flashblocks.wire.durable import write_file
 
 STOP_COMPONENTS_S_MAX = 4.0
 START_S_MAX = 180.0
-PID_FILE_POLL_S = 0.05
 WRITE_RETRY_S = 1.0
-MEMORY_KILLS_POLL_S = 1.0
 RUN_FILES_POLL_S = 1.0
-STALL_POLL_S = 1.0
-STALL_S_MIN = 5.0
-NO_RESTARTS = "components that crash will no longer be restarted"
 FIRST_BATCH_S_MAX = 2.0
 """How long the remaining components wait for those that the first block needs.
 
 The wait is bounded because an external binary that the operator starts by hand may take indefinitely.
 """
-START_TRIES_MAX = 3
-RAY_TRIES_MAX = 3
-PATCH_ERRORS = (AttributeError, ImportError, LookupError, TypeError, ValueError)  # Ray's internals have changed
-MISSING_ACTORS_POLL_S = 0.5
 OTHER_CLUSTER_VARIABLES = ("RAY_ADDRESS", "RAY_AUTH_TOKEN")  # they would override this cluster's address and token
 NEED_GENESIS_HASH = ("conductor", "op-node")
 
@@ -80,29 +72,38 @@ class Supervisor:
     def __init__(self, directory: RunDirectory, spec: LaunchSpec, alive: int) -> None:
         self._directory = directory
         self._spec = spec
-        self._liveness_pipe = alive
         self._data_dir = Path(spec.data_dir)
-        self._progress = ProgressWriter(directory.progress, spec.command_at)
+        self._chain: dict[str, Any] = {}
+
+        # The end of this process
+        self._liveness_pipe = alive
+        self._watchers: set[asyncio.Task[None]] = set()
         self._stopping = asyncio.Event()
         self._stop_reason = ""
         self._failed = False
-        # Ray's processes die with the thread that started them, so a single long-lived thread makes all Ray calls.
-        self._ray_thread = ThreadPoolExecutor(1, thread_name_prefix="ray")
-        self._cluster: Any = None
-        self._preloaded: PreloadedWorkers | None = None
-        self._chain: dict[str, Any] = {}
-        self._registry = ProcessRegistry(spec.plan)
-        self._memory_kills = MemoryKills()
-        self._is_ray_up = False
-        self._is_gcs_lost = False
-        self._stalled: set[str] = set()  # names of Ray's processes
-        self._without_process: set[str] = set()  # actor names
-        self._actor_exited = asyncio.Event()
-        self._watchers: set[asyncio.Task[None]] = set()
-        self._actor_watchers: dict[str, asyncio.Task[None]] = {}  # by actor name
-        self._resizing = asyncio.Lock()
+
+        # What it tells the CLI
+        self._progress = ProgressWriter(directory.progress, spec.command_at)
         self._endpoints_retry: asyncio.TimerHandle | None = None
         self._warnings: dict[str, str] = {}  # by subject
+
+        # What it supervises
+        memory_kills = MemoryKills()
+        self._ray = RayInstance(directory, spec, self._progress)
+        self._ray_health = RayHealth(self._ray, memory_kills, self._progress, self._warn)
+        self._registry = ProcessRegistry(spec.plan)
+        self._actors = ActorMonitor(
+            self._ray,
+            self._registry,
+            memory_kills,
+            directory.pid_dir,
+            self._progress,
+            self._start_watcher,
+            on_new_pid=self._write_endpoints,
+        )
+
+        # The requests of operations
+        self._resizing = asyncio.Lock()
         self._rollout: LocalRollout | None = None
         self._secrets = LocalSecrets(self._data_dir, lambda: self._spec.plan)
         self._request_server = RequestServer(directory, self._data_dir, self.requests)
@@ -140,7 +141,7 @@ class Supervisor:
         if not isinstance(error, TimeoutError):
             return str(error) or type(error).__name__
         silent = [each.actor_name for each in self._spec.plan if each.actor_name not in self._registry.serving]
-        what = f"{', '.join(silent)} did not start serving" if self._is_ray_up else "Ray did not start"
+        what = f"{', '.join(silent)} did not start serving" if self._ray.is_up else "Ray did not start"
         return with_host_problems(f"{what} within {START_S_MAX:.0f} s", self._data_dir, self._directory.path)
 
     def _record_own_pid(self) -> None:
@@ -173,134 +174,27 @@ class Supervisor:
             asyncio.timeout(START_S_MAX) as deadline,
             watching_preparations(self._data_dir, deadline, START_S_MAX, self._progress),
         ):
-            _, plan = await asyncio.gather(self._start_ray(), self._prepare_chain())
+            _, plan = await asyncio.gather(self._ray.start(), self._prepare_chain())
             for pid, process in find_descendants_by_name(os.getpid(), RAY_PROCESSES).items():
                 if is_alive(pid):  # skip zombies of an earlier attempt
-                    self._start_watcher(self._watch_ray(process, pid))
-                    self._start_watcher(self._report_stalls(process, pid))
-            self._start_watcher(self._recreate_killed_actors())
-            self._start_watcher(self._poll_memory_kills())
+                    self._start_watcher(self._ray_health.watch_exit(process, pid))
+                    self._start_watcher(self._ray_health.watch_stalls(process, pid))
+            self._start_watcher(self._actors.recreate_missing(self._ray_health))
+            self._start_watcher(self._actors.poll_memory_kills())
             first = count_needed_for_first_block(plan)
-            first_batch = await self._create_actors(plan[:first])
+            first_batch = await self._actors.create(plan[:first])
             self._progress.emit("actors-created", actors=len(plan))
             await asyncio.wait([first_batch], timeout=FIRST_BATCH_S_MAX)
-            await asyncio.gather(first_batch, await self._create_actors(plan[first:]))
-        if self._preloaded is not None:
-            self._preloaded.mark_started()
-        self._rollout = LocalRollout(
-            self._directory, self._cluster, self._preloaded, self._in_ray_thread, self._registry
-        )
+            await asyncio.gather(first_batch, await self._actors.create(plan[first:]))
+        ray = self._ray
+        if ray.preloaded is not None:
+            ray.preloaded.mark_started()
+        self._rollout = LocalRollout(self._directory, ray.cluster, ray.preloaded, ray.call, self._registry)
         await self._request_server.start()
         self._start_watcher(self._keep_run_files())
         self._start_watcher(self._trim_ray_logs())
         await asyncio.sleep(0)  # it protects the files before the cluster counts as ready
         self._progress.emit("ready")
-
-    async def _create_actors(self, plan: Sequence[ComponentPlan]) -> asyncio.Future[Any]:
-        """Create the actors of *plan*. Return a future that completes when all of them are serving."""
-        if plan:
-            await self._in_ray_thread(lambda: self._cluster.create_actors(plan))
-        serving = [asyncio.Event() for _ in plan]
-        for each, event in zip(plan, serving, strict=True):
-            self._actor_watchers[each.actor_name] = self._start_watcher(self._watch_actor(each, event))
-        return asyncio.gather(*(event.wait() for event in serving))
-
-    async def _size(self) -> Any:
-        async with self._resizing:
-            return msgspec.to_builtins(ClusterSize.of(self._spec.options))
-
-    async def _resize(self, size: dict[str, int], dry_run: bool = False) -> dict[str, list[str]]:
-        """Record the new *size*, from which the running components learn, and start or remove the others."""
-        async with self._resizing:
-            spec = resized_spec(self._spec, ClusterSize(**size))
-            added, removed = not_in(spec.plan, self._spec.plan), not_in(self._spec.plan, spec.plan)
-            if not dry_run:
-                if self._is_gcs_lost:
-                    raise ClusterError("Ray's GCS has died, so no actor can start or stop; run `down` and `up` first")
-                if self._stalled and (added or removed):
-                    raise ClusterError(f"Ray's {min(self._stalled)} is stalled; try again once it has resumed")
-                # An interrupted scale down may have left directories with these names.
-                paths = HostPaths(self._data_dir, self._directory.path)
-                await asyncio.to_thread(remove_instances, paths, instances_of(added))
-                store_spec(self._directory, spec)
-                self._spec = spec
-                await self._remove_actors(removed)
-                await self._add_actors([_with_genesis_hash(each, self._chain["genesis_hash"]) for each in added])
-            return describe_resize(added, removed)
-
-    async def _add_actors(self, plan: Sequence[ComponentPlan]) -> None:
-        started = asyncio.Event()
-        started.set()  # one that cannot start is restarted like one that crashed, and does not stop the cluster
-        for each in plan:
-            self._actor_watchers[each.actor_name] = self._start_watcher(self._watch_actor(each, started))
-        try:
-            await self._in_ray_thread(partial(self._cluster.create_actors, plan))
-        except Exception:  # Ray stalls, for example. The size is stored, so the actors are created once Ray responds.
-            self._without_process.update({each.actor_name for each in plan} - self._registry.pids.keys())
-            self._actor_exited.set()
-            raise
-
-    async def _remove_actors(self, plan: Sequence[ComponentPlan]) -> None:
-        names = [each.actor_name for each in plan]
-        pids = [self._registry.pids[name] for name in names if name in self._registry.pids]
-        self._registry.set_plan(self._spec.plan)
-        for name in names:
-            self._actor_watchers.pop(name).cancel()
-            self._without_process.discard(name)
-        self._write_endpoints()
-        if names:
-            await self._cluster.stop_components(STOP_COMPONENTS_S_MAX, names)
-            await self._in_ray_thread(partial(self._cluster.remove_actors, names))
-            await self._run_shutdown_step(asyncio.gather(*map(wait_for_exit, pids)))
-            paths = HostPaths(self._data_dir, self._directory.path)
-            await asyncio.to_thread(remove_instances, paths, instances_of(plan))
-
-    async def _start_ray(self) -> None:
-        """Start Ray, retrying because its fixed 30 s startup timeout can expire on a busy machine.
-
-        A newer Ray may fail with the patches of the fast start, so the next attempt uses unmodified Ray. If overload
-        explains the failure, only the last attempt does, because unmodified Ray needs far more CPU time.
-        """
-        self._directory.pid_dir.mkdir()
-        fast = not self._spec.options.dashboard
-        if fast:
-            create_wake_pipe(self._directory.pid_dir)
-        for attempt in range(1, RAY_TRIES_MAX + 1):
-            before = set(descendants(os.getpid()))
-            if fast:
-                self._preloaded = PreloadedWorkers(self._directory.path, self._spec.plan)
-            try:
-                await self._in_ray_thread(self._start_ray_once)
-                break
-            except Exception as error:
-                if attempt == RAY_TRIES_MAX:
-                    raise
-                may_be_overload = not isinstance(error, PATCH_ERRORS) and bool(describe_host_problems())
-                fast = fast and may_be_overload and attempt + 1 < RAY_TRIES_MAX
-                self._progress.emit("ray-again", error=str(error), unmodified=not fast)
-                spawned = set(descendants(os.getpid())) - before
-                for pid in spawned:
-                    with suppress(ProcessLookupError):
-                        os.kill(pid, signal.SIGKILL)
-                while any(map(is_alive, spawned)):  # noqa: ASYNC110
-                    await asyncio.sleep(EXIT_POLL_S)
-                if self._preloaded is not None:
-                    self._preloaded.stop()
-                    self._preloaded = None
-        self._is_ray_up = True
-        self._progress.emit("ray-up")
-
-    def _start_ray_once(self) -> None:
-        from flashblocks.actors.local.ray_cluster import LocalRayCluster
-
-        options = self._spec.options
-        self._cluster = LocalRayCluster(self._directory.ray, self._directory.pid_dir, self._data_dir, options.log_level)
-        workers = count_needed_for_first_block(self._spec.plan)
-        if self._preloaded is None:
-            self._cluster.start(workers, dashboard=options.dashboard, standard_port=options.is_default)
-            return
-        with self._preloaded.as_interpreter():
-            self._cluster.start_fast(workers)
 
     async def _prepare_chain(self) -> list[ComponentPlan]:
         """Prepare the data directory and return the plan with the genesis hash filled in."""
@@ -316,103 +210,38 @@ class Supervisor:
                 self._progress.emit("awaited", component=each.actor_name, command=command)
         return [_with_genesis_hash(each, self._chain["genesis_hash"]) for each in self._spec.plan]
 
-    async def _in_ray_thread(self, call: Callable[[], None]) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._ray_thread, call)
+    async def _size(self) -> Any:
+        async with self._resizing:
+            return msgspec.to_builtins(ClusterSize.of(self._spec.options))
 
-    async def _watch_actor(self, plan: ComponentPlan, serving: asyncio.Event) -> None:
-        """Track one actor's pid across restarts: wait for the process to exit, then for a new pid file."""
-        name = plan.actor_name
-        pid_file = self._directory.pid_dir / plan.pid_file_name
-        killed_for_memory: list[int] = []
-        for tries in itertools.count(1):
-            pid = await self._wait_for_new_pid(plan, must_start=not serving.is_set())
-            self._without_process.discard(name)
-            self._registry.record(name, pid, killed_for_memory=killed_for_memory)
-            self._write_endpoints()
-            up = asyncio.create_task(self._report_when_serving(name, pid_file, pid, serving))
-            try:
-                await wait_for_exit(pid)
-            finally:
-                up.cancel()
-            self._without_process.add(name)
-            self._actor_exited.set()
-            self._registry.record(name, pid)  # `endpoints.json` keeps the pid until there is another
-            killed_for_memory = [pid] if self._memory_kills.explains_exit() else []
-            reason = "" if serving.is_set() else read_start_error(pid_file)
-            reason = OUT_OF_MEMORY if killed_for_memory else reason
-            self._progress.emit("component-ended", component=name, pid=pid, restarts=tries, why=reason)
-            if reason and not serving.is_set() and tries >= START_TRIES_MAX:
-                raise RuntimeError(f"{name} cannot start: {reason}")
+    async def _resize(self, size: dict[str, int], dry_run: bool = False) -> dict[str, list[str]]:
+        """Record the new *size*, from which the running components learn, and start or remove the others."""
+        async with self._resizing:
+            spec = resized_spec(self._spec, ClusterSize(**size))
+            added, removed = not_in(spec.plan, self._spec.plan), not_in(self._spec.plan, spec.plan)
+            if not dry_run:
+                self._ray_health.check_resize(changes_actors=bool(added or removed))
+                # An interrupted scale down may have left directories with these names.
+                paths = HostPaths(self._data_dir, self._directory.path)
+                await asyncio.to_thread(remove_instances, paths, instances_of(added))
+                store_spec(self._directory, spec)
+                self._spec = spec
+                await self._remove_actors(removed)
+                await self._actors.add([_with_genesis_hash(each, self._chain["genesis_hash"]) for each in added])
+            return describe_resize(added, removed)
 
-    async def _poll_memory_kills(self) -> None:
-        while True:
-            await asyncio.sleep(MEMORY_KILLS_POLL_S)
-            self._memory_kills.poll()
-
-    async def _recreate_killed_actors(self) -> None:
-        """Recreate the actors that Ray does not restart, which are those that `ray.kill` removed.
-
-        The check repeats while any actor has no process, because an actor can also be killed while it restarts.
-        """
-        while await self._actor_exited.wait():
-            await asyncio.sleep(MISSING_ACTORS_POLL_S)  # also leaves the processor to a failover
-            if self._is_gcs_lost:
-                return
-            if not self._without_process:
-                self._actor_exited.clear()
-                continue
-            try:
-                await self._in_ray_thread(partial(self._cluster.recreate_missing, set(self._without_process)))
-            except Exception:  # a failed Ray call must not stop the chain
-                _log_exception()
-
-    async def _wait_for_new_pid(self, plan: ComponentPlan, *, must_start: bool) -> int:
-        """Wait until the actor's pid file holds a new pid, and return it."""
-        pid_file = self._directory.pid_dir / plan.pid_file_name
-        last = self._registry.pids.get(plan.actor_name)
-        while (found := read_pid_file(pid_file)) is None or found[0] == last:
-            if must_start and last is None and start_error_path(pid_file).exists():
-                raise RuntimeError(f"{plan.actor_name} cannot start: {start_error_path(pid_file).read_text()}")
-            await asyncio.sleep(PID_FILE_POLL_S)
-        return found[0]
-
-    async def _report_when_serving(self, name: str, pid_file: Path, pid: int, serving: asyncio.Event) -> None:
-        while read_pid_file(pid_file) != (pid, True):  # noqa: ASYNC110
-            await asyncio.sleep(PID_FILE_POLL_S)
-        serving.set()
-        self._registry.record(name, pid, serving=True)
-        self._progress.emit("component-up", component=name, pid=pid)
-
-    async def _watch_ray(self, process: str, pid: int) -> None:
-        """Handle the exit of an essential Ray process.
-
-        No worker survives the raylet, so its exit fails the cluster. Without the GCS, running actors continue but are
-        no longer restarted.
-        """
-        await wait_for_exit(pid)
-        if process != GCS or self._cluster is None:
-            reason = f": {OUT_OF_MEMORY}" if self._memory_kills.explains_exit() else ""
-            raise RuntimeError(f"Ray's {process} (pid {pid}) exited{reason}")
-        self._is_gcs_lost = True
-        self._cluster.stop_polling_gcs()
-        self._progress.emit("ray-lost", process=process, pid=pid, remark=NO_RESTARTS)
-        self._warn(process, f"Ray's {process} has exited, so {NO_RESTARTS}; run `down` and `up` when convenient")
-
-    async def _report_stalls(self, process: str, pid: int) -> None:
-        """Warn while a process of Ray is stopped or blocked in the kernel. The chain does not wait for it."""
-        while is_alive(pid):
-            since = time.monotonic()
-            while is_stalled(pid):
-                if process not in self._stalled and time.monotonic() - since >= STALL_S_MIN:
-                    self._stalled.add(process)
-                    effect = "the chain goes on, but no component is restarted until it resumes"
-                    self._warn(process, f"Ray's {process} (pid {pid}) is stalled; {effect}")
-                await asyncio.sleep(STALL_POLL_S)
-            if process in self._stalled and is_alive(pid):
-                self._stalled.remove(process)
-                stalled_s = time.monotonic() - since
-                self._warn(process, f"Ray's {process} was stalled for {stalled_s:.0f} s, and has resumed")
-            await asyncio.sleep(STALL_POLL_S)
+    async def _remove_actors(self, plan: Sequence[ComponentPlan]) -> None:
+        names = [each.actor_name for each in plan]
+        pids = [self._registry.pids[name] for name in names if name in self._registry.pids]
+        self._registry.set_plan(self._spec.plan)
+        self._actors.forget(names)
+        self._write_endpoints()
+        if names:
+            await self._ray.cluster.stop_components(STOP_COMPONENTS_S_MAX, names)
+            await self._ray.call(partial(self._ray.cluster.remove_actors, names))
+            await self._run_shutdown_step(asyncio.gather(*map(wait_for_exit, pids)))
+            paths = HostPaths(self._data_dir, self._directory.path)
+            await asyncio.to_thread(remove_instances, paths, instances_of(plan))
 
     async def _keep_run_files(self) -> None:
         directory = self._directory
@@ -470,7 +299,7 @@ class Supervisor:
             data_dir=self._data_dir,
             chain=self._chain,
         )
-        ray = LocalRay(self._cluster.address, self._cluster.dashboard_url)
+        ray = LocalRay(self._ray.cluster.address, self._ray.cluster.dashboard_url)
         content = msgspec.structs.replace(found, ray=ray).encode()
         try:
             write_file(self._directory.endpoints, content, durable=False)
@@ -485,11 +314,10 @@ class Supervisor:
         await self._request_server.close()
         for task in list(self._watchers):
             task.cancel()
-        if self._cluster is not None:
-            await self._run_shutdown_step(self._cluster.stop_components(STOP_COMPONENTS_S_MAX))
-            await self._run_shutdown_step(self._in_ray_thread(self._cluster.shutdown))
-        if self._preloaded is not None:
-            self._preloaded.stop()
+        if self._ray.needs_shutdown:
+            await self._run_shutdown_step(self._ray.cluster.stop_components(STOP_COMPONENTS_S_MAX))
+            await self._run_shutdown_step(self._ray.call(self._ray.cluster.shutdown))
+        self._ray.stop_preloaded()
         if self._rollout is not None:
             self._rollout.stop()
         self._progress.emit("ended")
@@ -500,12 +328,7 @@ class Supervisor:
             async with asyncio.timeout(2 * STOP_COMPONENTS_S_MAX):
                 await step
         except Exception:
-            _log_exception()
-
-
-def _log_exception() -> None:
-    with suppress(OSError):  # the log's disk is full
-        traceback.print_exc()
+            log_exception()
 
 
 def _with_genesis_hash(plan: ComponentPlan, genesis_hash: str) -> ComponentPlan:
