@@ -4,8 +4,10 @@ import asyncio
 import signal
 import sys
 from asyncio.subprocess import PIPE
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
+from typing import Any, NamedTuple
 
 import orjson
 import pytest
@@ -22,8 +24,70 @@ from tests.ports import CLOSED_ADDRESS
 from tests.promises.survey import missing_keys
 from tests.waiting import WAIT_S_MAX, until
 
-MISSING = (3, 1)
-TWICE = (3, 2)
+pytestmark = pytest.mark.extended
+for_each_dialect = pytest.mark.parametrize("dialect", ["flashblocks", "subblocks"])
+
+FAULTY_BLOCK = 2
+FAULTY_INDEX = 1
+StreamFault = Callable[[Any], list[Any]]
+"""Returns the messages that the audit receives in place of the faulty flashblock."""
+
+
+class Result(NamedTuple):
+    """What an audit has printed and written."""
+
+    status: int | None
+    rules: set[str]
+    last_block: dict[str, Any]
+    figures: dict[str, Any]
+    notices: list[str]
+    report: str
+
+
+class AuditedChain:
+    """A sequencer whose stream an audit process reads."""
+
+    def __init__(self, sequencer: SingleSequencer, process: asyncio.subprocess.Process, report: Path) -> None:
+        self.sequencer = sequencer
+        self._process = process
+        self._report = report
+
+    async def build_block(self, *transactions: bytes) -> None:
+        """Stream and seal a block that has flashblocks before and after `FAULTY_INDEX`."""
+        self.sequencer.start_block()
+        self.sequencer.publish_flashblock(*transactions)
+        self.sequencer.publish_flashblock()
+        await self.sequencer.seal()
+
+    async def interrupt_audit(self, *, at_once: bool = False) -> Result:
+        """Begin a block that stays open, wait until the audit has checked the faulty block, and press Ctrl-C.
+
+        The audit then waits in vain for the open block's seal. `at_once` ends that wait with a second Ctrl-C.
+        """
+        assert self._process.stdout is not None and self._process.stderr is not None
+        self.sequencer.start_block()
+        records: list[dict[str, Any]] = []
+        async with asyncio.timeout(WAIT_S_MAX):
+            while not records or records[-1]["kind"] != "block" or records[-1]["number"] != FAULTY_BLOCK:
+                records.append(orjson.loads(await self._process.stdout.readline()))
+            self._process.send_signal(signal.SIGINT)
+            assert b"Ctrl-C again" in await self._process.stderr.readline()
+        if at_once:
+            self._process.send_signal(signal.SIGINT)
+        rest, stderr = await self._process.communicate()
+        return Result(
+            status=self._process.returncode,
+            rules={each["rule"] for each in records if each["kind"] == "finding"},
+            last_block=records[-1],
+            figures=orjson.loads(rest.splitlines()[-1]),
+            notices=stderr.decode().splitlines(),
+            report=self._report.read_text(),
+        )
+
+
+async def start_audit(*arguments: str) -> asyncio.subprocess.Process:
+    command = [sys.executable, "-m", "flashblocks.cli.main", "audit", *arguments]
+    return await asyncio.create_subprocess_exec(*command, stdout=PIPE, stderr=PIPE)
 
 
 async def stop(process: asyncio.subprocess.Process) -> None:
@@ -32,83 +96,81 @@ async def stop(process: asyncio.subprocess.Process) -> None:
         await process.communicate()
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("dialect", ["flashblocks", "subblocks"])
-async def test_violations_are_printed_and_written_to_report(tmp_path: Path, dialect: Dialect) -> None:
-    sequencer = SingleSequencer(tmp_path)
+@asynccontextmanager
+async def audited_chain(
+    directory: Path, dialect: Dialect, fault: StreamFault = lambda message: [message]
+) -> AsyncIterator[AuditedChain]:
+    """Run a sequencer, a proxy, a relay that applies `fault`, and an audit. The first block is correct, and sealed."""
+    sequencer = SingleSequencer(directory)
     await sequencer.start()
     proxy = WebsocketProxy(Settings(port=0, upstream_ws=[sequencer.stream_url], stream_dialect=dialect), LOG)
     await proxy.start()
     await until(lambda: proxy.status()["upstreams"][0]["connected"], "the proxy is connected upstream")
 
     async def relay(connection: ServerConnection) -> None:
-        """Relay the stream with faults: drop one flashblock, duplicate another, then send garbage."""
         async with connect(f"ws://127.0.0.1:{proxy.port}/ws") as upstream:
             async for message in upstream:
                 flashblock = orjson.loads(message)
-                place = flashblock["metadata"]["block_number"], flashblock["index"]
-                for _ in range({MISSING: 0, TWICE: 2}.get(place, 1)):
-                    await connection.send(message)
-                if place == TWICE:
-                    await connection.send("noise")
+                number = flashblock["metadata"]["block_number"]
+                is_faulty = number == FAULTY_BLOCK and flashblock["index"] == FAULTY_INDEX
+                for each in fault(message) if is_faulty else [message]:
+                    await connection.send(each)
 
-    report = tmp_path / "audit.html"
-    async with serve(relay, "127.0.0.1", 0) as line, AsyncExitStack() as cleanup:
+    async with serve(relay, "127.0.0.1", 0) as server, AsyncExitStack() as cleanup:
         cleanup.push_async_callback(sequencer.close)
         cleanup.push_async_callback(proxy.close)  # stops the relay, for which the server waits when it closes
-        url = f"ws://127.0.0.1:{line.sockets[0].getsockname()[1]}/ws"
-        arguments = ["audit", "--stream", url, "--rpc", sequencer.rpc_url, "--json", "--report", str(report)]
-        auditing = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "flashblocks.cli.main", *arguments, stdout=PIPE, stderr=PIPE
-        )
-        cleanup.push_async_callback(stop, auditing)
-        assert auditing.stdout is not None
+        url = f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}/ws"
+        report = directory / "audit.html"
+        process = await start_audit("--stream", url, "--rpc", sequencer.rpc_url, "--json", "--report", str(report))
+        cleanup.push_async_callback(stop, process)
         await until(lambda: proxy.status()["subscribers"], "the audit has subscribed")
-        sequencer.start_block()
-        sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
-        await sequencer.seal()
-        header, state = sequencer.parent()
-        other = sequencer.forge.seal(header, state, [sequencer.forge.transfer(1, 0)])
+        chain = AuditedChain(sequencer, process, report)
+        await chain.build_block(sequencer.forge.transfer(0, 0))
+        yield chain
+
+
+@for_each_dialect
+async def test_block_without_its_preconfirmed_transaction_is_reported(tmp_path: Path, dialect: Dialect) -> None:
+    async with audited_chain(tmp_path, dialect) as chain:
+        sequencer = chain.sequencer
+        replacement = sequencer.forge.seal(*sequencer.parent(), [sequencer.forge.transfer(1, 0)])
         sequencer.start_block()
         sequencer.publish_flashblock(sequencer.forge.transfer(0, 1))
-        await sequencer.import_sealed(other)
-        sequencer.start_block()
-        for _ in range(3):
-            sequencer.publish_flashblock()
-        await sequencer.seal()
-        sequencer.start_block()
-        records = []
-        async with asyncio.timeout(WAIT_S_MAX):
-            while not records or records[-1]["kind"] != "block" or records[-1]["number"] != 3:
-                records.append(orjson.loads(await auditing.stdout.readline()))
-        auditing.send_signal(signal.SIGINT)
-        rest, stderr = await auditing.communicate()
-    assert auditing.returncode == 1
-    _, halted, unchecked = stderr.decode().splitlines()  # the sequencer leaves its last block open
+        await sequencer.import_sealed(replacement)
+        result = await chain.interrupt_audit()
+    assert result.status == 1
+    # The next block's parent hash may also show a gap, because a replaced block looks like one whose end was missed.
+    assert result.rules - {GAP} == {LOST_TRANSACTION, LOST_FLASHBLOCK}
+    assert "lost transaction" in result.report
+    assert result.figures["transactions"] == 2
+    assert result.figures["not_in_block"] == 1
+    assert result.figures["tells_hashes"] == (dialect == "flashblocks")
+    assert not missing_keys("audit block", result.last_block)
+    assert not missing_keys("audit figures", result.figures)
+    halted, unchecked = result.notices  # about the block that stayed open
     assert "the chain has halted" in halted and "were not checked" in unchecked
-    rules = {each["rule"] for each in records if each["kind"] == "finding"}
-    assert rules == {LOST_TRANSACTION, LOST_FLASHBLOCK, GAP, DUPLICATE, UNREADABLE}
-    figures = orjson.loads(rest.splitlines()[-1])
-    assert (figures["transactions"], figures["not_in_block"]) == (2, 1)
-    assert figures["tells_hashes"] == (dialect == "flashblocks")
-    assert not missing_keys("audit block", records[-1])
-    assert not missing_keys("audit figures", figures)
-    assert "lost transaction" in report.read_text()
 
 
-@pytest.mark.extended
+@for_each_dialect
+@pytest.mark.parametrize(
+    ("fault", "rule"),
+    [
+        pytest.param(lambda message: [], GAP, id="dropped"),
+        pytest.param(lambda message: [message, message], DUPLICATE, id="repeated"),
+        pytest.param(lambda message: [message, "noise"], UNREADABLE, id="followed by noise"),
+    ],
+)
+async def test_fault_of_the_stream_is_reported(tmp_path: Path, dialect: Dialect, fault: StreamFault, rule: str) -> None:
+    async with audited_chain(tmp_path, dialect, fault) as chain:
+        await chain.build_block()
+        result = await chain.interrupt_audit(at_once=True)
+    assert result.status == 1
+    assert result.rules == {rule}
+
+
 async def test_exits_with_2_when_no_flashblock_is_received() -> None:
-    arguments = [
-        "audit",
-        "--stream",
-        f"ws://{CLOSED_ADDRESS}/ws",
-        "--rpc",
-        f"http://{CLOSED_ADDRESS}",
-        "--duration",
-        "0.3",
-    ]
-    auditing = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "flashblocks.cli.main", *arguments, stdout=PIPE, stderr=PIPE
-    )
-    stdout, stderr = await auditing.communicate()
-    assert (auditing.returncode, b"nothing was checked" in stderr) == (2, True), (stdout, stderr)
+    stream, rpc = f"ws://{CLOSED_ADDRESS}/ws", f"http://{CLOSED_ADDRESS}"
+    process = await start_audit("--stream", stream, "--rpc", rpc, "--duration", "0.3")
+    stdout, stderr = await process.communicate()
+    assert process.returncode == 2, stdout + stderr
+    assert b"nothing was checked" in stderr

@@ -2,6 +2,7 @@
 
 import errno
 import os
+from enum import Enum, auto
 from types import SimpleNamespace
 
 import pytest
@@ -12,31 +13,51 @@ from flashblocks.raft.link import ERROR, READ, RECEIVE_BUFFER_BYTES, WRITE, Link
 from tests.raft.channels import channel_pair, credentials, encrypted
 
 
+class Closed(Enum):
+    """What a link reports when it ends. Only the first is evidence that the peer has died."""
+
+    BY_PEER = auto()
+    LOCALLY = auto()
+
+
 class Harness:
     """Plays the poller and the socket of `link`, whose other end is the channel `peer`."""
 
     def __init__(self, channel=None, backlog_bytes_max=1_000_000) -> None:
         self.peer, own = channel_pair()
-        self.masks, self.messages, self.closed = [], [], []
+        self.poll_masks = []
+        self.messages = []
+        self.closed = []
         self.partial_reads = 0
         self.incoming = self.sent = b""
         self.connect_error = self.send_error = 0
         self.receive_error = errno.EAGAIN
-        options = {"remote": "a", "now": 1.0, "connecting": channel is not None, "backlog_bytes_max": backlog_bytes_max}
         poller = SimpleNamespace(subscribe=self.subscribe, unsubscribe=lambda descriptor: None)
-        callbacks = (
-            lambda _, message: self.messages.append(message),
+        self.link = Link(
+            poller,
+            self,
+            channel or own,
+            self.on_message,
             self.on_partial,
-            lambda _, by_peer: self.closed.append(by_peer),
+            self.on_closed,
+            remote="a",
+            now=1.0,
+            connecting=channel is not None,
+            backlog_bytes_max=backlog_bytes_max,
         )
-        self.link = Link(poller, self, channel or own, *callbacks, **options)
 
     def subscribe(self, descriptor, callback, mask) -> None:
         self.on_ready = lambda events: callback(descriptor, events)
-        self.masks.append(mask)
+        self.poll_masks.append(mask)
+
+    def on_message(self, link, message) -> None:
+        self.messages.append(message)
 
     def on_partial(self, link) -> None:
         self.partial_reads += 1
+
+    def on_closed(self, link, by_peer) -> None:
+        self.closed.append(Closed.BY_PEER if by_peer else Closed.LOCALLY)
 
     def fileno(self) -> int:
         return 7
@@ -63,7 +84,7 @@ class Harness:
 
 def test_link_waits_for_a_writable_socket_only_while_it_has_a_backlog():
     harness = Harness()
-    assert (harness.link.received_at, harness.link.sent_at) == (1.0, 1.0)
+    assert harness.link.received_at == harness.link.sent_at == 1.0
     harness.link.send(b"first", 2.0)
     harness.send_error = errno.EAGAIN
     harness.link.send(b"second", 3.0)
@@ -73,7 +94,8 @@ def test_link_waits_for_a_writable_socket_only_while_it_has_a_backlog():
     harness.incoming = encrypted(harness.peer, b"not announced by the poller")
     harness.on_ready(WRITE)
     assert harness.peer.feed(harness.sent) == [b"first", b"second"]
-    assert (harness.masks, harness.messages) == ([READ | ERROR, READ | ERROR | WRITE, READ | ERROR], [])
+    assert harness.poll_masks == [READ | ERROR, READ | ERROR | WRITE, READ | ERROR]
+    assert harness.messages == [], "a socket that is only writable is not read"
 
 
 @pytest.mark.parametrize("call", ["send", "receive"])
@@ -85,22 +107,24 @@ def test_reset_connection_is_reported_once_as_closed_by_the_peer(call):
     harness.link.send(b"message", 2.0)
     harness.on_ready(ERROR)
     harness.link.reject(ValueError("too late"))
-    assert (harness.closed, harness.link.backlog_bytes) == ([True], 0)
+    assert harness.closed == [Closed.BY_PEER]
+    assert harness.link.backlog_bytes == 0
 
 
 def test_backlog_may_reach_its_limit_and_exceeding_it_is_not_the_peers_death():
     harness = Harness(backlog_bytes_max=len(encrypted(channel_pair()[0], b"message")))
     harness.send_error = errno.EAGAIN
-    for expected in ([], [False]):
-        harness.link.send(b"message", 2.0)
-        assert harness.closed == expected
+    harness.link.send(b"message", 2.0)
+    assert not harness.closed
+    harness.link.send(b"message", 2.0)
+    assert harness.closed == [Closed.LOCALLY]
 
 
 def test_refused_connection_is_not_the_peers_death():
     harness = Harness(Channel(credentials("dialler"), initiator=True))
     harness.connect_error = harness.send_error = harness.receive_error = errno.ECONNREFUSED
     harness.on_ready(WRITE | ERROR)
-    assert harness.closed == [False]
+    assert harness.closed == [Closed.LOCALLY]
 
 
 def test_message_waits_for_the_handshake_and_is_sent_once():
@@ -115,7 +139,10 @@ def test_message_waits_for_the_handshake_and_is_sent_once():
         received += listener.feed(sent)
         harness.incoming = listener.take_output() or encrypted(listener, b"response")
         harness.on_ready(READ)
-    assert (received, harness.sent, harness.messages, harness.closed) == ([b"early"], b"", [b"response"], [])
+    assert received == [b"early"]
+    assert harness.sent == b"", "the message is not sent again"
+    assert harness.messages == [b"response"]
+    assert not harness.closed
 
 
 def test_one_poll_reads_a_bounded_number_of_bytes(monkeypatch):
@@ -123,6 +150,7 @@ def test_one_poll_reads_a_bounded_number_of_bytes(monkeypatch):
     harness = Harness()
     harness.incoming = whole = encrypted(harness.peer, bytes(3 * RECEIVE_BUFFER_BYTES))
     harness.on_ready(READ)
-    assert (len(whole) - len(harness.incoming), harness.partial_reads) == (2 * RECEIVE_BUFFER_BYTES, 2)
+    assert len(whole) - len(harness.incoming) == 2 * RECEIVE_BUFFER_BYTES
+    assert harness.partial_reads == 2
     harness.on_ready(READ)
     assert harness.messages == [bytes(3 * RECEIVE_BUFFER_BYTES)]
