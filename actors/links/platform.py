@@ -1,8 +1,8 @@
 """A component's environment: network links, clock and randomness. The simulator supplies its own.
 
 A component receives a `Platform` and creates every link through it, so the same code runs on real sockets and on the
-simulated network. Apart from that, actors use only asyncio. Clocks that only feed traces and metrics are read
-directly.
+simulated network. Apart from that, actors use only asyncio. Clocks that only feed traces, metrics, JWTs and
+housekeeping are read directly.
 """
 
 from __future__ import annotations
