@@ -40,6 +40,7 @@ class BatchConfig(msgspec.Struct, frozen=True, kw_only=True):
     batch_spans_max: int = BATCH_SPANS_MAX
     delay_ms: int = BATCH_DELAY_MS
     timeout_ms: int = EXPORT_TIMEOUT_MS
+    """How long `Tracer.flush` waits by default. It limits no export."""
 
 
 def is_tracing_enabled(variables: Mapping[str, str]) -> bool:
@@ -136,9 +137,9 @@ def import_otlp(requested: str) -> Any:
         from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter as OverGrpc
 
         return OverGrpc
-    from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+    from flashblocks.tracing.http_exporter import HttpExporter
 
-    return OTLPSpanExporter
+    return HttpExporter
 
 
 def import_exporter() -> None:

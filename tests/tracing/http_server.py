@@ -6,13 +6,15 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 
 @contextmanager
-def serving(respond):
-    """Yield the URL of a server whose responses are `respond(path, body)`, a status and a body."""
+def serving(respond, **headers):
+    """Yield the URL of a server whose responses are `respond(path, body)`, a status and a body, with `headers`."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
             status, body = respond(self.path, self.rfile.read(int(self.headers.get("Content-Length", 0))))
             self.send_response(status)
+            for name, value in headers.items():
+                self.send_header(name, value)
             self.end_headers()
             self.wfile.write(body)
 

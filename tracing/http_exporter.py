@@ -1,0 +1,64 @@
+"""OpenTelemetry's OTLP/HTTP exporter, extended to notice the spans that a collector answers but does not take.
+
+The exporter itself regards a redirect as success without following it, and ignores the response's body.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+from collections.abc import Sequence
+from typing import Any
+
+from google.protobuf.message import DecodeError
+from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceResponse
+from opentelemetry.sdk.trace import ReadableSpan
+from opentelemetry.sdk.trace.export import SpanExportResult
+from requests import Response, Session
+
+from flashblocks.tracing.sink_queue import Sink, dropped
+
+CREDENTIAL_PROVIDER_VARIABLES = (
+    "OTEL_PYTHON_EXPORTER_OTLP_HTTP_CREDENTIAL_PROVIDER",
+    "OTEL_PYTHON_EXPORTER_OTLP_HTTP_TRACES_CREDENTIAL_PROVIDER",
+)
+"""These name a plugin that supplies the exporter's session. Its responses are not checked."""
+URL_SECRETS = re.compile(r"[^/]*@|\?.*")
+
+_log = logging.getLogger("opentelemetry.exporter.flashblocks")
+
+
+class HttpExporter(OTLPSpanExporter):
+    """Fails a batch that is redirected, and counts the spans that a partial success rejects as dropped."""
+
+    def __init__(self, endpoint: str | None, timeout: float | None) -> None:
+        self._last_response: Response | None = None
+        session = None
+        if not any(map(os.environ.get, CREDENTIAL_PROVIDER_VARIABLES)):
+            session = Session()
+            session.hooks["response"].append(self._keep_response)
+        super().__init__(endpoint=endpoint, timeout=timeout, session=session)
+
+    def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
+        """Send one batch."""
+        result = super().export(spans)
+        response = self._last_response
+        if result is SpanExportResult.FAILURE or response is None:
+            return result
+        if response.status_code >= 300:
+            target = URL_SECRETS.sub("", response.headers.get("Location", "another URL"))
+            _log.error("the collector redirects to %s (HTTP %d); export to that URL", target, response.status_code)
+            return SpanExportResult.FAILURE
+        try:
+            partial = ExportTraceServiceResponse.FromString(response.content).partial_success
+        except DecodeError:  # some collectors answer in JSON or text
+            return result
+        if (rejected := min(partial.rejected_spans, len(spans))) > 0:
+            _log.warning("the collector rejected %d of %d spans: %.300s", rejected, len(spans), partial.error_message)
+            dropped[Sink.COLLECTOR] += rejected
+        return result
+
+    def _keep_response(self, response: Response, **_: Any) -> None:
+        self._last_response = response
