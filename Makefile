@@ -11,7 +11,7 @@ STAMP := $(VENV)/.installed
 TESTS_STAMP := $(VENV)/.installed-for-tests
 COMPILED_STAMP := $(VENV)/.compiled
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
-COMPILE_LOCK := $(BIN)/uv pip compile --quiet --system-certs --universal --python-version 3.11 --generate-hashes --custom-compile-command "make lock"
+COMPILE_LOCK := $(BIN)/uv pip compile --quiet --system-certs --universal --python-version 3.11 --generate-hashes --custom-compile-command "make lock" $(UPGRADE:%=--upgrade-package %)
 UV_INSTALL = $(BIN)/uv pip install --quiet --system-certs --python $@/bin/python
 
 # tests/tiers/suites.py says what each tier runs. With FAIL_ON_SKIP=1, as in CI, a skipped test counts as failed.
@@ -60,10 +60,13 @@ mutants: tools  ## list the mutants of the high-availability code that no quick 
 	@$(UV_INSTALL) --require-hashes -r requirements-test.lock
 	@$(UV_INSTALL) --no-deps --no-build-isolation -e .
 
-.venvs/web3-7: tools
+# web3.py 7, and the lowest version of each dependency that has a wheel for this Python. PySyncObj has none.
+.venvs/lowest: tools
 	@$(BIN)/uv venv --quiet --allow-existing --python $(BIN)/python $@
 	@$(UV_INSTALL) --require-hashes -r requirements-test.lock
-	@$(UV_INSTALL) --no-build-isolation -e . 'web3<8' websockets==15.0
+	@$(BIN)/uv pip compile --quiet --system-certs --python $@/bin/python --no-deps --resolution lowest-direct \
+		--only-binary :all: --no-binary pysyncobj pyproject.toml > $@/lowest.txt
+	@$(UV_INSTALL) --no-build-isolation -e . -r $@/lowest.txt 'web3<8'
 
 .venvs/aws: tools
 	@$(BIN)/uv venv --quiet --allow-existing --python $(BIN)/python $@
@@ -96,7 +99,8 @@ $(STAMP): requirements.lock pyproject.toml
 
 $(TESTS_STAMP): requirements-test.lock $(STAMP)
 	@echo "installing the test dependencies: 200 MB, about a minute"
-	@$(BIN)/python scripts/install_packages.py requirements-test.lock
+	@# The lock is complete, and pip would enforce the bounds of EELS that pyproject.toml replaces.
+	@PIP_NO_DEPS=1 $(BIN)/python scripts/install_packages.py requirements-test.lock
 	@mkdir -p build/test-results # now, so that a tier that runs as root does not own it
 	@touch $(TESTS_STAMP)
 
@@ -124,8 +128,9 @@ docs: tools  ## regenerate the reference of commands and settings
 picture: tools  ## update the screenshot of the live page; needs Chromium
 	$(BIN)/python -m tests.system.take_screenshot docs/images/live-page.webp
 
-lock: tools  ## update the lock files; requirements-test.lock is a superset of requirements.lock
-	for more in "requirements-test.lock --extra test" "requirements.lock --constraints requirements-test.lock"; do \
+# The runtime lock comes first and constrains the test lock, so that no test tool can hold a runtime package back.
+lock: tools  ## update the lock files; versions stay as they are, except those of UPGRADE="cryptography ray"
+	for more in requirements.lock "requirements-test.lock --extra test --constraints requirements.lock"; do \
 		$(BIN)/python -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["build-system"]["requires"])' | \
 		$(COMPILE_LOCK) pyproject.toml - -o $$more || exit 1; \
 	done

@@ -33,7 +33,7 @@ class Library(NamedTuple):
 LIBRARIES = (
     Library(  # actors/links/http/aiohttp_internals.py
         "aiohttp",
-        "3.14",
+        "3.14.3",
         "3.15",
         {
             "aiohttp/base_protocol.py": "_reading_paused",
@@ -84,7 +84,7 @@ LIBRARIES = (
             "createJournal",
         },
     ),
-    Library("opentelemetry-sdk", "1.40", "1.47"),  # tracing/tracer.py passes its own records to the span processor
+    Library("opentelemetry-sdk", "1.40", "1.47"),  # tracing/span_record.py constructs the SDK's ReadableSpan
 )
 
 

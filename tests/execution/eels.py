@@ -12,7 +12,7 @@ RECURSION_LIMIT = 40_000  # more than EELS sets for itself
 def import_eels() -> None:
     """Import EELS, or skip the calling test module if it is unavailable."""
     if sys.version_info >= (3, 13):
-        pytest.skip("EELS pins a coincurve without wheels from Python 3.13 on", allow_module_level=True)
+        pytest.skip("EELS needs coincurve, which wallycore replaces from Python 3.13 on", allow_module_level=True)
     limit = sys.getrecursionlimit()
     import ethereum  # noqa: F401
 

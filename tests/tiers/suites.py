@@ -17,9 +17,10 @@ HOSTS = "hosts"
 CORES = (
     "wire execution replicated_state conductor op_node rollup_boost builder admission ingress rpc_node websocket_proxy"
 )
-WEBSOCKET_USERS = (
-    "actors/links actors/websocket_proxy actors/rollup_boost actors/builder/test_sockets.py "
-    "cli/test_audit.py cli/test_stream.py cli/test_libraries.py fuzz"
+LIBRARY_USERS = (
+    "actors/links actors/websocket_proxy actors/rollup_boost actors/builder/test_sockets.py actors/component "
+    "cli/test_audit.py cli/test_stream.py cli/test_libraries.py fuzz wire tracing replicated_state "
+    "raft/test_channel.py execution/evm execution/primitives execution/state"
 )
 
 
@@ -75,8 +76,8 @@ SUITES = (
         Suite(python, "release", IN_PROCESS, CORES, repeats=True, environment=f".venvs/{python}")
         for python in ("python3.11", "python3.12", "python3.13", "python3.14")
     ),
-    Suite("web3-7", "release", IN_PROCESS, WEBSOCKET_USERS, repeats=True, environment=".venvs/web3-7"),
-    Suite("web3-7-cluster", "release", CLUSTER, "cli/test_pytest_plugin.py", repeats=True, environment=".venvs/web3-7"),
+    Suite("lowest", "release", IN_PROCESS, LIBRARY_USERS, repeats=True, environment=".venvs/lowest"),
+    Suite("lowest-cluster", "release", CLUSTER, "cli/test_pytest_plugin.py", repeats=True, environment=".venvs/lowest"),
     Suite("upstream", "release", CLUSTER, "upstream system/test_external_binaries.py"),
     Suite("soak", "release", CLUSTER, "soak"),
     Suite("soak-simulator", "release", IN_PROCESS, "soak"),
