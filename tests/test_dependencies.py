@@ -81,7 +81,6 @@ def test_a_test_tool_cannot_hold_a_runtime_package_back(tmp_path: Path) -> None:
     def locked_versions() -> list[str]:
         return [read_pins(tmp_path / lock)["library"] for lock in ("requirements.lock", "requirements-test.lock")]
 
-    (tmp_path / "scripts").mkdir()
     (tmp_path / "pyproject.toml").write_text(PROJECT)
     add_wheel(tmp_path, "py_rattler", "1")
     add_wheel(tmp_path, "library", "1")
