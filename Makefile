@@ -45,7 +45,7 @@ test-install: SUITE = installation
 test-part: SUITE = $(or $(word $(or $(PART),11),$(PARTS)),$(error choose a part from 1 to 10, as in: make test-part PART=1))
 stalls: SUITE = stalls
 pythons: SUITE = python3.11 python3.12 python3.13 python3.14
-web3-7: SUITE = web3-7 web3-7-cluster
+web3-7: SUITE = lowest lowest-cluster
 test-install test-part stalls pythons web3-7: tools
 	@$(RUN_TIER) release $(SUITE)
 
