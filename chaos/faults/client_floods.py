@@ -31,7 +31,7 @@ HOLD_S = 1.0
 """How long a flood client holds a connection open without reading or completing its request."""
 CONCURRENT_CONNECTIONS = 25
 BATCH_CALLS = 200
-FILTER_ADDRESSES = 256
+FILTER_ADDRESSES = 180  # websockets rejects a request line above 8 KiB
 CONCURRENT_SUBSCRIPTIONS = 4
 FUTURE_NONCE = 1_000_000
 TRANSACTION_BYTES = 127 * 1024
@@ -167,7 +167,7 @@ async def send_future_transaction(client: FloodClient) -> bool:
 
 
 async def open_filtered_subscriptions(client: FloodClient) -> bool:
-    """Open several stream subscriptions, each filtered by 256 addresses."""
+    """Open several stream subscriptions, each filtered by `FILTER_ADDRESSES` addresses."""
     addresses = ",".join("0x" + client.rng.randbytes(20).hex() for _ in range(FILTER_ADDRESSES))
     address = client.rng.choice(client.targets.streams)
     requests = [
