@@ -9,9 +9,10 @@ import math
 import secrets
 import time
 import urllib.request
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
+from pathlib import Path
 from types import TracebackType
 from typing import Any, Literal, NamedTuple, Self
 from urllib.parse import urlencode
@@ -25,8 +26,9 @@ from flashblocks.chaos.checking.evaluation import INTERRUPTED
 from flashblocks.chaos.expectation import RecoveryBound, StreamExpectation
 from flashblocks.chaos.fault_lifecycle import FaultLifecycle
 from flashblocks.chaos.faults import network
-from flashblocks.chaos.faults.process import ACTORS, HANG, KILL, Fault, LeadershipTransfer, SignalFault, select_victims
+from flashblocks.chaos.faults.process import ACTORS, HANG, KILL, Fault, LeadershipTransfer, SignalFault, Victim
 from flashblocks.chaos.history import DrillAborted, DrillStarted, RecordingEnded, WindowClosed, WindowOpened
+from flashblocks.chaos.observers import ChainObserver
 from flashblocks.chaos.recorder import Recorder
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.target import DrillError, DrillTarget, remote_hosts_skip_reason
@@ -96,6 +98,10 @@ class NewLeader(dict[str, Any]):
     __hash__ = None
 
 
+Targets = Group | str | Iterable[Group | str]
+"""A group, a name as ``flashblocks status`` shows it, such as ``proxy-0``, or a list of those."""
+
+
 class ActiveFault:
     """An injected fault. As a context manager, it is lifted at the end of the block."""
 
@@ -142,7 +148,13 @@ class Chain:
     Methods raise `ClusterError` if the cluster does not do what was asked in time, and ValueError for a bad argument.
     """
 
-    def __init__(self, name: str, endpoints: dict[str, Any], target: DrillTarget | None = None) -> None:
+    def __init__(
+        self,
+        name: str,
+        endpoints: dict[str, Any],
+        target: DrillTarget | None = None,
+        observers: Sequence[ChainObserver] = (),
+    ) -> None:
         self.name = name
         self.endpoints = endpoints
         rpc = endpoints["rpc"] or {"http": "", "ws": ""}  # a cluster may have no rpc-node
@@ -153,10 +165,12 @@ class Chain:
         self.accounts = [Account(each["address"], each["private_key"]) for each in endpoints["accounts"]]
         self.target = target or DrillTarget(RunDirectory(name).endpoints)
         """The asynchronous client that faults use. It belongs to `loop`."""
+        self._observers = observers
         self._faults: list[FaultLifecycle] = []
         self._fault_numbers = itertools.count(1)
         self._recorder: Recorder | None = None
         self._on_close = contextlib.ExitStack()
+        self._notify(lambda observer: observer.on_used(self))
 
     @cached_property
     def loop(self) -> BackgroundLoop:
@@ -171,6 +185,7 @@ class Chain:
         with self._on_close:
             self._on_close.callback(ray_access.disconnect)
             self._abandon_faults(keep=0)
+            self._notify(lambda observer: observer.on_closing(self))
 
     def public_url(self, faults: str | Sequence[str] = (), *, seed: int = 0, rate: float = RATE_DEFAULT) -> str:
         """Return an RPC URL that behaves like a public endpoint, with these faults at this share of their chances.
@@ -219,27 +234,34 @@ class Chain:
     def actor(self, name: str) -> Any:
         """Connect this process to the cluster's Ray, and return the handle of an actor such as ``sequencer-0/builder``.
 
-        A handle is dead after `ray.kill`; call this again for the recreated actor.
+        An edge component also has a short name, such as ``proxy-0``. A handle is dead after `ray.kill`; call this
+        again for the recreated actor.
         """
+        if any(each.instance == name.partition("/")[0] for each in self.target.endpoints().components()):
+            name, *others = self._actor_names(name, ())
+            if others:
+                raise ValueError(f"a group has several actors; choose from {', '.join([name, *others])}")
         try:
             return ray_access.get_actor(RunDirectory(self.name), name)
         except ray_access.RayAccessError as error:
             raise DrillError(str(error)) from None
 
-    def kill(self, group: Group | str, *components: Component) -> ActiveFault:
-        """SIGKILL components of a group, by default all five. Ray restarts them."""
+    def kill(self, group: Targets, *components: Component | Iterable[Component]) -> ActiveFault:
+        """SIGKILL components of groups, by default all five, or edge components, all at once. Ray restarts them."""
         return self._signal(KILL, group, components, None)
 
-    def hang(self, group: Group | str, *components: Component, seconds: float | None = None) -> ActiveFault:
-        """SIGSTOP components of a group, by default all five, for `seconds` or until the fault is lifted."""
+    def hang(
+        self, group: Targets, *components: Component | Iterable[Component], seconds: float | None = None
+    ) -> ActiveFault:
+        """SIGSTOP what `kill` would kill, for `seconds` or until the fault is lifted."""
         return self._signal(HANG, group, components, seconds)
 
-    def partition(self, *groups: Group | str, seconds: float | None = None) -> ActiveFault:
+    def partition(self, *groups: Targets, seconds: float | None = None) -> ActiveFault:
         """Drop all traffic between these groups and the others, for `seconds` or until the fault is lifted.
 
         This needs root and nftables, and a cluster on this machine.
         """
-        inside = [self._entry(group) for group in groups]
+        inside = [self._entry(group) for group in _flatten(groups)]
         names = {entry.name for entry in inside}
         outside = [entry for entry in self.target.groups() if entry.name not in names]
         if not inside or not outside:
@@ -265,9 +287,13 @@ class Chain:
     def inject(self, fault: Fault, seconds: float | None = None) -> ActiveFault:
         """Inject a fault and return once it is in effect. It is lifted after its `hold_s`, or `seconds` if earlier."""
         _validate_seconds(seconds)
+        self._notify(lambda observer: observer.on_used(self))
+
+        def warn(text: str) -> None:
+            self._notify(lambda observer: observer.on_warning(text))
 
         async def start() -> FaultLifecycle:
-            lifecycle = FaultLifecycle(self.target, fault, next(self._fault_numbers), self._recorder)
+            lifecycle = FaultLifecycle(self.target, fault, next(self._fault_numbers), self._recorder, warn)
             await lifecycle.start(alone=not self._faults_in_effect())
             self._faults.append(lifecycle)
             if seconds is not None:
@@ -316,9 +342,9 @@ class Chain:
     ) -> Check:
         """Return a context manager that sends load and records what clients see, then checks the guarantees.
 
-        The block starts on a healthy cluster. After it, remaining faults are lifted and recording continues until the
-        cluster is healthy again, so a pause that outlasts the block counts in full. An exception or Ctrl-C undoes the
-        faults and stops the load at once.
+        The block starts on a healthy cluster. After it, faults with `seconds` run their course, the others are lifted,
+        and recording continues until the cluster is healthy again, so a pause that outlasts the block counts in full.
+        An exception or Ctrl-C undoes the faults and stops the load at once.
 
         Violations are in the report. If the cluster does not recover or the load does not reach the stream, nothing
         can be checked, and the `with` statement raises ClusterError.
@@ -335,6 +361,7 @@ class Chain:
         if gap_ms_max is not None and not 0 < gap_ms_max < math.inf:
             raise ValueError(f"gap_ms_max must be greater than 0, not {gap_ms_max}")
         senders = self.accounts[len(self.accounts) // 2 :] if accounts is None else accounts
+        endpoints = self.target.endpoints()
         header = DrillStarted(
             at=time.time(),
             drill=drill.name,
@@ -345,9 +372,11 @@ class Chain:
             expect=StreamExpectation(expect),
             bound=drill.bound,
             gap_ms_max=gap_ms_max,
+            interval_ms=endpoints.interval_ms,
+            jaeger=endpoints.jaeger,
         )
         recorder = Recorder(self.target, header)
-        report = Report(recorder.history)
+        report = Report(recorder.history, Path(endpoints.data_dir))
         return Check(report, self._check(recorder, report, senders))
 
     @contextlib.contextmanager
@@ -366,6 +395,7 @@ class Chain:
             self._recorder = None
             self.loop.run(recorder.stop())
             report.conclude()
+            self._notify(lambda observer: observer.on_report(self, report))
 
     def _start_recording(self, recorder: Recorder, senders: Sequence[Account]) -> None:
         if recorder.header.count:  # a built-in drill also runs where an operator has degraded a group
@@ -390,13 +420,37 @@ class Chain:
             recorder.history.append(WindowClosed(time.time()))
         self.loop.run(recorder.finish())
 
+    def _notify(self, tell: Callable[[ChainObserver], None]) -> None:
+        for observer in self._observers:
+            tell(observer)
+
     def _signal(
-        self, kind: str, group: Group | str, components: Sequence[Component], seconds: float | None
+        self, kind: str, targets: Targets, components: Sequence[Component | Iterable[Component]], seconds: float | None
     ) -> ActiveFault:
         _validate_seconds(seconds)
-        names = [_validate_component(component) for component in components] or ACTORS
-        entry = self.loop.run(self.target.wait_for_processes(self._entry(group).name, names, HEALTHY_S_MAX))
-        return self.inject(SignalFault(self.target, kind, select_victims([entry], names), math.inf), seconds)
+        chosen = [_validate_component(component) for component in _flatten(components)]
+        names = dict.fromkeys(name for target in _flatten([targets]) for name in self._actor_names(target, chosen))
+        if not names or (components and not chosen):
+            raise ValueError(f"there is nothing to {kind}: the list is empty")
+        entries = self.loop.run(self.target.wait_for_processes(list(names), HEALTHY_S_MAX))
+        victims = [Victim(each.instance, each.component, each.process.pid) for each in entries]
+        return self.inject(SignalFault(self.target, kind, victims, math.inf), seconds)
+
+    def _actor_names(self, target: Group | str, components: Sequence[str]) -> list[str]:
+        """Return the names of a group's `components`, by default all, or of the one actor that `target` names."""
+        name = target.name if isinstance(target, Group | NewLeader) else target
+        endpoints = self.target.endpoints()
+        if any(group.name == name for group in endpoints.groups):
+            return [f"{name}/{component}" for component in components or ACTORS]
+        entries = endpoints.components()
+        entry = next((each for each in entries if name in (each.short_name, each.actor_name)), None)
+        if entry is None:
+            own = [each.actor_name for each in entries if each.instance == str(name).partition("/")[0]]
+            known = own or dict.fromkeys(each.instance for each in entries)
+            raise ValueError(f"no group named {name!r}, and no such component; choose from {', '.join(known)}")
+        if components:
+            raise ValueError(f"{name} is one process, and has no {components[0]}; name components only for groups")
+        return [entry.actor_name]
 
     def _replace_leader(self, depose: Callable[[GroupEntry], object]) -> dict[str, Any]:
         leader, status = self.loop.run(self.target.wait_for_leader(LEADER_S_MAX))
@@ -434,9 +488,18 @@ def _abort_reason(error: BaseException) -> str:
     return str(error) if isinstance(error, DrillError) else repr(error)
 
 
+def _flatten(arguments: Iterable[Any]) -> list[Any]:
+    """Return the arguments, with each list among them replaced by its items."""
+    lists = (each if isinstance(each, Iterable) and not isinstance(each, str | dict) else [each] for each in arguments)
+    return list(itertools.chain.from_iterable(lists))
+
+
 def _validate_component(component: str) -> str:
     if component not in ACTORS:
-        raise ValueError(f"no component named {component!r}; choose from {', '.join(ACTORS)}")
+        raise ValueError(
+            f"no component named {component!r}; choose from {', '.join(ACTORS)}, "
+            "or pass several groups or edge components as one list"
+        )
     return component
 
 

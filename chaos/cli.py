@@ -6,7 +6,9 @@ import argparse
 import asyncio
 import math
 import os
+import shlex
 import sys
+import time
 import traceback
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -39,6 +41,7 @@ from flashblocks.chaos.reports.summary import (
     catalogue_json,
     catalogue_table,
     format_result,
+    format_traces,
     print_result,
     results_table,
 )
@@ -59,7 +62,12 @@ ProgressPrinter = Callable[[str], None]
 
 def app(arguments: Sequence[str]) -> int:
     """Run `flashblocks drill …`. Return 0 on a pass, 1 on a violation, 2 if inconclusive, 130 if interrupted."""
-    options = parser().parse_args(list(arguments))
+    root = parser()
+    if arguments and arguments[0] in (*CATALOGUE, OPERATIONS_DRILL.name):
+        root.error(
+            f"{arguments[0]} is the name of a drill; run it with `flashblocks drill run {shlex.join(arguments)}`"
+        )
+    options = root.parse_args(list(arguments))
 
     def print_progress(text: str) -> None:
         print_wrapped(text, sys.stderr if options.json else sys.stdout)
@@ -187,7 +195,7 @@ def _add_run_options(parser: argparse.ArgumentParser, count: int | None) -> None
         type=Path,
         default=None,
         metavar="DIR",
-        help="save histories, results and an HTML report in DIR (default: save only failed drills, in ./drill-PID)",
+        help="save histories, logs, traces and an HTML report in DIR (default: only of failed drills, in ./drill-PID)",
     )
 
 
@@ -210,9 +218,10 @@ def _report_command(options: argparse.Namespace, print_progress: ProgressPrinter
     found = load_results(options.path)
     directory = options.path if options.path.is_dir() else options.path.parent
     output = options.output or directory / REPORT_FILE
-    output.write_text(render_report(found, CATALOGUE))
+    output.write_text(render_report(found, CATALOGUE, directory))
     results = [result for _, _, result in found]
-    print_result(results, results_table(results), as_json=options.json)
+    traces = [f"{name}: " + "\n".join(format_traces(result)) for name, _, result in found if result.failovers]
+    print_result(results, "\n".join([results_table(results), *traces]), as_json=options.json)
     print_progress(f"report: {output}")
     return _exit_status(results)
 
@@ -220,6 +229,12 @@ def _report_command(options: argparse.Namespace, print_progress: ProgressPrinter
 def _run_command(options: argparse.Namespace, print_progress: ProgressPrinter) -> int:
     if OPERATIONS_DRILL.name in options.drills:
         return _operations_command(options, print_progress)
+    for kind in LEADER_DRILLS:
+        if (shortcut := f"{kind}-leader") in options.drills:
+            raise DrillError(
+                f"no drill named {shortcut!r}; use `flashblocks drill {shortcut}`, "
+                f"or `flashblocks drill run {_leader_drill_name(kind, 'conductor')}`"
+            )
     options.count = 1 if options.count is None else options.count
     selected = [load_drills(name) if is_drill_file(name) else select_drills([name]) for name in options.drills]
     drills = list({drill.name: drill for group in selected for drill in group}.values())
@@ -279,8 +294,12 @@ def _report_directory(options: argparse.Namespace) -> Path:
     return Path(options.report or Path(f"drill-{os.getpid()}").absolute())
 
 
+def _leader_drill_name(kind: str, actor: str) -> str:
+    return TRANSFER if kind == TRANSFER else f"{kind}-{actor}"
+
+
 def _leader_drill_command(options: argparse.Namespace, print_progress: ProgressPrinter) -> int:
-    name = TRANSFER if options.kind == TRANSFER else f"{options.kind}-{options.actor}"
+    name = _leader_drill_name(options.kind, options.actor)
     (result,) = _run_drills([CATALOGUE[name]], options, print_progress, options.history)
     print_result(result, _format_with_bound(result), as_json=options.json)
     return _exit_status([result])
@@ -309,7 +328,7 @@ def _run_drills(
     dev = all(drill.needs_dev_chain for drill in drills)
     fork = getattr(options, "fork", "")
     with drill_cluster(options.name, print_progress, options.block_time, fork, pruned, dev) as chain:
-        logs = Path(chain.endpoints["log_dir"])
+        started_at = time.time()
         try:
             for drill in drills:
                 missing = drill.skip_reason(chain.target)
@@ -324,8 +343,8 @@ def _run_drills(
                     print_progress(_format_with_bound(found[-1][2]))
         finally:
             if store.directory.exists():
-                store.save_logs(logs)
-                (store.directory / REPORT_FILE).write_text(render_report(found, CATALOGUE))
+                store.save_cluster_files(Path(chain.endpoints["data_dir"]), started_at)
+                (store.directory / REPORT_FILE).write_text(render_report(found, CATALOGUE, store.directory))
                 (store.directory / SUMMARY_FILE).write_bytes(pretty_json([result for _, _, result in found]))
                 print_progress(f"results saved in {store.directory}; report: {store.directory / REPORT_FILE}")
             for text in skipped:

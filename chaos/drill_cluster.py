@@ -25,6 +25,7 @@ from flashblocks.actors.local.start import start
 from flashblocks.chaos.chain import START_S_MAX, Chain
 from flashblocks.chaos.drills.state_sync import wait_until_pruned
 from flashblocks.chaos.faults.full_disk import mount_group_disks
+from flashblocks.chaos.observers import OBSERVERS
 from flashblocks.chaos.target import DrillError, DrillTarget
 
 TEMPORARY_CLUSTER_NAME = "drill"
@@ -73,7 +74,7 @@ def open_chain(directory: RunDirectory) -> Iterator[Chain]:
     with connect_to_hosts(directory) as reached:
         target = DrillTarget(reached.endpoints)
         endpoints = DrillTarget(directory.endpoints).endpoints()  # with the hosts' own pids
-        with contextlib.closing(Chain(directory.name, msgspec.to_builtins(endpoints), target)) as chain:
+        with contextlib.closing(Chain(directory.name, msgspec.to_builtins(endpoints), target, OBSERVERS)) as chain:
             yield chain
 
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections.abc import Callable
 
+from flashblocks.chaos.checking.fault_durations import warn_of_brief_faults
 from flashblocks.chaos.expectation import MAY_PAUSE, StreamExpectation
 from flashblocks.chaos.faults.process import Fault, fault_events
 from flashblocks.chaos.history import FaultLifted, HistoryEvent, LeaderObserved, ObservationEnded
@@ -18,14 +20,21 @@ OBSERVE_S = 2.0
 class FaultLifecycle:
     """Runs fault number `number` in the background. With a recorder, it also measures the effect on the stream.
 
-    The fault is lifted once it has been observed and its `hold_s` has passed, or earlier with `lift_at`.
+    The fault is lifted once it has been observed and its `hold_s` has passed, or earlier with `lift_at`. If `lift` or
+    `abandon` ends it before it could act, `warn` is called.
     """
 
-    def __init__(self, target: DrillTarget, fault: Fault, number: int, recorder: Recorder | None) -> None:
+    def __init__(
+        self, target: DrillTarget, fault: Fault, number: int, recorder: Recorder | None, warn: Callable[[str], None]
+    ) -> None:
         self.fault = fault
         self._target = target
         self._number = number
         self._recorder = recorder
+        self._warn = warn
+        self._injections: list[HistoryEvent] = []
+        self._in_effect_since = 0.0
+        self._is_lifted_early = False
         self._history: list[HistoryEvent] = [] if recorder is None else recorder.history
         self._lift_due = asyncio.Event()
         self._lift_timer: asyncio.TimerHandle | None = None
@@ -44,11 +53,13 @@ class FaultLifecycle:
             epoch_before = 0 if self._recorder is None else self._recorder.epoch()
             await self.fault.prepare()
             injected_at = time.time()
-            self._history.extend(fault_events(self.fault, self._number, injected_at))
+            self._injections = fault_events(self.fault, self._number, injected_at)
+            self._history.extend(self._injections)
             await self.fault.inject()
         except BaseException:
             self.fault.abandon()
             raise
+        self._in_effect_since = time.time()
         self._lifting = asyncio.create_task(self._lift_when_due())
         self._following = asyncio.create_task(self._follow(injected_at, epoch_before))
 
@@ -70,6 +81,7 @@ class FaultLifecycle:
 
     async def lift(self) -> None:
         """Lift the fault now, unless it has already ended."""
+        self._is_lifted_early |= not self._lift_due.is_set()
         self.lift_at(time.time())
         await asyncio.wait([self._lifting])
         if not self._lifting.cancelled():
@@ -83,6 +95,9 @@ class FaultLifecycle:
 
     async def abandon(self) -> None:
         """Undo the fault at whatever stage it is, without waiting for recovery."""
+        if self.is_in_effect():
+            self._is_lifted_early |= not self._lift_due.is_set()
+            self._record_lifted(time.time())
         self._lifting.cancel()
         self._following.cancel()
         try:
@@ -126,5 +141,12 @@ class FaultLifecycle:
         await self._lift_due.wait()
         at = time.time()
         await self.fault.lift()
-        self._history.append(FaultLifted(at, self._number))
+        self._record_lifted(at)
         return at
+
+    def _record_lifted(self, at: float) -> None:
+        held_ms = round(1000 * (at - self._in_effect_since), 1) if self.fault.hold_s else None
+        lifted = FaultLifted(at, self._number, held_ms, self._is_lifted_early)
+        self._history.append(lifted)
+        for text in warn_of_brief_faults([*self._injections, lifted]):
+            self._warn(text)

@@ -35,6 +35,10 @@ class DrillStarted(msgspec.Struct, frozen=True, tag="began", kw_only=True):
     """The longest time without a flashblock that passes."""
     needs_transactions: bool = False
     """Whether a pass needs a preconfirmed transaction even if `tps` is 0."""
+    interval_ms: float | None = None
+    """The time between two flashblocks that the chain is configured for, if it is known."""
+    jaeger: str | None = None
+    """The URL of the cluster's own Jaeger."""
 
 
 class WindowOpened(msgspec.Struct, frozen=True, tag="opened"):
@@ -219,6 +223,8 @@ class FailoverTraced(msgspec.Struct, frozen=True, tag="failover"):
     """Whether the fault was an operation that did not have to transfer leadership."""
     epoch: int = 0
     """The new leader's epoch, or 0 in the history of an earlier release."""
+    trace_id: str = ""
+    """Empty in the history of an earlier release."""
 
 
 class FaultInjected(msgspec.Struct, frozen=True, tag="fault"):
@@ -237,6 +243,10 @@ class FaultLifted(msgspec.Struct, frozen=True, tag="lifted"):
 
     at: float
     run: int
+    held_ms: float | None = None
+    """How long the fault was in effect. None if it does not last, like a kill, or if that is unknown."""
+    is_early: bool = False
+    """Whether the caller, or the end of its block or test, lifted the fault before it was due."""
 
 
 class ObservationEnded(msgspec.Struct, frozen=True, tag="observed"):

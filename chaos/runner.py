@@ -74,7 +74,8 @@ class DrillRunner:
                         read_failovers(self._chain.target, events, run.run, skipped_transfer=created.skipped_transfer)
                     )
                     report.history.extend(failovers)
-                    self._print_progress(format_run(run, self._options.count, failovers))
+                    interval_ms = self._chain.target.endpoints().interval_ms
+                    self._print_progress(format_run(run, self._options.count, failovers, interval_ms))
 
     def _run_scenario(self, scenario: Scenario, number: int) -> None:
         before = self._chain.leader()

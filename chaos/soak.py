@@ -34,7 +34,7 @@ from flashblocks.chaos.faults.process import (
 )
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.reports.result_store import ResultStore
-from flashblocks.chaos.reports.summary import format_pauses, format_preconfirmations, print_result
+from flashblocks.chaos.reports.summary import format_pauses, format_preconfirmations, format_traces, print_result
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.soak_resources import ResourceGrowth, ResourceMonitor, growth_table
 
@@ -108,6 +108,7 @@ def format_soak_result(soak_result: SoakResult) -> str:
         format_preconfirmations(result),
         "faults: " + ", ".join(f"{name} {count}" for name, count in soak_result.faults.items()),
         f"next flashblock after the fault: p50 {result.gap_ms_p50:.0f} ms, p99 {result.gap_ms_p99:.0f} ms",
+        *format_traces(result),
         *(f"  violation: {text}" for text in result.violations[:20]),
         *(f"  not checked: {text}" for text in result.doubts),
         growth_table(soak_result.growth),
@@ -140,8 +141,9 @@ def run(options: argparse.Namespace, print_progress: Callable[[str], None]) -> i
     drill_options = DrillOptions(count=options.count, seed=options.seed, tps=options.tps)
     with drill_cluster(options.name, print_progress) as chain:
         soak_result, report = soak(chain, drill_options, print_progress)
-    if soak_result.result.verdict != "pass":
-        store = ResultStore(Path(f"soak-{os.getpid()}").absolute())
-        print_progress(f"history: {store.save(SOAK.name, report.history, soak_result.result)}")
+        if not report.passed:
+            store = ResultStore(Path(f"soak-{os.getpid()}").absolute())
+            print_progress(f"history: {store.save(SOAK.name, report.history, report.result)}")
+            store.save_cluster_files(report.data_dir, report.started_at)
     print_result(soak_result, format_soak_result(soak_result), as_json=options.json)
     return EXIT_STATUSES[soak_result.result.verdict]

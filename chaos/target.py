@@ -9,7 +9,7 @@ from pathlib import Path
 
 from flashblocks.actors.cluster.catch_up import CatchUpDeadline
 from flashblocks.actors.cluster.client import POLL_S, ClusterClient, ClusterError
-from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.endpoints import ComponentEntry
 from flashblocks.actors.cluster.status import NO_STATUS
 from flashblocks.actors.hosts.remote_signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
@@ -34,26 +34,38 @@ class DrillTarget(ClusterClient):
         return rpc.http
 
     async def wait_for_actor(self, group: str, actor: str, old_pid: int, timeout_s: float) -> int:
-        """Wait until an actor runs under a pid other than `old_pid` and its group is in sync. Return the new pid."""
+        """Wait until an actor runs under a pid other than `old_pid` and its group is in sync. Return the new pid.
+
+        For an edge component, `group` is the instance, such as ``proxy-0``, which only has to respond.
+        """
         deadline = CatchUpDeadline(self, timeout_s)
         while not await deadline.has_expired():
-            found = next(one for one in self.groups() if one.name == group)
-            pid = found.actors[actor].pid
-            if pid not in (0, old_pid) and await self.is_in_sync(found):
-                return pid
+            (entry,) = self._components([f"{group}/{actor}"])
+            if entry.process.pid not in (0, old_pid) and await self._has_recovered(entry):
+                return entry.process.pid
             await asyncio.sleep(2 * POLL_S)
         raise DrillError(f"{group}/{actor} (pid {old_pid}) is not running and in sync after {timeout_s:.0f} s")
 
-    async def wait_for_processes(self, group: str, actors: Sequence[str], timeout_s: float) -> Group:
-        """Wait until these actors of a group have a process, as one that is restarting has not. Return the group."""
+    async def _has_recovered(self, entry: ComponentEntry) -> bool:
+        group = next((one for one in self.groups() if one.name == entry.instance), None)
+        return await self.component_status(entry) is not None if group is None else await self.is_in_sync(group)
+
+    def _components(self, actor_names: Sequence[str]) -> list[ComponentEntry]:
+        entries = {each.actor_name: each for each in self.endpoints().components()}
+        if removed := [name for name in actor_names if name not in entries]:
+            raise DrillError(f"the cluster no longer has {removed[0]}; see `flashblocks status`")
+        return [entries[name] for name in actor_names]
+
+    async def wait_for_processes(self, actor_names: Sequence[str], timeout_s: float) -> list[ComponentEntry]:
+        """Wait until these actors have a process, as one that is restarting has not, and return their entries."""
         deadline = time.monotonic() + timeout_s
         while True:
-            found = next(one for one in self.groups() if one.name == group)
-            missing = [actor for actor in actors if not _exists(found.actors[actor].pid)]
+            found = self._components(actor_names)
+            missing = [each.actor_name for each in found if not _exists(each.process.pid)]
             if not missing:
                 return found
             if time.monotonic() > deadline:
-                raise DrillError(f"{group}/{missing[0]} is not running after {timeout_s:.0f} s")
+                raise DrillError(f"{missing[0]} is not running after {timeout_s:.0f} s")
             await asyncio.sleep(POLL_S)
 
     async def wait_for_groups(self, timeout_s: float) -> None:

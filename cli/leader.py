@@ -6,16 +6,18 @@ import argparse
 import asyncio
 import signal
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import aclosing
 from functools import partial
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.last_failover import wait_for_last_failover
-from flashblocks.cli.output import CommandError, print_json, print_line
+from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.tracing.names import CAUSE_START
-from flashblocks.tracing.pause import PAUSE_MEANING, format_pause
+from flashblocks.tracing.pause import PAUSE_MEANING, format_pause, format_silence
 
 if TYPE_CHECKING:
     from flashblocks.actors.cluster.client import ClusterClient
@@ -23,6 +25,12 @@ if TYPE_CHECKING:
     from flashblocks.actors.cluster.status import Status
 
 TRANSFER_S_MAX = 15.0
+LISTEN_INTERVALS = 2
+"""How long the stream is read before a kill. The first flashblocks are a backlog, whose times say nothing."""
+CONNECT_S_MAX = 2.0
+LISTEN_S_MAX = 1.0
+RESUME_S_MAX = 5.0
+POLL_S = 0.02
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
@@ -53,10 +61,10 @@ def run(options: argparse.Namespace) -> int:
     from flashblocks.actors.operations.transfer import transfer
 
     directory = find_cluster(options.name)
-    load_endpoints(directory)  # refreshes a multi-host cluster's file, and fails if the cluster is still starting
+    endpoints = load_endpoints(directory)  # refreshes a multi-host cluster's file; fails if it is still starting
     try:
         if options.verb == "show":
-            return _print_leader(_run_on(directory, _show), options.json, "leads")
+            return _print_leader(_run_on(directory, _show), options.json, "leads", endpoints.interval_ms)
         if options.verb == "transfer":
             leader = _run_on(directory, partial(transfer, wanted=options.to))
         else:
@@ -68,7 +76,7 @@ def run(options: argparse.Namespace) -> int:
         raise CommandError(str(error)) from None
     has_changed = leader["took_ms"] > 0
     leader["failover_pause_ms"] = _read_pause_ms(directory, leader["epoch"]) if has_changed else None
-    return _print_leader(leader, options.json, "leads now")
+    return _print_leader(leader, options.json, "leads now", endpoints.interval_ms)
 
 
 def _read_pause_ms(directory: RunDirectory, epoch: int) -> float | None:
@@ -79,15 +87,20 @@ def _read_pause_ms(directory: RunDirectory, epoch: int) -> float | None:
     return failover.took_ms
 
 
-def _print_leader(leader: Mapping[str, Any], as_json: bool, verb: str) -> int:
+def _print_leader(leader: Mapping[str, Any], as_json: bool, verb: str, interval_ms: float) -> int:
     active = "" if leader["active"] else " (its op-node is not sequencing yet)"
     text = f"{leader['group']} {verb}, epoch {leader['epoch']}{active}"
     if as_json:
         print_json(leader)
-    elif (pause_ms := leader.get("failover_pause_ms")) is not None:
+        return 0
+    if (pause_ms := leader.get("failover_pause_ms")) is not None:
         print_line(f"{text}\n{format_pause(pause_ms)}, {PAUSE_MEANING}")
     else:
         print_line(text + (f", {leader['took_ms']:.0f} ms after the request" if "took_ms" in leader else ""))
+    if (silence_ms := leader.get("longest_silence_ms")) is not None:
+        print_line(format_silence(silence_ms, interval_ms))
+    elif pause_ms is not None:
+        print_line(f"flashblocks are normally {interval_ms:.0f} ms apart")
     return 0
 
 
@@ -120,7 +133,44 @@ async def _show(client: ClusterClient) -> dict[str, Any]:
 async def _kill(client: ClusterClient) -> dict[str, Any]:
     from flashblocks.actors.hosts.signalling import send_signal
 
-    leader, status = await client.wait_for_leader(TRANSFER_S_MAX)
-    started = time.monotonic()
-    send_signal(leader.conductor.pid, signal.SIGKILL)
-    return await client.wait_for_successor(leader, status, started, TRANSFER_S_MAX)
+    endpoints = client.endpoints()
+    arrivals: list[float] = []
+    listening = asyncio.create_task(_record_arrivals(endpoints.stream, arrivals))
+    try:
+        connect_by = time.monotonic() + CONNECT_S_MAX
+        while not arrivals and not listening.done() and time.monotonic() < connect_by:  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
+        if arrivals:
+            await asyncio.sleep(min(LISTEN_S_MAX, LISTEN_INTERVALS * endpoints.interval_ms / 1000))
+        leader, status = await client.wait_for_leader(TRANSFER_S_MAX)
+        started = time.monotonic()
+        send_signal(leader.conductor.pid, signal.SIGKILL)
+        successor = await client.wait_for_successor(leader, status, started, TRANSFER_S_MAX)
+        return successor | {"longest_silence_ms": await _measure_silence_ms(arrivals, started)}
+    finally:
+        listening.cancel()
+        await asyncio.gather(listening, return_exceptions=True)
+
+
+async def _record_arrivals(urls: list[str], arrivals: list[float]) -> None:
+    """Append the monotonic time at which each flashblock arrives, until cancelled."""
+    from flashblocks.cli.stream import SeenFlashblock, follow_stream
+
+    if urls:
+        async with aclosing(follow_stream(urls)) as events:
+            async for event in events:
+                if isinstance(event, SeenFlashblock):
+                    arrivals.append(time.monotonic())
+
+
+async def _measure_silence_ms(arrivals: Sequence[float], since: float) -> float | None:
+    """Wait for the next flashblock, and return the longest silence after *since*, or None if the stream is not read."""
+    if not arrivals or arrivals[0] > since:
+        return None
+    now = time.monotonic()
+    while arrivals[-1] <= now:
+        if time.monotonic() > now + RESUME_S_MAX:
+            print_notice("the stream has not resumed; check: flashblocks status")
+            return None
+        await asyncio.sleep(POLL_S)
+    return round(1000 * max(after - before for before, after in pairwise(arrivals) if after > since), 1)

@@ -2,6 +2,7 @@
 
 The fixture `flashblocks` is the running chain, started once per session. `flashblocks_clean` is the same chain, rewound
 after each test. The ini option `flashblocks_up` holds options for ``flashblocks up``, which add to `UP_DEFAULT`.
+`pytest_evidence` reports on the tests that fail.
 """
 
 from __future__ import annotations
@@ -40,6 +41,13 @@ def __getattr__(name: str) -> Any:
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Register the ini option `flashblocks_up`."""
     parser.addini("flashblocks_up", f"options for `flashblocks up`, which add to the test chain's {UP_DEFAULT}")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Keep the evidence of failed tests."""
+    from flashblocks.cli.pytest_evidence import EvidencePlugin
+
+    config.pluginmanager.register(EvidencePlugin(config), "flashblocks-evidence")
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import read_endpoints
-from flashblocks.actors.cluster.jaeger import STANDARD_JAEGER
+from flashblocks.actors.cluster.jaeger import JAEGER, STANDARD_JAEGER
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.aliases import parse_duration_s
 from flashblocks.actors.component.urls import url_argument
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 LAST_FAILOVER = "last-failover"
 SUMMARY = "summary"
 HASH = r"0x[0-9a-fA-F]{64}"
+TRACE_ID = r"[0-9a-fA-F]{32}"
 LAST_S = 60.0
 POLL_S = 0.2
 EXPORT_S_MAX = 5.0
@@ -86,6 +87,14 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         "(default: read the trace files)",
     )
     parser.add_argument(
+        "--open",
+        nargs="?",
+        const=JAEGER,
+        metavar="PATH",
+        help="show the trace in Jaeger, also after its cluster has stopped: unless a Jaeger has it, run the installed "
+        "one, or the one at PATH, until Ctrl-C (default: only print the trace)",
+    )
+    parser.add_argument(
         "--save",
         metavar="FILE",
         type=Path,
@@ -107,12 +116,18 @@ def _parse_window(text: str) -> float:
 
 def run(options: argparse.Namespace) -> int:
     """Print the summary, or find the trace and print it. Exit with 1 if it is not found."""
-    from flashblocks.cli.trace_source import open_source
+    from flashblocks.cli.trace_source import open_cached_failover, open_source
 
+    if options.what == SUMMARY and options.open is not None:
+        raise CommandError(f"--open shows one trace, so it does not apply to {SUMMARY}", status=2)
     if options.what == SUMMARY and options.save is not None:
         raise CommandError(f"--save writes one trace, so it does not apply to {SUMMARY}; use --json", status=2)
     if options.what != SUMMARY and "last" in options:
         raise CommandError(f"--last applies only to: flashblocks trace {SUMMARY}", status=2)
+    names_no_source = options.name is None and options.data_dir is None and options.jaeger is None
+    if names_no_source and re.fullmatch(TRACE_ID, options.what) and (cached := open_cached_failover(options.what)):
+        _show_trace(cached, None, options)
+        return 0
     with open_source(options.name, options.data_dir, options.jaeger) as source:
         show = _show_summary if options.what == SUMMARY else _show_trace
         show(source, _running_cluster(options), options)
@@ -147,11 +162,21 @@ def _show_trace(source: Source, cluster: RunDirectory | None, options: argparse.
         raise CommandError(f"no trace of {options.what} {source.location}; {hint}")
     if options.save is not None:
         _save(options.save, spans)
+
+    def show(link: str | None) -> None:
+        if options.json:
+            print_json(as_json(spans, link))
+        else:
+            source_options = format_options(name=options.name, data_dir=options.data_dir, jaeger=options.jaeger)
+            _print_trace(spans, link, source_options)
+
     link = _link(source, spans)
-    if options.json:
-        print_json(as_json(spans, link))
+    if link is None and options.open is not None:
+        from flashblocks.cli.trace_viewer import serve_trace
+
+        serve_trace(options.open, source, spans, show)
     else:
-        _print_trace(spans, link, format_options(name=options.name, data_dir=options.data_dir, jaeger=options.jaeger))
+        show(link)
 
 
 def _refuse_if_waiting(cluster: RunDirectory, tx_hash: str) -> None:
@@ -276,7 +301,7 @@ def find_trace(source: Source, subject: str) -> list[Any]:
         if spans:
             return spans
         found = source.find_send_span(subject.lower()) or _find_block_span(source, names.BLOCK_HASH, subject.lower())
-    elif re.fullmatch(r"[0-9a-fA-F]{32}", subject):
+    elif re.fullmatch(TRACE_ID, subject):
         return reader.select_trace(source.by_id(subject.lower()), subject.lower())
     elif re.fullmatch(r"\d+|0x[0-9a-fA-F]{1,16}", subject):
         found = _find_block_span(source, names.BLOCK_NUMBER, str(int(subject, 0)))

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.jaeger import STANDARD_JAEGER
-from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, RunState
+from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, RunState, running_clusters
 from flashblocks.actors.component.chain_files import read_cluster_run_id
 from flashblocks.actors.hosts.start import find_clusters
 from flashblocks.cli.discovery import find_cluster, load_endpoints
@@ -130,6 +130,19 @@ def open_source(name: str | None, data_dir: Path | None = None, jaeger: str | No
                 raise CommandError(f"{error}; to read only this host's files: --data-dir {state.data_dir}") from None
             traces.failures |= {host.address: "the host is down" for host in hosts if not host.alive}
             yield HostFiles(Path(state.data_dir), traces)
+
+
+def open_cached_failover(trace_id: str) -> TraceFiles | None:
+    """Return a source with a failover that a report has named, or None. A cluster that still runs is preferred."""
+    from flashblocks.chaos.reports.saved_traces import cached_failover, saved_failovers
+
+    trace_id = trace_id.lower()
+    if (cached := cached_failover(trace_id)) is None:
+        return None
+    states = (cluster.read_state() for cluster in running_clusters().values())
+    running = (Path(state.data_dir) for state in states if state is not None)
+    having = (each for each in running if any(root.trace_id == trace_id for root in saved_failovers(each)))
+    return TraceFiles(next(having, cached))
 
 
 def _jaeger_source(name: str | None, directory: Path | None, url: str) -> Jaeger:

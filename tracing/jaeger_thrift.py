@@ -76,7 +76,7 @@ def encode_batch(otlp: Mapping[str, Any]) -> bytes:
 
 def _span(span: Mapping[str, Any]) -> bytes:
     tags: dict[str, Any] = {"span.kind": SPAN_KINDS[span["kind"]]}
-    if span["status"]["code"]:
+    if span["status"].get("code"):
         tags |= {"error": True, "otel.status_description": span["status"]["message"]}
     start_us = int(span["startTimeUnixNano"]) // 1000
     return b"".join(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import mmap
 import os
 import re
@@ -68,6 +69,21 @@ def _read_from(earliest: float, directory: Path, since: float, until: float) -> 
     if whole_since > since:
         window.notes.append(f"Only the last {max(0, until - whole_since):.0f} s are whole; older files were deleted.")
     return window
+
+
+def read_batches(directory: Path, since: float, until: float = math.inf) -> Iterator[tuple[Path, list[bytes]]]:
+    """Yield each component's current file, and its whole lines whose last span ended in the window, oldest first."""
+    for paths in _files_by_component(directory):
+        lines = []
+        old_batches = 0
+        for ended, line in _batches_newest_first(paths):
+            old_batches = old_batches + 1 if ended < since - LATE_S else 0
+            if old_batches == OLD_BATCHES_MAX:
+                break
+            if since <= ended <= until and line.endswith(b"\n"):
+                lines.append(line)
+        if lines:
+            yield paths[0], lines[::-1]
 
 
 def last_span_time(directory: Path) -> float | None:

@@ -163,6 +163,11 @@ class Endpoints(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     ray_address: str = ""
     remarks: list[str] | None = None
 
+    @property
+    def interval_ms(self) -> float:
+        """The normal time between two flashblocks. A single-flashblock block ignores `flashblock_time_ms`."""
+        return self.block_time_s * 1000 if self.block_time_s < 1 else self.flashblock_time_ms
+
     def edge(self) -> dict[str, list[Process]]:
         """Return the proxies, rpc-nodes and ingresses, by component."""
         return {"websocket-proxy": self.proxies, "rpc-node": self.rpc_nodes, "ingress": self.ingress}

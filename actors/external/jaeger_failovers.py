@@ -64,12 +64,12 @@ class FailoverKeeper:
             if now - self._read_at >= READ_PERIOD_S:
                 self._read_at = now
                 if padding := self._blocks.count_new() * self._spec.padding_per_block:
-                    self._send(empty_traces(padding))
+                    send_traces(self._spec, empty_traces(padding))
                 self._read_files(now)
             for trace_id, sent_at in list(self._sent_at.items()):
                 if now - sent_at < STORE_S or self._is_stored(trace_id):
                     return
-                self._send(self._failovers[trace_id])
+                send_traces(self._spec, self._failovers[trace_id])
                 self._sent_at[trace_id] = now
                 self._sent_at.move_to_end(trace_id)
 
@@ -105,8 +105,10 @@ class FailoverKeeper:
             return error.code != HTTPStatus.NOT_FOUND
         return True
 
-    def _send(self, traces: dict[str, Any]) -> None:
-        if self._spec.version == 1:
-            post_thrift(self._spec.collector_url, traces)
-        else:
-            request_directly(self._spec.collector_url + TRACES_PATH, orjson.dumps(traces), "application/json")
+
+def send_traces(spec: KeeperSpec, traces: dict[str, Any]) -> None:
+    """Send the OTLP JSON of one resource to Jaeger. Raises OSError or HTTPException on failure."""
+    if spec.version == 1:
+        post_thrift(spec.collector_url, traces)
+    else:
+        request_directly(spec.collector_url + TRACES_PATH, orjson.dumps(traces), "application/json")

@@ -131,7 +131,10 @@ class AuditDrill:
         gaps = sorted(run.gap_ms for run in runs)
         p50, p99 = (percentile(gaps, percent) for percent in (50, 99))
         worst = max(gaps, default=self._audit.stats(time.time()).longest_silence_ms)
-        return msgspec.structs.replace(result, runs=runs, gap_ms_p50=p50, gap_ms_p99=p99, gap_ms_max=worst)
+        silence_ms = worst if result.longest_silence_ms is None else result.longest_silence_ms
+        return msgspec.structs.replace(
+            result, runs=runs, gap_ms_p50=p50, gap_ms_p99=p99, gap_ms_max=worst, longest_silence_ms=silence_ms
+        )
 
     async def _run_rounds(self) -> None:
         await self._wait_until_ready()

@@ -21,12 +21,14 @@ from flashblocks.chaos.checking.checker import (
 )
 from flashblocks.chaos.checking.evidence import Verdict, verdict_of
 from flashblocks.chaos.checking.failover_causes import check_failovers, measured_failovers, other_failovers
+from flashblocks.chaos.checking.fault_durations import FaultDuration, fault_durations, warn_of_brief_faults
 from flashblocks.chaos.expectation import MAY_PAUSE, RecoveryBound, StreamExpectation
 from flashblocks.chaos.history import (
     ActorRestored,
     DrillAborted,
     DrillStarted,
     EvidenceMissing,
+    FailoverTraced,
     FaultInjected,
     FaultLifted,
     FlashblockSeen,
@@ -36,6 +38,7 @@ from flashblocks.chaos.history import (
     ObservedBlock,
     ProcessReplaced,
     RecordingEnded,
+    RewindAnnounced,
     TransactionAcknowledged,
     TransactionIncluded,
     TransactionPreconfirmed,
@@ -80,6 +83,17 @@ class FaultRun(msgspec.Struct, frozen=True, kw_only=True):
     failover_pauses_ms: list[float] = []
 
 
+class TracedFailover(msgspec.Struct, frozen=True, kw_only=True):
+    """A failover and its trace. `pause_ms` is None if its leader knew of no earlier one."""
+
+    epoch: int
+    pause_ms: float | None
+    trace_id: str
+    command: str
+    jaeger: str | None
+    """The trace's URL in the cluster's own Jaeger, if it has one."""
+
+
 class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     """A drill's result as printed by `flashblocks drill … --json`. `kills` counts faults of every kind."""
 
@@ -116,6 +130,14 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     """The reasons for which the drill cannot pass, even without violations."""
     failover_pauses_ms: list[float] = []
     """The pause of each failover, in order, as its new leader measured it."""
+    failovers: list[TracedFailover] = []
+    longest_silence_ms: float | None = None
+    """The longest time without a new flashblock at the proxies, from the first fault on. None if none was injected."""
+    interval_ms: float | None = None
+    """The normal time between two flashblocks: the configured one or, if that is unknown, the median."""
+    faults: list[FaultDuration] = []
+    warnings: list[str] = []
+    """What makes the run prove less than it seems to. The verdict ignores it."""
 
 
 class FirstSighting(msgspec.Struct, frozen=True):
@@ -175,8 +197,42 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         other_failovers=[] if started is None else other_failovers(history, started),
         doubts=doubts,
         failover_pauses_ms=[each.took_ms for each in measured_failovers(history)],
+        failovers=_traced_failovers(history, None if started is None else started.jaeger),
+        longest_silence_ms=_silence_since_first_fault_ms(history) if silence_ms is None else silence_ms,
+        interval_ms=(started.interval_ms if started is not None else None) or _median_interval_ms(history),
+        faults=fault_durations(history),
+        warnings=warn_of_brief_faults(history),
         **_counts(history, report),
     )
+
+
+def _traced_failovers(history: Sequence[HistoryEvent], jaeger: str | None) -> list[TracedFailover]:
+    measured = measured_failovers(history)
+    return [
+        TracedFailover(
+            epoch=event.epoch,
+            pause_ms=event.took_ms if event in measured else None,
+            trace_id=event.trace_id,
+            command=f"flashblocks trace {event.trace_id}",
+            jaeger=jaeger and f"{jaeger}/trace/{event.trace_id}",
+        )
+        for event in history
+        if isinstance(event, FailoverTraced) and event.trace_id
+    ]
+
+
+def _silence_since_first_fault_ms(history: Sequence[HistoryEvent]) -> float | None:
+    """Return the longest silence until the last recovery. One that never ended counts until the drill was aborted."""
+    since = next((event.at for event in history if isinstance(event, FaultInjected)), None)
+    if since is None:
+        return None
+    ends = (event.at for event in history if isinstance(event, ObservationEnded | ActorRestored | DrillAborted))
+    return longest_silence_ms(_progress(history), since, max(ends, default=since))
+
+
+def _median_interval_ms(history: Sequence[HistoryEvent]) -> float | None:
+    intervals = sorted(after.at - before.at for before, after in pairwise(first_sightings(history)))
+    return round(1000 * percentile(intervals, 50)) or None
 
 
 def _other_restarts(history: Sequence[HistoryEvent]) -> list[str]:
@@ -192,6 +248,7 @@ def fault_runs(
 ) -> Iterator[FaultRun]:
     """Yield the measurements of each fault whose observation completed, in order."""
     sightings = first_sightings(history)
+    progress = _progress(history)
     failovers = measured_failovers(history)
     numbers = sorted({event.run for event in history if isinstance(event, FaultInjected)})
     for number in numbers:
@@ -218,7 +275,7 @@ def fault_runs(
             new_leader=after.group if after is not None else "",
             epoch=after.epoch if after is not None else 0,
             gap_ms=_resume_ms(sightings, since, ends[0], expect),
-            silence_ms=longest_silence_ms(sightings, injected_at, max([ends[0], *restored])),
+            silence_ms=longest_silence_ms(progress, injected_at, max([ends[0], *restored])),
             restored_ms=round((max([ends[0], *restored]) - injected_at) * 1000, 1),
             failover_pauses_ms=[each.took_ms for each in failovers if each.run == number],
         )
@@ -260,13 +317,24 @@ def window_silence_ms(history: Sequence[HistoryEvent]) -> float | None:
     if since is None:
         return None
     until = next((event.at for event in history if isinstance(event, WindowClosed | DrillAborted)), None)
+    sightings = _sightings_by_epoch(history)
+    return longest_silence_ms(sightings, since, until or max([since, *(each.at for each in sightings)]))
+
+
+def _progress(history: Sequence[HistoryEvent]) -> list[FirstSighting]:
+    """Return the sightings that end a silence. Unlike `first_sightings`, they include the blocks after a rewind."""
+    is_rewound = any(isinstance(event, RewindAnnounced) for event in history)
+    return _sightings_by_epoch(history) if is_rewound else first_sightings(history)
+
+
+def _sightings_by_epoch(history: Sequence[HistoryEvent]) -> list[FirstSighting]:
     sightings: list[FirstSighting] = []
     newest = (-1, -1, -1)
     for event in history:  # the epoch comes first, so that the blocks built after a rewind count as new
         if isinstance(event, FlashblockSeen) and event.edge and (event.epoch, event.number, event.index) > newest:
             newest = (event.epoch, event.number, event.index)
             sightings.append(FirstSighting(event.at, event.number, event.index, event.epoch))
-    return longest_silence_ms(sightings, since, until or max([since, *(each.at for each in sightings)]))
+    return sightings
 
 
 def _check_window_expectation(silence_ms: float, expect: StreamExpectation) -> list[str]:

@@ -108,7 +108,9 @@ def to_traced_event(run: int, summary: Failover, skipped_transfer: bool = False)
     """Convert a conductor's summary of a failover to an event of the history."""
     cause = (summary.cause, summary.failed_component, summary.reason)
     covered_ms = round(sum(summary.steps_ms.values()), 1)
-    return FailoverTraced(time.time(), run, *cause, summary.took_ms, covered_ms, skipped_transfer, summary.epoch)
+    return FailoverTraced(
+        time.time(), run, *cause, summary.took_ms, covered_ms, skipped_transfer, summary.epoch, summary.trace_id
+    )
 
 
 def measured_failovers(history: Sequence[HistoryEvent]) -> list[FailoverTraced]:

@@ -34,7 +34,7 @@ TRANSFER = "transfer"
 
 
 class Victim(msgspec.Struct, frozen=True):
-    """A group's process that a fault targets, with its pid before the fault."""
+    """A process that a fault targets, with its pid before the fault. An edge component's `group` is its instance."""
 
     group: str
     actor: str

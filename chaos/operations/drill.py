@@ -13,7 +13,6 @@ from random import Random
 
 import msgspec
 
-from flashblocks.actors.cluster.plan import LOG_DIRECTORY
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.checking.evidence import INCONCLUSIVE, PASS, Verdict, verdict_of
 from flashblocks.chaos.checking.preconfirmations import format_outcomes
@@ -105,8 +104,8 @@ async def run_operations(
         if always_save or result.verdict != PASS:
             store.directory.mkdir(parents=True, exist_ok=True)
             (store.directory / f"{OPERATIONS_DRILL.name}{RESULT_SUFFIX}").write_bytes(pretty_json(result))
-            store.save_logs(cluster.data_dir / LOG_DIRECTORY)
-            print_progress(f"the result and the cluster's logs are saved in {store.directory}")
+            store.save_cluster_files(cluster.data_dir, since=0)
+            print_progress(f"the result and the cluster's logs and traces are saved in {store.directory}")
     return result
 
 

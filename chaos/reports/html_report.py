@@ -6,14 +6,16 @@ import time
 from collections.abc import Mapping, Sequence
 from html import escape
 from importlib.resources import files
+from pathlib import Path
 
 from flashblocks.chaos.checking.checker import check
 from flashblocks.chaos.checking.evaluation import DrillResult, FaultRun, guarantees_held
 from flashblocks.chaos.drills.definition import DrillEntry
 from flashblocks.chaos.history import DrillStarted, FlashblockSeen, HistoryEvent, PendingRead
-from flashblocks.chaos.reports.summary import format_bound, format_pause_figures
+from flashblocks.chaos.reports.saved_traces import saved_failovers, trace_command
+from flashblocks.chaos.reports.summary import format_bound, format_ms, format_pause_figures
 from flashblocks.chaos.reports.timeline_svg import TimelineChart, gap_bars, stats_row
-from flashblocks.tracing.pause import PAUSE, format_pause
+from flashblocks.tracing.pause import PAUSE, format_pause, format_silence
 
 CLOSE_UPS_MAX = 12
 VIOLATIONS_MAX = 50
@@ -39,8 +41,11 @@ LEGEND = (
 DrillOutcome = tuple[str, Sequence[HistoryEvent], DrillResult]
 
 
-def render_report(outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, DrillEntry]) -> str:
-    """Return the HTML report for the given drill outcomes. `catalogue` has the bounds of built-in drills."""
+def render_report(
+    outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, DrillEntry], directory: Path | None = None
+) -> str:
+    """Return the HTML report. `catalogue` has the bounds of built-in drills, and `directory` the saved traces."""
+    saved = {} if directory is None else {root.trace_id: directory for root in saved_failovers(directory)}
     style = files("flashblocks.chaos.reports").joinpath("report.css").read_text()
     failed = sum(result.verdict == "fail" for _, _, result in outcomes)
     inconclusive = sum(result.verdict == "inconclusive" for _, _, result in outcomes)
@@ -62,7 +67,7 @@ def render_report(outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, Dril
         f'<p class="sub">{len(outcomes)} drills, started {when}. Evaluated from the recorded histories alone: '
         "the observations of stream subscribers and of RPC clients.</p>",
         _overview_table(outcomes, catalogue),
-        *(_drill_section(*outcome, catalogue.get(outcome[2].drill)) for outcome in outcomes),
+        *(_drill_section(*outcome, catalogue.get(outcome[2].drill), saved) for outcome in outcomes),
         "</body></html>",
     ]
     return "\n".join(parts)
@@ -75,6 +80,7 @@ def _overview_table(outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, Dr
         rows.append(
             f'<tr><td><a href="#{escape(name)}">{escape(name)}</a></td><td>{_badge(result.verdict)}</td>'
             f'<td class="number">{result.kills}</td><td class="number">{format_pause_figures(result)[0]}</td>'
+            f'<td class="number">{format_ms(result.longest_silence_ms)}</td>'
             f'<td class="number">{result.gap_ms_p50:.0f}</td>'
             f'<td class="number">{result.gap_ms_p99:.0f}</td><td class="number">{result.gap_ms_max:.0f}</td>'
             f"<td>{escape(format_bound(drill.bound if drill else None))}{_bound_mark(result.within_bound)}</td>"
@@ -82,14 +88,16 @@ def _overview_table(outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, Dr
             f'<td class="number">{result.gaps}</td><td class="number">{result.flashblocks}</td>'
             f'<td class="number">{result.acknowledged}</td><td class="number">{result.included}</td></tr>'
         )
-    heads = ("faults", f"{PAUSE}, p50 ms", "next flashblock, p50 ms", "p99 ms", "worst ms")
+    heads = ("faults", f"{PAUSE}, p50 ms", "longest silence, ms", "next flashblock, p50 ms", "p99 ms", "worst ms")
     more = ("lost", "duplicates", "gaps", "flashblocks", "tx accepted", "tx sealed")
     header = "".join(f'<th class="number">{head}</th>' for head in heads) + "<th>bound p50 / p99</th>"
     header += "".join(f'<th class="number">{head}</th>' for head in more)
     return f'<div class="table"><table><tr><th>drill</th><th>verdict</th>{header}</tr>{"".join(rows)}</table></div>'
 
 
-def _drill_section(name: str, history: Sequence[HistoryEvent], result: DrillResult, drill: DrillEntry | None) -> str:
+def _drill_section(
+    name: str, history: Sequence[HistoryEvent], result: DrillResult, drill: DrillEntry | None, saved: Mapping[str, Path]
+) -> str:
     chart = TimelineChart(history)
     runs = sorted(result.runs, key=lambda run: -run.gap_ms)[:CLOSE_UPS_MAX]
     limits = (drill.bound.p50_ms, drill.bound.p99_ms) if drill is not None and drill.bound is not None else None
@@ -101,21 +109,25 @@ def _drill_section(name: str, history: Sequence[HistoryEvent], result: DrillResu
     if result.verdict == "fail":
         parts.append(_broken_preconfirmations(history))
     parts += [f'<p class="sub">Not checked: {escape(text)}.</p>' for text in result.doubts]
+    parts += [f'<p class="warning">Warning: {escape(text)}.</p>' for text in result.warnings]
+    parts.append(_failover_table(result, saved))
     if result.runs or chart.sightings:
         parts += ["<h3>Timeline</h3>", f'<div class="picture">{chart.overview()}</div>', _legend()]
     if len(result.runs) > 1:
         parts.append("<h3>Time to the next flashblock, milliseconds</h3>")
         parts.append(f'<div class="picture">{gap_bars(result.runs, limits)}</div>')
     if result.runs:
-        parts.append(_close_ups(chart, runs))
-        parts.append(_runs_table(result.runs))
+        parts.append(_close_ups(chart, runs, result.interval_ms))
+        parts.append(_runs_table(result.runs, {each.run: each.held_ms for each in result.faults}))
     return "".join(parts) + "</section>"
 
 
 def _stats_row(result: DrillResult) -> str:
+    silence = "longest silence" + (f", normally {result.interval_ms:.0f} ms" if result.interval_ms else "")
     entries = (
         (f"{result.kills}", "faults"),
         *([(f"{format_pause_figures(result)[0]} ms", f"{PAUSE}, p50")] if result.failover_pauses_ms else []),
+        *([] if result.longest_silence_ms is None else [(f"{result.longest_silence_ms:.0f} ms", silence)]),
         (f"{result.gap_ms_p50:.0f} ms", "next flashblock, p50"),
         (f"{result.gap_ms_max:.0f} ms", "worst"),
         (f"{result.flashblocks}", "flashblocks"),
@@ -161,34 +173,49 @@ def _broken_preconfirmations(history: Sequence[HistoryEvent]) -> str:
     return f'<details><summary>{title}</summary><ul class="broken">{items}</ul></details>' if broken else ""
 
 
+def _failover_table(result: DrillResult, saved: Mapping[str, Path]) -> str:
+    rows = []
+    for each in result.failovers:
+        command = f"{trace_command(each.trace_id, saved.get(each.trace_id))} --open"
+        link = f'<br><a href="{escape(each.jaeger)}">in the cluster’s Jaeger, while it runs</a>' if each.jaeger else ""
+        rows.append(
+            f"<tr><td>{each.epoch}</td><td>{'–' if each.pause_ms is None else each.pause_ms}</td>"
+            f'<td class="wide"><code>{escape(command)}</code>{link}</td></tr>'
+        )
+    header = f"<tr><th>epoch</th><th>{PAUSE}, ms</th><th>open its trace in Jaeger</th></tr>"
+    return f"<h3>Failovers</h3><table>{header}{''.join(rows)}</table>" if rows else ""
+
+
 def _legend() -> str:
     items = "".join(f'<i style="background:{colour}"></i>{text}' for colour, text in LEGEND)
     return f'<p class="legend">{items} – small ticks in a group\'s lane are flashblocks from its conductor</p>'
 
 
-def _close_ups(chart: TimelineChart, runs: Sequence[FaultRun]) -> str:
+def _close_ups(chart: TimelineChart, runs: Sequence[FaultRun], interval_ms: float | None) -> str:
     parts = []
     for position, run in enumerate(runs):
         target = "/".join(filter(None, (run.group, run.actor)))
-        pauses = "".join(f"{format_pause(each)}, " for each in run.failover_pauses_ms)
-        title = f"fault {run.run}: {run.fault} {target}, {pauses}next flashblock after {run.gap_ms:.0f} ms"
+        cost = ", ".join([*map(format_pause, run.failover_pauses_ms), format_silence(run.silence_ms, interval_ms)])
+        title = f"fault {run.run}: {run.fault} {target}, {cost}, next flashblock after {run.gap_ms:.0f} ms"
         opened = " open" if position == 0 else ""
         drawn = chart.close_up(run)
         parts.append(f'<details{opened}><summary>{escape(title)}</summary><div class="picture">{drawn}</div></details>')
     return f"<h3>Fault details, slowest recovery first</h3>{''.join(parts)}"
 
 
-def _runs_table(runs: Sequence[FaultRun]) -> str:
+def _runs_table(runs: Sequence[FaultRun], held_ms: Mapping[int, float | None]) -> str:
     rows = "".join(
         f'<tr><td class="number">{run.run}</td><td>{escape(run.fault)}</td><td>{escape(run.group)}</td>'
-        f"<td>{escape(run.actor)}</td><td>{escape(run.leader)} → {escape(run.new_leader)}</td>"
+        f'<td class="wide">{escape(run.actor)}</td><td class="number">{format_ms(held_ms.get(run.run))}</td>'
+        f"<td>{escape(run.leader)} → {escape(run.new_leader)}</td>"
         f'<td class="number">{run.epoch}</td><td class="number">{", ".join(map(str, run.failover_pauses_ms))}</td>'
         f'<td class="number">{run.gap_ms:.0f}</td>'
         f'<td class="number">{run.silence_ms:.0f}</td><td class="number">{run.restored_ms / 1000:.1f}</td></tr>'
         for run in runs
     )
     header = (
-        '<tr><th class="number">fault</th><th>kind</th><th>group</th><th>actor</th><th>leader</th>'
+        '<tr><th class="number">fault</th><th>kind</th><th>group</th><th>actor</th>'
+        '<th class="number">in effect, ms</th><th>leader</th>'
         f'<th class="number">epoch</th><th class="number">{PAUSE}, ms</th><th class="number">next flashblock, ms</th>'
         '<th class="number">longest silence, ms</th><th class="number">back in sync, s</th></tr>'
     )

@@ -2,25 +2,35 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 from flashblocks.chaos.checking.evaluation import DrillResult, evaluate
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.reports.html_report import render_report
 from flashblocks.chaos.reports.result_store import REPORT_FILE, ResultStore
+from flashblocks.chaos.reports.saved_traces import cache_failovers
 from flashblocks.chaos.reports.summary import format_result
 
 
 class Report:
     """The checker's findings. Reading one before the `checked` block has ended raises RuntimeError."""
 
-    def __init__(self, history: list[HistoryEvent]) -> None:
+    def __init__(self, history: list[HistoryEvent], data_dir: Path) -> None:
         self.history = history
+        self.data_dir = data_dir
+        self.started_at = time.time()
         self._result: DrillResult | None = None
 
     def conclude(self) -> None:
-        """Evaluate the history, which must be complete."""
+        """Evaluate the history, which must be complete, and keep the traces that the report names."""
         self._result = evaluate(self.history)
+        cache_failovers(self.data_dir, [each.trace_id for each in self._result.failovers])
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the `checked` block has ended."""
+        return self._result is not None
 
     @property
     def result(self) -> DrillResult:
@@ -38,6 +48,11 @@ class Report:
     def violations(self) -> list[str]:
         """A description of each violation."""
         return self.result.violations
+
+    @property
+    def warnings(self) -> list[str]:
+        """A warning for each fault that was lifted before it could act. The verdict ignores them."""
+        return self.result.warnings
 
     @property
     def lost(self) -> int:
@@ -60,11 +75,15 @@ class Report:
         return self.result.gap_ms_max
 
     def save(self, directory: str | Path) -> Path:
-        """Save the history, the result and the HTML report in `directory`, and return the path of the report."""
+        """Save the history, the result and the HTML report in `directory`, and return the path of the report.
+
+        The cluster's logs and traces are saved too, while it still has them.
+        """
         store = ResultStore(Path(directory))
         store.save(self.result.drill, self.history, self.result)
+        store.save_cluster_files(self.data_dir, self.started_at)
         path = store.directory / REPORT_FILE
-        path.write_text(render_report([(self.result.drill, self.history, self.result)], {}))
+        path.write_text(render_report([(self.result.drill, self.history, self.result)], {}, store.directory))
         return path
 
     def __repr__(self) -> str:

@@ -1,4 +1,4 @@
-"""Storage of drill output: histories, results, cluster logs and the combined report."""
+"""Storage of drill output: histories, results, the cluster's logs and traces, and the combined report."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import msgspec
 from flashblocks.chaos import history as histories
 from flashblocks.chaos.checking.evaluation import DrillResult, evaluate
 from flashblocks.chaos.history import HistoryEvent
+from flashblocks.chaos.reports.saved_traces import copy_traces
 from flashblocks.chaos.target import DrillError
 
 HISTORY_SUFFIX = ".history.jsonl"
@@ -43,6 +44,12 @@ class ResultStore:
             shutil.copytree(log_directory, destination, dirs_exist_ok=True)
             return destination
         return None
+
+    def save_cluster_files(self, data_dir: Path, since: float) -> None:
+        """Copy the logs, and the traces from the Unix time `since` on, as far as they are available."""
+        self.save_logs(data_dir / LOG_DIRECTORY)
+        with contextlib.suppress(OSError):
+            copy_traces(data_dir, self.directory, since)
 
 
 def load_results(path: Path) -> list[tuple[str, list[HistoryEvent], DrillResult]]:

@@ -14,7 +14,7 @@ from flashblocks.chaos.expectation import RecoveryBound
 from flashblocks.chaos.faults.process import ACTORS
 from flashblocks.chaos.history import FailoverTraced
 from flashblocks.chaos.reports.result_store import pretty_json
-from flashblocks.tracing.pause import PAUSE, format_pause
+from flashblocks.tracing.pause import PAUSE, format_pause, format_silence
 
 VIOLATIONS_SHOWN = 20
 WIDTH = 80
@@ -65,22 +65,31 @@ def results_table(results: Sequence[DrillResult]) -> str:
     """Format results as a table with one row per drill, followed by the violations."""
     width = max([5, *(len(result.drill) for result in results)])
     verdict_width = max([7, *(len(result.verdict) for result in results)])
-    header = f"{'drill':<{width}}  {'verdict':<{verdict_width}} faults  p50 ms  max ms"
-    lines = [PAUSE.rjust(len(header)), f"{header} lost dup gaps"]
+    header = f"{'drill':<{width}}  {'verdict':<{verdict_width}} faults p50 ms max ms"
+    lines = [f"{PAUSE.rjust(len(header))} silence", f"{header}  max ms lost dup gaps"]
     for result in results:
         p50, longest = format_pause_figures(result)
         lines.append(
-            f"{result.drill:<{width}}  {result.verdict:<{verdict_width}} {result.kills:>6} {p50:>7} {longest:>7} "
-            f"{result.lost:>4} {result.duplicates:>3} {result.gaps:>4}"
+            f"{result.drill:<{width}}  {result.verdict:<{verdict_width}} {result.kills:>6} {p50:>6} {longest:>6} "
+            f"{format_ms(result.longest_silence_ms):>7} {result.lost:>4} {result.duplicates:>3} {result.gaps:>4}"
         )
+    if intervals := sorted({result.interval_ms for result in results if result.interval_ms}):
+        normally = " or ".join(map(format_ms, intervals))
+        lines.append(f"silence: the time without a flashblock at subscribers, normally {normally} ms")
     if slow := [result.drill for result in results if result.within_bound is False]:
         lines.append(f"above the bound for an idle machine (not part of the verdict): {', '.join(slow)}")
     for result in results:
         lines += [f"{result.drill} violation: {text}" for text in result.violations[:VIOLATIONS_SHOWN]]
         lines += [f"{result.drill} not checked: {text}" for text in result.doubts]
+        lines += [f"{result.drill} warning: {text}" for text in result.warnings]
         if not result.preconfirmations and not result.doubts:
             lines.append(f"{result.drill}: {format_preconfirmations(result)}")
     return "\n".join(lines)
+
+
+def format_ms(value: float | None) -> str:
+    """Format whole milliseconds for a table."""
+    return "–" if value is None else f"{value:.0f}"
 
 
 def format_pause_figures(result: DrillResult) -> tuple[str, str]:
@@ -90,23 +99,38 @@ def format_pause_figures(result: DrillResult) -> tuple[str, str]:
 
 
 def format_pauses(result: DrillResult) -> list[str]:
-    """Return the line on a drill's failover pauses, or no line if it measured none."""
+    """Return the lines on a drill's failover pauses and the subscribers' longest silence, as far as it has them."""
+    silence_ms = result.longest_silence_ms
+    silences = [] if silence_ms is None else [format_silence(silence_ms, result.interval_ms)]
     if len(result.failover_pauses_ms) < 2:
-        return [format_pause(each) for each in result.failover_pauses_ms]
+        line = ", ".join([*map(format_pause, result.failover_pauses_ms), *silences])
+        return [line] if line else []
     p50, longest = format_pause_figures(result)
-    return [f"{PAUSE}: p50 {p50} ms, max {longest} ms, in {len(result.failover_pauses_ms)} failovers"]
+    return [f"{PAUSE}: p50 {p50} ms, max {longest} ms, in {len(result.failover_pauses_ms)} failovers", *silences]
 
 
-def format_run(run: FaultRun, count: int, failovers: Sequence[FailoverTraced]) -> str:
-    """Format one of a drill's `count` faults, and below it the new leader and the cause of each failover."""
+def format_traces(result: DrillResult) -> list[str]:
+    """Return the command that shows each failover's trace, and its link if the cluster has a Jaeger."""
+    lines = []
+    for each in result.failovers:
+        pause = "" if each.pause_ms is None else f", {each.pause_ms:.1f} ms"
+        lines.append(f"  epoch {each.epoch}{pause}: {each.command}")
+        if each.jaeger:
+            lines.append(f"    while the cluster runs: {each.jaeger}")
+    return ["the failovers' traces; --open shows one in Jaeger:", *lines] if lines else []
+
+
+def format_run(run: FaultRun, count: int, failovers: Sequence[FailoverTraced], interval_ms: float | None) -> str:
+    """Format one of a drill's `count` faults, and below it the cost, the new leader and the cause of each failover."""
     place = f"{run.run:3}/{count}  "
     actor = "" if set(run.actor.split("+")) == set(ACTORS) else run.actor
     fault = f"{run.fault} {'/'.join(filter(None, (run.group, actor)))}".rstrip()
-    pauses = ", ".join(format_pause(each.took_ms) for each in measured_failovers(failovers))
-    cost = pauses or f"longest silence {run.silence_ms:.0f} ms"
+    pauses = [format_pause(each.took_ms) for each in measured_failovers(failovers)]
+    cost = ", ".join([*pauses, format_silence(run.silence_ms, interval_ms)])
     causes = "".join(f"; {describe_failover(each)}" for each in failovers)
     return (
-        f"{place}{fault}: {cost}, in sync {run.restored_ms / 1000:.1f} s\n"
+        f"{place}{fault}: in sync {run.restored_ms / 1000:.1f} s\n"
+        f"{' ' * len(place)}{cost}\n"
         f"{' ' * len(place)}→ {run.new_leader}, epoch {run.epoch}{causes}"
     )
 
@@ -131,8 +155,10 @@ def format_result(result: DrillResult, bound: RecoveryBound | None = None) -> st
     if bound is not None and result.within_bound is not None:
         side = "within" if result.within_bound else "above"
         lines.append(f"  {side} an idle machine's bound of {format_bound(bound)} (not part of the verdict)")
-    if result.gap_ms_max > max((run.gap_ms for run in result.runs), default=0.0):
-        lines.append(f"longest time without a flashblock: {result.gap_ms_max:.0f} ms")
+    if any(each.held_ms is not None for each in result.faults):
+        lines += [f"fault {each.run}: {each}" for each in result.faults]
+    lines += format_traces(result)
+    lines += [f"  warning: {text}" for text in result.warnings]
     lines += [f"  violation: {text}" for text in result.violations[:VIOLATIONS_SHOWN]]
     if len(result.violations) > VIOLATIONS_SHOWN:
         lines.append(f"  … and {len(result.violations) - VIOLATIONS_SHOWN} more; see the history")

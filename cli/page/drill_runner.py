@@ -16,11 +16,12 @@ from typing import Any
 import orjson
 
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.chaos.reports.result_store import HISTORY_SUFFIX
+from flashblocks.chaos.reports.result_store import HISTORY_SUFFIX, LOG_DIRECTORY
+from flashblocks.chaos.reports.saved_traces import TRACE_DIRECTORY
 from flashblocks.chaos.reports.summary import catalogue_json
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.page.events import DrillEvent
-from flashblocks.tracing.pause import format_pause
+from flashblocks.tracing.pause import format_pause, format_silence
 
 SAVED_HISTORIES_MAX = 20
 LOAD_ARGUMENTS = ("--tps", "10", "--duration", "30", "--mix", "transfer,erc20", "--json")
@@ -126,7 +127,8 @@ class DrillRunner:
             self._publish(DrillEvent(self._clock(), name, RUNNING, text, ""))
         await process.wait()
         self._running = False
-        shutil.rmtree(directory / "logs", ignore_errors=True)  # copies of the logs of a cluster that is still running
+        for copies in (LOG_DIRECTORY, TRACE_DIRECTORY):  # of the files of a cluster that is still running
+            shutil.rmtree(directory / copies, ignore_errors=True)
         self._publish(
             _final_event(self._clock(), name, await result, text, kept if kept in self.saved_histories() else "")
         )
@@ -139,8 +141,10 @@ def _final_event(at: float, name: str, stdout: bytes, last_line: str, kept: str)
         (result,) = orjson.loads(stdout)
     except ValueError:
         return DrillEvent(at, name, ABORTED, last_line, kept)
-    pauses = ", ".join(map(format_pause, result.get("failover_pauses_ms", ())))
-    cost = pauses or f"next flashblock after {result['gap_ms_max']:.0f} ms"
+    figures = list(map(format_pause, result.get("failover_pauses_ms", ())))
+    if (silence_ms := result.get("longest_silence_ms")) is not None:
+        figures.append(format_silence(silence_ms, result["interval_ms"]))
+    cost = ", ".join(figures) or f"next flashblock after {result['gap_ms_max']:.0f} ms"
     text = f"{cost}, lost {result['lost']}, gaps {result['gaps']}"
     broken = "; ".join((result["violations"] or result["doubts"])[:3])
     return DrillEvent(at, name, result["verdict"], broken or text, kept)

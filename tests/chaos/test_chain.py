@@ -3,126 +3,64 @@
 import asyncio
 import contextlib
 import http.server
-import itertools
 import json
 import math
 import os
 import signal
+import subprocess
 import threading
-import time
+from pathlib import Path
 
 import msgspec
 import pytest
 
-from flashblocks.actors.cluster.status import Status
 from flashblocks.actors.hosts import signalling
-from flashblocks.chaos import fault_lifecycle, recorder, runner
-from flashblocks.chaos import target as target_module
-from flashblocks.chaos.api import Chain, ClusterError, drill
+from flashblocks.actors.local import ray_access
+from flashblocks.chaos import recorder
+from flashblocks.chaos.api import ClusterError, drill
+from flashblocks.chaos.checking import fault_durations
 from flashblocks.chaos.drills.definition import Drill
 from flashblocks.chaos.faults.operator_actions import post_best_effort
-from flashblocks.chaos.faults.process import Fault
 from flashblocks.chaos.history import (
     DrillAborted,
     FaultInjected,
     FaultLifted,
-    FlashblockSeen,
     ObservationEnded,
-    ObservedBlock,
     ProcessReplaced,
-    TransactionAcknowledged,
 )
 from flashblocks.chaos.reports.result_store import load_results
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
-from flashblocks.chaos.target import DrillTarget
-from tests.waiting import until
+from tests.chaos.scripted_cluster import TICK_S, NotedFault, scripted_chain
+from tests.waiting import until, wait_until
 
-TICK_S = 0.001
 OUTAGE_S = 0.1
-
-
-class ScriptedCluster(DrillTarget):
-    """A cluster that streams one flashblock per block, each with one transaction of the load, unless it is silent."""
-
-    silent_until = 0.0
-    accepts_load = True
-    load_is_running = False
-
-    async def active_leader(self):
-        return self.groups()[0], Status(epoch=1)
-
-    async def is_in_sync(self, group):
-        return True
-
-    async def _problems(self):
-        return ["silent"] if time.time() < self.silent_until else []
-
-    async def head(self, url):
-        return 2**60
-
-    async def read_blocks(self, source, url, first, last):
-        return [ObservedBlock(source, n, f"h{n}", f"h{n - 1}", (f"t{n}",)) for n in range(first, last + 1)]
-
-    async def pause(self, seconds):
-        self.silent_until = time.time() + seconds
-
-    async def stream(self, record):
-        for n in itertools.count(1):
-            await asyncio.sleep(TICK_S)
-            while time.time() < self.silent_until:  # noqa: ASYNC110 – the test may extend the silence
-                await asyncio.sleep(TICK_S)
-            record(
-                FlashblockSeen(time.time(), "proxy", n, 0, f"id{n}", f"h{n - 1}", f"h{n}", (f"t{n}",), 1, deposits=0)
-            )
-
-    async def load(self, endpoints, tps, record):
-        self.load_is_running = True
-        try:
-            if self.accepts_load:
-                record(TransactionAcknowledged(time.time(), "t1"))
-            await asyncio.Event().wait()
-        finally:
-            self.load_is_running = False
-
-
-class NotedFault(Fault):
-    """A fault without victims that notes whether it is in effect."""
-
-    kind = "noted"
-
-    def __init__(self, hold_s=math.inf):
-        self.victims = []
-        self.hold_s = hold_s
-        self.in_effect = False
-
-    async def inject(self):
-        self.in_effect = True
-
-    def abandon(self):
-        self.in_effect = False
 
 
 @pytest.fixture
 def chain(target, monkeypatch):
-    cluster = ScriptedCluster(target.endpoints_path)
-
-    def observers(self):
-        self._sources.append("proxy")
-        return [cluster.stream(self.history.append)]
-
-    monkeypatch.setattr(recorder.Recorder, "_create_observers", observers)
-    monkeypatch.setattr(recorder, "drill_load", cluster.load)
-    for module, names in {
-        recorder: ("POLL_S", "LEADER_RETAINED_S"),
-        fault_lifecycle: ("OBSERVE_S",),
-        runner: ("PAUSE_S_MIN", "PAUSE_S_MAX"),
-        target_module: ("HEALTHY_S_MIN", "HEALTH_POLL_S"),
-    }.items():
-        for name in names:
-            monkeypatch.setattr(module, name, TICK_S)
-    endpoints = msgspec.to_builtins(cluster.endpoints())
-    with contextlib.closing(Chain("test", {**endpoints, "accounts": endpoints["accounts"] * 2}, cluster)) as chain:
+    with scripted_chain(target.endpoints_path, monkeypatch) as chain:
         yield chain
+
+
+@pytest.fixture
+def processes(chain):
+    """Give two builders and the edge components real processes, and return those by name."""
+    endpoints = msgspec.to_builtins(chain.target.endpoints())
+    entries = {f"sequencer-{number}/builder": endpoints["groups"][number]["actors"]["builder"] for number in (1, 2)}
+    for key, name in (("proxies", "proxy-0"), ("rpc_nodes", "rpc-0"), ("ingress", "ingress-0")):
+        entries[name] = {"name": name}
+        endpoints[key] = [entries[name]]
+    with contextlib.ExitStack() as stack:
+        started = {name: stack.enter_context(subprocess.Popen(["sleep", "600"])) for name in entries}
+        for name, process in started.items():
+            stack.callback(process.kill)
+            entries[name]["pid"] = process.pid
+        chain.target.endpoints_path.write_text(json.dumps(endpoints))
+        yield started
+
+
+def suspended(processes):
+    return {name for name, each in processes.items() if "State:\tT" in Path(f"/proc/{each.pid}/status").read_text()}
 
 
 def test_checked_lifts_and_reports_a_fault_that_the_block_left_in_effect(chain, tmp_path):
@@ -136,6 +74,83 @@ def test_checked_lifts_and_reports_a_fault_that_the_block_left_in_effect(chain, 
     assert (report.passed, report.lost, report.result.kills) == (True, 0, 1), report
     assert "<svg" in report.save(tmp_path / "report").read_text()
     assert [result for _, _, result in load_results(tmp_path / "report")] == [report.result]
+
+
+def lift_at_the_end_of_checked(chain):
+    chain.inject(NotedFault())
+
+
+def lift_at_the_end_of_its_own_block(chain):
+    with chain.inject(NotedFault(), seconds=600):
+        pass
+
+
+@pytest.mark.parametrize("inject", [lift_at_the_end_of_checked, lift_at_the_end_of_its_own_block])
+def test_fault_that_is_lifted_before_it_could_act_passes_with_a_warning(chain, inject, monkeypatch, tmp_path):
+    monkeypatch.setattr(fault_durations, "EFFECTIVE_MS_MIN", math.inf)
+    with chain.checked() as report:
+        inject(chain)
+    (warning,) = report.warnings
+    assert report.passed and "before it could act" in warning
+    assert f"warning: {warning}" in repr(report) and "fault 1: noted for " in repr(report)
+    assert warning in report.save(tmp_path / "report").read_text()
+
+
+def test_fault_that_lasts_its_seconds_or_has_no_duration_gets_no_warning(chain, monkeypatch):
+    monkeypatch.setattr(fault_durations, "EFFECTIVE_MS_MIN", math.inf)
+    with chain.checked() as report:
+        chain.inject(NotedFault(), seconds=0.02)
+        chain.inject(NotedFault(hold_s=0)).lift()
+    timed, instant = report.result.faults
+    assert timed.held_ms >= 19 and instant.held_ms is None
+    assert report.warnings == []
+
+
+@pytest.mark.parametrize(
+    ("arguments", "victims"),
+    [
+        (lambda chain: ["proxy-0"], {"proxy-0"}),
+        (lambda chain: ["proxy-0/websocket-proxy"], {"proxy-0"}),
+        (
+            lambda chain: [["rpc-0", "ingress-0", "rpc-0", "sequencer-1/builder"]],
+            {"rpc-0", "ingress-0", "sequencer-1/builder"},
+        ),
+        (lambda chain: [chain.followers()[:2], "builder"], {"sequencer-1/builder", "sequencer-2/builder"}),
+        (lambda chain: ["sequencer-2", ["builder"]], {"sequencer-2/builder"}),
+    ],
+)
+def test_hang_and_kill_take_edge_components_and_lists(chain, processes, arguments, victims):
+    with chain.hang(*arguments(chain)):
+        wait_until(lambda: suspended(processes) == victims)
+    wait_until(lambda: not suspended(processes))
+    chain.kill(*arguments(chain))
+    wait_until(lambda: {name for name, each in processes.items() if each.poll() == -signal.SIGKILL} == victims)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ([["proxy-0", "proxy-7"]], "choose from sequencer-0, .*, proxy-0, rpc-0, ingress-0"),
+        (["sequencer-1/geth"], "choose from sequencer-1/conductor"),
+        (["proxy-0", "builder"], "proxy-0 is one process"),
+        (["proxy-0", "rpc-0"], "as one list"),
+        ([[]], "nothing to kill"),
+        (["sequencer-1", []], "nothing to kill"),
+    ],
+)
+def test_kill_with_a_mistake_kills_nothing(chain, processes, arguments, message):
+    with pytest.raises(ValueError, match=message):
+        chain.kill(*arguments)
+    assert all(each.poll() is None for each in processes.values())
+
+
+def test_actor_takes_the_names_of_status(chain, processes, monkeypatch):
+    monkeypatch.setattr(ray_access, "get_actor", lambda directory, name: name)
+    names = ["proxy-0", "rpc-0", "sequencer-0/builder", "page-0/page"]
+    assert list(map(chain.actor, names)) == ["proxy-0/websocket-proxy", "rpc-0/rpc-node", *names[2:]]
+    for name in ("sequencer-0", "sequencer-0/geth"):
+        with pytest.raises(ValueError, match="choose from sequencer-0/conductor"):
+            chain.actor(name)
 
 
 def test_checked_counts_every_restart_that_the_block_caused_by_other_means(chain):

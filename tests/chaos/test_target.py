@@ -111,7 +111,8 @@ async def test_restarting_actor_has_no_process_to_signal(target):
     actors["conductor"]["pid"] = os.getpid()
     actors["op-node"]["pid"] = 0
     target.endpoints_path.write_text(json.dumps(known))
-    assert await target.wait_for_processes("sequencer-0", ["conductor"], 0) == target.groups()[0]
+    (found,) = await target.wait_for_processes(["sequencer-0/conductor"], 0)
+    assert found.process.pid == os.getpid()
     for actor in ("op-node", "builder"):  # no pid yet, and the pid of a process that has exited
         with pytest.raises(DrillError, match=f"sequencer-0/{actor} is not running"):
-            await target.wait_for_processes("sequencer-0", ["conductor", actor], 0)
+            await target.wait_for_processes(["sequencer-0/conductor", f"sequencer-0/{actor}"], 0)

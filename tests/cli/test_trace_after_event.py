@@ -12,8 +12,9 @@ import structlog
 
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, claim_name
 from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.local.start import write_state
-from flashblocks.cli import conductor_status, last_failover, trace
+from flashblocks.cli import conductor_status, last_failover, leader, trace
 from flashblocks.cli.main import main
 from flashblocks.tracing import names
 from flashblocks.tracing.conductor_spans import BlockTrace
@@ -22,6 +23,7 @@ from flashblocks.tracing.failover_spans import FailoverTrace
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import create_tracer
 from flashblocks.tracing.transaction_spans import SendTrace
+from tests.cli.stream_frames import frame
 from tests.endpoints import write_endpoints
 from tests.promises.survey import missing_keys
 from tests.stubs import responding
@@ -204,11 +206,11 @@ async def test_incident_waits_for_a_failover_in_progress(conductor):
 
 @pytest.mark.parametrize(("took_ms", "pause_ms"), [(145.0, 500.0), (0.0, None)], ids=["moved", "already led"])
 async def test_transfer_reports_the_pause_of_its_own_failover(conductor, capsys, monkeypatch, took_ms, pause_ms):
-    leader = {"group": GROUP, "epoch": 4, "active": True, "took_ms": took_ms}
-    monkeypatch.setattr("flashblocks.actors.operations.transfer.transfer", responding(dict(leader)))
+    moved = {"group": GROUP, "epoch": 4, "active": True, "took_ms": took_ms}
+    monkeypatch.setattr("flashblocks.actors.operations.transfer.transfer", responding(dict(moved)))
     record_failover(conductor.failover, 4, 10.0)
     assert await start("leader", "transfer", "--json") == 0
-    assert json.loads(capsys.readouterr().out) == leader | {"failover_pause_ms": pause_ms}
+    assert json.loads(capsys.readouterr().out) == moved | {"failover_pause_ms": pause_ms}
 
 
 @pytest.mark.parametrize("options", [[], ["--json"]], ids=["text", "json"])
@@ -226,3 +228,22 @@ async def test_kill_waits_for_the_successors_claim_and_first_flashblock(conducto
         assert not missing_keys("leader kill", json.loads(printed))
     else:
         assert printed.startswith(f"{GROUP} leads now, epoch 4\nfailover pause 500.0 ms, ")
+        assert printed.endswith("flashblocks are normally 200 ms apart\n")
+
+
+async def test_kill_reports_a_silence_that_outlasts_the_failover():
+    server = FrameServer("127.0.0.1", 0, greet=lambda query: [frame(9, 0)])
+    await server.start()
+    arrivals = []
+    listening = asyncio.create_task(leader._record_arrivals([f"ws://127.0.0.1:{server.port}/ws"], arrivals))
+    await until(lambda: arrivals, "the first flashblock")
+    killed_at = time.monotonic()
+    measuring = asyncio.create_task(leader._measure_silence_ms(arrivals, killed_at))
+    await asyncio.sleep(0)
+    assert not measuring.done()
+    arrivals.append(killed_at + 600)
+    assert await measuring >= 600_000
+    assert await leader._measure_silence_ms(arrivals, arrivals[0] - 1) is None  # it connected after the kill
+    listening.cancel()
+    await asyncio.gather(listening, return_exceptions=True)
+    await server.close()

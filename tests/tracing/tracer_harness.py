@@ -6,7 +6,7 @@ from opentelemetry.sdk.trace.export import SpanExportResult
 from prometheus_client import CollectorRegistry
 
 from flashblocks.tracing import names
-from flashblocks.tracing.failover_spans import Detection
+from flashblocks.tracing.failover_spans import Detection, FailoverTrace
 from flashblocks.tracing.otlp_json import spans_to_json
 from flashblocks.tracing.reader import spans_from_otlp
 from flashblocks.tracing.stages import StageRecorder
@@ -55,6 +55,16 @@ def record_failover(failover, epoch, started):
     failover.on_sequencer_starting(started + 0.36)
     failover.on_sequencer_started(started + 0.4)
     failover.on_committed("sequencer-1", epoch, 22, 4, started + 0.5)
+
+
+def write_failover(data_dir, epoch, started):
+    """Write such a failover into a cluster's data directory, and return its trace id."""
+    tracer = create_tracer("conductor", "sequencer-1", data_dir / "sequencer-1" / "conductor", {})
+    failover = FailoverTrace(StageRecorder(tracer), 901, "sequencer-1")
+    record_failover(failover, epoch, started)
+    tracer.flush()
+    tracer.close()
+    return failover.last_summary["trace_id"]
 
 
 def record_send(data_dir, tx_hash, started):

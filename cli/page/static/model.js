@@ -3,6 +3,7 @@
 const RETENTION_S = 600;
 const BLOCKS_MAX = 3000; // enough for the retention period with 200 ms blocks
 const STALL_S = 1; // a longer pause between flashblocks is reported as a stall
+const FAILOVER_LEAD_S = 5; // a silence this long before a failover belongs to it, as when a builder hangs
 const BACKLOG_S = 0.5; // a proxy first sends its backlog of the open block in one burst
 
 export class ClusterModel {
@@ -45,6 +46,12 @@ export class ClusterModel {
     return reported && reported.epoch > (seen?.epoch ?? 0) ? reported : seen;
   }
 
+  /** Return the longest time between two flashblocks that ended after `since`, in seconds. */
+  longestSilence(since) {
+    const cells = [...this.blocks.values()].flatMap((block) => block.cells.filter((cell) => cell.at >= since));
+    return Math.max(0, ...cells.map((cell) => cell.since));
+  }
+
   on_flashblock(event) {
     const { last } = this;
     if (last && (event.number < last.number || (event.number === last.number && event.index <= last.index))) return;
@@ -62,7 +69,7 @@ export class ClusterModel {
       if (isLive) {
         this.feed.push({
           at: event.at, kind: 'failover', epoch: event.epoch, before: last.epoch, idleS: cell.since,
-          number: event.number, index: event.index, within: event.index > 0,
+          silenceS: this.longestSilence(event.at - FAILOVER_LEAD_S), number: event.number, index: event.index, within: event.index > 0,
         });
       }
     } else if (cell.since > STALL_S) {

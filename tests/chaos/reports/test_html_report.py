@@ -131,6 +131,7 @@ def test_reports_missing_or_unreadable_history(tmp_path, capsys):
         ("report good.jsonl --output missing/page.html", "missing/page.html: No such file or directory\n"),
         ("kill-leader --tps nan", "--tps nan: must be a finite number, 0 or more\n"),
         ("soak --tps -1", "--tps -1: must be a finite number, 0 or more\n"),
+        ("run kill-leader", "no drill named 'kill-leader'; use `flashblocks drill kill-leader`, or `flashblocks drill"),
         ("run all --count 0", "--count 0: must be at least 1\n"),
     ],
 )
@@ -140,6 +141,12 @@ def test_mistake_gets_a_plain_message(arguments, message, tmp_path, monkeypatch,
     write(tmp_path / "empty.jsonl", [])
     assert app(arguments.split()) == EXIT_CANNOT_RUN
     assert capsys.readouterr().err.startswith(f"flashblocks drill: {message}")
+
+
+def test_a_drill_without_run_is_answered_with_the_whole_command(capsys):
+    with pytest.raises(SystemExit, match="2"):
+        app(["partition-leader", "--count", "2"])
+    assert "`flashblocks drill run partition-leader --count 2`" in capsys.readouterr().err
 
 
 def test_logs_are_saved_next_to_history(tmp_path):

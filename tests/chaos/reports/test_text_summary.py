@@ -1,23 +1,83 @@
 """A drill's text begins with the failover pause, explains its other figures, and fits 80 columns."""
 
 import msgspec
+import pytest
 
 from flashblocks.chaos.checking.evaluation import evaluate
 from flashblocks.chaos.drills.catalogue import DRILLS
 from flashblocks.chaos.expectation import BOUND_SLOW
-from flashblocks.chaos.history import FailoverTraced
+from flashblocks.chaos.history import (
+    DrillAborted,
+    FailoverTraced,
+    FaultInjected,
+    FaultLifted,
+    ObservationEnded,
+    RewindAnnounced,
+)
 from flashblocks.chaos.reports.summary import catalogue_table, format_result, format_run, results_table
-from tests.chaos.histories import failover
+from tests.chaos.histories import drill_started, failover, stream
 
-KILLED = FailoverTraced(0.0, 1, "leader lost", "conductor", "connection closed", 1192.8, 1192.8)
+KILLED = FailoverTraced(
+    0.0, 1, "leader lost", "conductor", "connection closed", 1192.8, 1192.8, epoch=12, trace_id="ab" * 16
+)
 
 
 def test_every_form_has_the_pause_and_fits():
     longest_name = max((drill.name for drill in DRILLS), key=len)
     result = msgspec.structs.replace(evaluate([*failover(), KILLED]), drill=longest_name, within_bound=True)
-    texts = [format_run(result.runs[0], 10, [KILLED]), format_result(result, BOUND_SLOW), results_table([result])]
+    texts = [format_run(result.runs[0], 10, [KILLED], 200), format_result(result, BOUND_SLOW), results_table([result])]
     assert all("failover pause" in text and "1192.8" in text for text in texts)
     assert [line for text in (*texts, catalogue_table(DRILLS)) for line in text.splitlines() if len(line) > 80] == []
+
+
+def test_every_form_has_the_longest_silence_beside_a_short_pause():
+    brief = msgspec.structs.replace(KILLED, took_ms=94.0)
+    header = msgspec.structs.replace(drill_started(), interval_ms=250)
+    result = evaluate([*failover(header, silence_s=0.5), brief])
+    beside = "failover pause 94.0 ms, longest silence 600 ms (normally 250 ms)"
+    assert beside in format_result(result) and beside in format_run(result.runs[0], 1, [brief], 250)
+    assert "94.0     600 " in results_table([result]) and "normally 250 ms" in results_table([result])
+
+
+def test_without_a_configured_interval_the_median_is_normal():
+    assert "longest silence 600 ms (normally 200 ms)" in format_result(evaluate(failover(silence_s=0.5)))
+
+
+def test_a_silence_that_never_ended_counts_until_the_drill_gave_up():
+    before = stream(100.0, range(1, 2), 1, "sequencer-0/conductor")
+    fault = FaultInjected(101.9, 1, "kill", "conductor", "sequencer-0", 1)
+    result = evaluate([drill_started(), *before, fault, DrillAborted(161.801, "no flashblock")])
+    assert result.longest_silence_ms == 60_000
+
+
+def test_the_blocks_that_are_built_again_after_a_rewind_are_no_silence():
+    history = [
+        drill_started(),
+        *stream(100.0, range(1, 4), 1, "sequencer-0/conductor"),
+        FaultInjected(105.9, 1, "rewind", "", "", 0),
+        RewindAnnounced(106.0, "proxy-0 frames", 2, 1),
+        *stream(106.2, range(2, 5), 2, "sequencer-0/conductor"),
+        ObservationEnded(112.0, 1),
+    ]
+    result = evaluate(history)
+    assert result.longest_silence_ms == result.runs[0].silence_ms == 400
+
+
+def test_each_failover_has_its_command_and_with_jaeger_its_link():
+    header = msgspec.structs.replace(drill_started(), jaeger="http://127.0.0.1:16686")
+    text = format_result(evaluate([*failover(header), KILLED]))
+    assert f"epoch 12, 1192.8 ms: flashblocks trace {KILLED.trace_id}\n" in text
+    assert f"http://127.0.0.1:16686/trace/{KILLED.trace_id}" in text
+    of_an_earlier_release = msgspec.structs.replace(KILLED, trace_id="")
+    assert "flashblocks trace" not in format_result(evaluate([*failover(), of_an_earlier_release]))
+
+
+@pytest.mark.parametrize(("held_ms", "shown", "warnings"), [(2.0, "2 ms", 1), (1500.0, "1.5 s", 0)])
+def test_a_fault_has_its_duration_and_a_warning_if_that_is_too_short(held_ms, shown, warnings):
+    lifted = FaultLifted(103.61, 1, held_ms, is_early=True)
+    result = evaluate([lifted if isinstance(event, FaultLifted) else event for event in failover()])
+    assert f"fault 1: kill sequencer-0/conductor for {shown}" in format_result(result)
+    assert (result.verdict, format_result(result).count("warning:")) == ("pass", warnings)
 
 
 def test_a_start_without_an_earlier_leader_has_no_pause():

@@ -117,6 +117,17 @@ async def test_first_screen_of_a_laptop(tmp_path):
         assert "Waiting for the traces" in await tab.evaluate(without_traces)
 
 
+async def test_failover_shows_a_silence_that_preceded_it(tmp_path):
+    async with opened_page(tmp_path, LAPTOP) as (tab, _):
+        hung_builder = """Promise.all(['model', 'format'].map(name => import(`/${name}.js`))).then(([m, f]) => {
+            const model = new m.ClusterModel({ block_time_s: 2, flashblock_time_ms: 200 });
+            [[10, 1], [10.2, 1], [10.8, 1], [10.9, 2]].forEach(
+                ([at, epoch], index) => model.add({ kind: 'flashblock', at, epoch, number: 1, index }));
+            return f.silence(model, model.lastFailover());
+        })"""
+        assert await tab.evaluate(hung_builder) == "longest silence 600 ms, normally 200 ms"
+
+
 async def test_200_ms_blocks_start_with_recent_rows(tmp_path):
     async with opened_page(tmp_path, LAPTOP, single_flashblock_blocks=True) as (tab, _):
         assert [number for number, _ in await tab.evaluate(ROWS)][:2] == ["110 …", "100 …"]

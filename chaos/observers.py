@@ -1,0 +1,28 @@
+"""How the pytest plugin learns what a test does to a chain, whether a fixture or `connect` has opened it.
+
+Every pytest run in the environment imports this module, so it imports nothing.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+
+class ChainObserver:
+    """Is told of a chain's events, possibly on another thread. `chain` is a `Chain`, and `report` a `Report`."""
+
+    def on_used(self, chain: Any) -> None:
+        """Note that a chain was opened, or that a fault was injected into it."""
+
+    def on_report(self, chain: Any, report: Any) -> None:
+        """Note that a `checked` block has ended."""
+
+    def on_warning(self, text: str) -> None:
+        """Note that a fault was lifted before it could act."""
+
+    def on_closing(self, chain: Any) -> None:
+        """Note that a chain is about to be closed, after which its cluster and that cluster's files may be gone."""
+
+
+OBSERVERS: list[ChainObserver] = []
+"""The observers of each chain that is opened on a running cluster."""

@@ -1,0 +1,105 @@
+"""``flashblocks trace --open``: run a Jaeger that has one trace, and the traces around it, until Ctrl-C."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from http.client import HTTPException
+from pathlib import Path
+
+import msgspec
+import structlog
+
+from flashblocks.actors.cluster.jaeger import JAEGER, JaegerError, choose_jaeger_ports, find_jaeger, jaeger_program
+from flashblocks.actors.cluster.placement import LOOPBACK
+from flashblocks.actors.cluster.ports import can_listen
+from flashblocks.actors.cluster.run_directory import ports_of_running_clusters
+from flashblocks.actors.component.process import CannotStart
+from flashblocks.actors.external.actor import ExternalBinary, ProgramSpec, Settings
+from flashblocks.actors.external.jaeger_failovers import KeeperSpec, send_traces
+from flashblocks.chaos.drill_cluster import sigterm_as_sigint
+from flashblocks.cli.jaeger import Jaeger
+from flashblocks.cli.output import CommandError, print_notice
+from flashblocks.cli.trace_source import Source, TraceFiles
+from flashblocks.tracing.reader import Span, parse_line, spans_to_otlp
+from flashblocks.tracing.window import read_batches
+
+AROUND_S = 30.0
+SPANS_PER_REQUEST_MAX = 1000
+STORED_S_MAX = 30.0
+POLL_S = 0.1
+OTHER_JAEGER_HINT = "A Jaeger that you run yourself opens the file of --save FILE, under Search → JSON File."
+
+
+def serve_trace(program: str, source: Source, trace: Sequence[Span], show: Callable[[str], None]) -> None:
+    """Start the Jaeger *program*, call *show* with the link to *trace* in it, and return after Ctrl-C.
+
+    Raises:
+        CommandError: If there is no such Jaeger, or it fails.
+    """
+    try:
+        path, version = find_jaeger(program)
+        ports = choose_jaeger_ports(ports_of_running_clusters(), lambda port: can_listen(LOOPBACK, port))
+        with (
+            sigterm_as_sigint(),
+            tempfile.TemporaryDirectory(prefix="flashblocks-jaeger-") as root,
+            suppress(KeyboardInterrupt),
+        ):
+            spec = jaeger_program(path, version, ports, Path(root), Path(root, "log"), block_spans=0)
+            asyncio.run(_serve(msgspec.convert(spec, ProgramSpec), Path(root), _around(source, trace), trace, show))
+    except JaegerError as error:  # its text is written for `up`
+        raise CommandError(f"{str(error).replace('--jaeger', '--open')}\n{OTHER_JAEGER_HINT}") from None
+    except CannotStart as error:
+        raise CommandError(f"--open: {error}") from None
+
+
+def _around(source: Source, trace: Sequence[Span]) -> list[Span]:
+    """Return the other traces of that time in this host's files, such as the transactions that a failover delayed."""
+    if not isinstance(source, TraceFiles):
+        return []
+    files = read_batches(source.directory, trace[0].start - AROUND_S, trace[0].end + AROUND_S)
+    spans = (span for _, lines in files for line in lines for span in parse_line(line))
+    distinct = {(span.trace_id, span.span_id, span.instance): span for span in spans}
+    return [span for span in distinct.values() if span.trace_id != trace[0].trace_id]
+
+
+async def _serve(
+    program: ProgramSpec, root: Path, others: Sequence[Span], trace: Sequence[Span], show: Callable[[str], None]
+) -> None:
+    addresses = program.failover_keeper
+    assert addresses is not None
+    program = msgspec.structs.replace(program, failover_keeper=None)
+    settings = Settings(name=JAEGER, data_dir=str(root / JAEGER / JAEGER), program=program)
+    jaeger = ExternalBinary(settings, structlog.wrap_logger(structlog.ReturnLogger()))
+    try:
+        await jaeger.start()
+        for spans in (others, trace):  # a full Jaeger evicts what it received first
+            await asyncio.to_thread(_send, addresses, spans)
+        await _wait_until_stored(Jaeger(addresses.query_url), trace)
+        show(f"{addresses.query_url}/trace/{trace[0].trace_id}")
+        print_notice("Ctrl-C stops Jaeger")
+        await jaeger.run()
+    finally:
+        await jaeger.close()
+
+
+def _send(addresses: KeeperSpec, spans: Sequence[Span]) -> None:
+    try:
+        for start in range(0, len(spans), SPANS_PER_REQUEST_MAX):
+            for batch in spans_to_otlp(spans[start : start + SPANS_PER_REQUEST_MAX])["resourceSpans"]:
+                send_traces(addresses, {"resourceSpans": [batch]})
+    except (OSError, HTTPException) as error:
+        raise CommandError(f"--open: Jaeger did not accept the spans ({error}); repeat the command") from None
+
+
+async def _wait_until_stored(jaeger: Jaeger, trace: Sequence[Span]) -> None:
+    deadline = time.monotonic() + STORED_S_MAX
+    while time.monotonic() < deadline:
+        with suppress(CommandError):  # its query service may start last
+            if len(await asyncio.to_thread(jaeger.by_id, trace[0].trace_id)) >= len(trace):
+                return
+        await asyncio.sleep(POLL_S)
+    raise CommandError(f"--open: Jaeger has not stored the trace after {STORED_S_MAX:.0f} s; repeat the command")

@@ -1,0 +1,104 @@
+"""A scripted cluster, for the tests of the chaos API and of the pytest plugin that need no Ray."""
+
+import asyncio
+import contextlib
+import itertools
+import math
+import time
+
+import msgspec
+
+from flashblocks.actors.cluster.status import Status
+from flashblocks.chaos import fault_lifecycle, recorder, runner
+from flashblocks.chaos import target as target_module
+from flashblocks.chaos.api import Chain
+from flashblocks.chaos.faults.process import Fault
+from flashblocks.chaos.history import FlashblockSeen, ObservedBlock, TransactionAcknowledged
+from flashblocks.chaos.target import DrillTarget
+
+TICK_S = 0.001
+
+
+class ScriptedCluster(DrillTarget):
+    """A cluster that streams one flashblock per block, each with one transaction of the load, unless it is silent."""
+
+    silent_until = 0.0
+    accepts_load = True
+    load_is_running = False
+
+    async def active_leader(self):
+        return self.groups()[0], Status(epoch=1)
+
+    async def is_in_sync(self, group):
+        return True
+
+    async def _problems(self):
+        return ["silent"] if time.time() < self.silent_until else []
+
+    async def head(self, url):
+        return 2**60
+
+    async def read_blocks(self, source, url, first, last):
+        return [ObservedBlock(source, n, f"h{n}", f"h{n - 1}", (f"t{n}",)) for n in range(first, last + 1)]
+
+    async def pause(self, seconds):
+        self.silent_until = time.time() + seconds
+
+    async def stream(self, record):
+        for n in itertools.count(1):
+            await asyncio.sleep(TICK_S)
+            while time.time() < self.silent_until:  # noqa: ASYNC110 – the test may extend the silence
+                await asyncio.sleep(TICK_S)
+            record(
+                FlashblockSeen(time.time(), "proxy", n, 0, f"id{n}", f"h{n - 1}", f"h{n}", (f"t{n}",), 1, deposits=0)
+            )
+
+    async def load(self, endpoints, tps, record):
+        self.load_is_running = True
+        try:
+            if self.accepts_load:
+                record(TransactionAcknowledged(time.time(), "t1"))
+            await asyncio.Event().wait()
+        finally:
+            self.load_is_running = False
+
+
+class NotedFault(Fault):
+    """A fault without victims that notes whether it is in effect."""
+
+    kind = "noted"
+
+    def __init__(self, hold_s=math.inf):
+        self.victims = []
+        self.hold_s = hold_s
+        self.in_effect = False
+
+    async def inject(self):
+        self.in_effect = True
+
+    def abandon(self):
+        self.in_effect = False
+
+
+@contextlib.contextmanager
+def scripted_chain(endpoints_path, monkeypatch, chain_observers=()):
+    cluster = ScriptedCluster(endpoints_path)
+
+    def observers(self):
+        self._sources.append("proxy")
+        return [cluster.stream(self.history.append)]
+
+    monkeypatch.setattr(recorder.Recorder, "_create_observers", observers)
+    monkeypatch.setattr(recorder, "drill_load", cluster.load)
+    for module, names in {
+        recorder: ("POLL_S", "LEADER_RETAINED_S"),
+        fault_lifecycle: ("OBSERVE_S",),
+        runner: ("PAUSE_S_MIN", "PAUSE_S_MAX"),
+        target_module: ("HEALTHY_S_MIN", "HEALTH_POLL_S"),
+    }.items():
+        for name in names:
+            monkeypatch.setattr(module, name, TICK_S)
+    endpoints = msgspec.to_builtins(cluster.endpoints())
+    endpoints["accounts"] *= 2
+    with contextlib.closing(Chain("test", endpoints, cluster, chain_observers)) as chain:
+        yield chain
