@@ -38,6 +38,7 @@ EXEMPT = {
     '--fault "docker kill sequencer-0" --recover "docker start sequencer-0" --count 10 --report out.html': (
         "needs Docker; see tests/cli/test_audit_drill.py"
     ),
+    "flashblocks trace TRACE_ID --data-dir DIRECTORY --open": "needs Jaeger; see tests/cli/test_pytest_evidence.py",
     "python3 -m venv ~/new-venv": NEEDS_INDEX,
     "~/new-venv/bin/pip install --require-hashes -r requirements.lock": NEEDS_INDEX,
     "~/new-venv/bin/pip install --no-deps --no-build-isolation .": NEEDS_INDEX,
@@ -61,7 +62,10 @@ UNTIL_INTERRUPTED = {
 }
 """The examples that run until Ctrl-C, with the output after which it is pressed."""
 
-EXIT_STATUSES = {"flashblocks drill simulate --seeds 5 --mutant no-fence": 1}
+EXIT_STATUSES = {
+    "flashblocks drill simulate --seeds 5 --mutant no-fence": 1,
+    "def test_the_stream_never_pauses(flashblocks):": 1,
+}
 
 EARLIER_EXPECTED_OUTPUT = {'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))': "'result'"}
 """For examples that only the manuals of earlier releases have."""
@@ -69,6 +73,7 @@ EXPECTED_OUTPUT = {
     'w3 = Web3(Web3.HTTPProvider("http://127.0.0.1:8545/public"))': "preconfirmed in block",
     'node = Web3(Web3.HTTPProvider("http://127.0.0.1:8545"))': "'result'",
     "flashblocks drill simulate --seeds 5 --mutant no-fence": "stale epoch",
+    "def test_the_stream_never_pauses(flashblocks):": "in Jaeger:\n  flashblocks trace ",
     "ray list actors": "sequencer-0/conductor",
 }
 """Text that an example must print, where its exit status says too little."""
@@ -76,6 +81,7 @@ EXPECTED_OUTPUT = {
 PROGRAM_FILES = {
     '@drill(expect="unnoticed")': "my_drills.py",
     "def test_a_preconfirmation_survives_the_leader(flashblocks):": "test_failover.py",
+    "def test_the_stream_never_pauses(flashblocks):": "test_pause.py",
     "def test_my_app_reports_a_rate_limit(flashblocks):": "test_rate_limit.py",
 }
 
