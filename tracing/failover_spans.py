@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
+from enum import Enum, auto
 from itertools import accumulate, pairwise
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from flashblocks.tracing import names
-from flashblocks.tracing.context import failover_root
+from flashblocks.tracing.context import TraceContext, failover_root
 from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import StageRecorder
 
@@ -22,6 +23,7 @@ LABEL_CHARACTERS_MAX = 80
 FAULT_LEAD_S_MAX = 1.0
 """How long a fault may precede the last commit: an entry may be under way, and a builder outlives a hung op-node."""
 OLD_LEADER_STAGES = (names.STILL_LEADING, names.DETECT, names.LEADERSHIP_TRANSFER)
+NEW_LEADER_STAGES = (names.CLAIM, names.CATCH_UP, names.RESUME, names.FIRST_FLASHBLOCK)
 OVERRIDE_EPOCH_OFFSET = 1 << 63
 """An override continues the last epoch, so its trace id is derived from an epoch that no leader will reach."""
 
@@ -50,15 +52,103 @@ class Gap(msgspec.Struct, frozen=True):
         return Gap(self.started + seconds, self.leader, detection)
 
 
-class _Takeover(msgspec.Struct):
-    """The progress of this node from its election to its first commit."""
+class Period(NamedTuple):
+    """The time that a stage took."""
 
-    elected: float
-    overrides: bool
+    start: float
+    end: float
+
+    @property
+    def seconds(self) -> float:
+        """The period's length."""
+        return self.end - self.start
+
+
+def compute_stages(gap: Gap | None, faults: Iterable[float], ends: Mapping[str, float]) -> dict[str, Period]:
+    """Divide a failover into consecutive stages. A stage that ended before its predecessor is empty.
+
+    Args:
+        gap: The pause that the failover ends, or None if no earlier leader is known.
+        faults: When faults were injected into the earlier leader's group.
+        ends: When the new leader finished its stages. It has ELECT, CLAIM and FIRST_FLASHBLOCK at least.
+    """
+    elected = ends[names.ELECT]
+    ordered = {} if gap is None else _ends_before_claim(gap, faults, elected)
+    ordered |= {name: ends.get(name, ends[names.CLAIM]) for name in NEW_LEADER_STAGES}
+    start = elected if gap is None else min(gap.started, elected)
+    times = accumulate(ordered.values(), max, initial=start)
+    return {name: Period(*period) for name, period in zip(ordered, pairwise(times), strict=True)}
+
+
+def _ends_before_claim(gap: Gap, faults: Iterable[float], elected: float) -> dict[str, float]:
+    detected = min(gap.detection.at, elected)
+    election = names.ELECT if gap.detection.cause == names.CAUSE_LEADER_LOST else names.LEADERSHIP_TRANSFER
+    ends = {names.DETECT: detected, election: elected}
+    causes = [at for at in faults if gap.started - FAULT_LEAD_S_MAX <= at <= elected]
+    if not causes:
+        return ends
+    failed = min((at for at in causes if at >= gap.started), default=gap.started)
+    return {names.STILL_LEADING: min(failed, detected), **ends}
+
+
+class _GapTracker:
+    """Follows the commits of the last leader that committed, and why that leader and later ones ended."""
+
+    def __init__(self, fault_times: Callable[[str], Iterable[float]]) -> None:
+        self._fault_times = fault_times
+        self._leader = ""
+        self._epoch = 0
+        self._first_commit = 0.0
+        self._commits = deque[float](maxlen=COMMITS_TRACKED_MAX)
+        self._detections: dict[int, Detection | None] = {}  # by Raft term, from that leader's on
+        self.peer_gap: Gap | None = None
+
+    @property
+    def gap(self) -> Gap | None:
+        if not self._commits:
+            return self.peer_gap
+        detection = next(filter(None, self._detections.values()), None)
+        return None if detection is None else Gap(self._last_delivered(detection), self._leader, detection)
+
+    def _last_delivered(self, detection: Detection) -> float:
+        """Return the time of the last commit that subscribers saw. A leader that is cut off goes on committing."""
+        if not detection.cut_off_s:
+            return self._commits[-1]
+        estimate = detection.at - detection.cut_off_s
+        faults = self._fault_times(self._leader)
+        cut_at = min((at for at in faults if abs(at - estimate) <= CUT_ERROR_S_MAX), default=estimate)
+        return max((at for at in self._commits if at <= cut_at), default=max(cut_at, self._first_commit))
+
+    def on_leader_status(self, term: int, detection: Detection | None) -> None:
+        if term not in self._detections and len(self._detections) >= TERMS_TRACKED_MAX:
+            self._detections.popitem()
+        self._detections[term] = detection
+
+    def on_committed(self, node: str, epoch: int, now: float) -> None:
+        if (node, epoch) != (self._leader, self._epoch):
+            self._leader = node
+            self._epoch = epoch
+            self._detections = dict(list(self._detections.items())[-1:])
+            self._commits.clear()
+            self._first_commit = now
+        self._commits.append(now)
+
+
+class _Phase(Enum):
+    """How far this node is in taking over."""
+
+    IDLE = auto()  # it follows, or has committed as the leader
+    ELECTED = auto()
+    CLAIMED = auto()
+
+
+class _Takeover(msgspec.Struct):
+    """The progress of this node from its election to its first commit. `ends` has the stages that it has finished."""
+
+    phase: _Phase = _Phase.IDLE
+    ends: dict[str, float] = {}
+    overrides: bool = False
     epoch: int = 0
-    claimed: float | None = None
-    starting: float | None = None
-    resumed: float | None = None
 
 
 class FailoverTrace:
@@ -86,66 +176,45 @@ class FailoverTrace:
         self._unix_offset = unix_offset
         self._fault_times = fault_times
         self._on_finished = on_finished
-        self._commits = deque[float](maxlen=COMMITS_TRACKED_MAX)  # of the last committer
-        self._first_commit = 0.0
-        self._last_committer = ("", 0)  # node and epoch
-        self._detections: dict[int, Detection | None] = {}  # by Raft term, from the last committer's on
-        self._peer_gap: Gap | None = None
-        self._takeover: _Takeover | None = None
+        self._gaps = _GapTracker(fault_times)
+        self._takeover = _Takeover()
         self.last_summary: dict[str, Any] | None = None
         """The latest failover's epoch, cause, trace id, total duration and stage durations."""
 
     @property
     def gap(self) -> Gap | None:
         """The failover in progress, or None if there is none or no earlier leader is known."""
-        if not self._commits:
-            return self._peer_gap
-        detection = next(filter(None, self._detections.values()), None)
-        return None if detection is None else Gap(self._last_delivered(detection), self._last_committer[0], detection)
-
-    def _last_delivered(self, detection: Detection) -> float:
-        """Return the time of the last commit that subscribers saw. A leader that is cut off goes on committing."""
-        if not detection.cut_off_s:
-            return self._commits[-1]
-        estimate = detection.at - detection.cut_off_s
-        faults = self._fault_times(self._last_committer[0])
-        cut_at = min((at for at in faults if abs(at - estimate) <= CUT_ERROR_S_MAX), default=estimate)
-        return max((at for at in self._commits if at <= cut_at), default=max(cut_at, self._first_commit))
+        return self._gaps.gap
 
     def on_peer_gap(self, gap: Gap) -> None:
         """Record a peer's view of the failover in progress, which is used if this process started during it."""
-        self._peer_gap = gap
+        self._gaps.peer_gap = gap
 
     def on_leader_status(self, term: int, detection: Detection | None) -> None:
         """Record that the leader of `term` has ended or, with None, that it leads."""
-        if term not in self._detections and len(self._detections) >= TERMS_TRACKED_MAX:
-            self._detections.popitem()
-        self._detections[term] = detection
+        self._gaps.on_leader_status(term, detection)
 
     def on_committed(self, node: str, epoch: int, number: int, index: int, now: float) -> None:
         """Record a commit by `node`. The first local commit after a claim ends the failover."""
         takeover = self._takeover
-        if takeover is not None:
-            if takeover.claimed is None:
-                return  # the old leader's last entries, which were committed only by this node's election
-            self._takeover = None
-            self._record(takeover, takeover.claimed, number, index, now)
-        if (node, epoch) != self._last_committer:
-            self._last_committer = (node, epoch)
-            self._detections = dict(list(self._detections.items())[-1:])
-            self._commits.clear()
-            self._first_commit = now
-        self._commits.append(now)
+        if takeover.phase is _Phase.ELECTED:
+            return  # the old leader's last entries, which were committed only by this node's election
+        if takeover.phase is _Phase.CLAIMED:
+            self._takeover = _Takeover()
+            takeover.ends[names.FIRST_FLASHBLOCK] = now
+            self._finish(takeover, number, index)
+        self._gaps.on_committed(node, epoch, now)
 
     def on_leadership_changed(self, leading: bool, now: float, *, overrides: bool = False) -> None:
         """Record that this node gained or lost leadership. `overrides` means that it leads without a quorum."""
-        self._takeover = _Takeover(now, overrides) if leading else None
+        self._takeover = _Takeover(_Phase.ELECTED, {names.ELECT: now}, overrides) if leading else _Takeover()
 
     def on_local_claim(self, epoch: int, now: float) -> None:
         """Record that this node's claim was committed."""
-        if self._takeover is not None:
+        if self._takeover.phase is not _Phase.IDLE:
+            self._takeover.phase = _Phase.CLAIMED
             self._takeover.epoch = epoch
-            self._takeover.claimed = now
+            self._takeover.ends[names.CLAIM] = now
 
     def trace_id(self, epoch: int) -> str:
         """Return the hex trace id of the failover that ends in `epoch`, for logging."""
@@ -153,36 +222,18 @@ class FailoverTrace:
 
     def on_sequencer_starting(self, now: float) -> None:
         """Record that the local sequencer is being started. Retries keep the first time."""
-        if self._takeover is not None and self._takeover.starting is None:
-            self._takeover.starting = now
+        self._takeover.ends.setdefault(names.CATCH_UP, now)
 
     def on_sequencer_started(self, now: float) -> None:
         """Record that the local sequencer is running and in sync with the replicated state."""
-        if self._takeover is not None and self._takeover.resumed is None:
-            self._takeover.resumed = now
+        self._takeover.ends.setdefault(names.RESUME, now)
 
-    def _record(self, takeover: _Takeover, claimed: float, number: int, index: int, now: float) -> None:
+    def _finish(self, takeover: _Takeover, number: int, index: int) -> None:
         gap = self.gap
-        detection = Detection(names.CAUSE_START, "", "", takeover.elected) if gap is None else gap.detection
+        detection = Detection(names.CAUSE_START, "", "", takeover.ends[names.ELECT]) if gap is None else gap.detection
         previous = "" if gap is None else gap.leader
-        ends = {
-            names.CLAIM: claimed,
-            names.CATCH_UP: takeover.starting or claimed,
-            names.RESUME: takeover.resumed or claimed,
-            names.FIRST_FLASHBLOCK: now,
-        }
-        if gap is not None:
-            election = names.ELECT if detection.cause == names.CAUSE_LEADER_LOST else names.LEADERSHIP_TRANSFER
-            ends = {names.DETECT: min(detection.at, takeover.elected), election: takeover.elected, **ends}
-            earliest = gap.started - FAULT_LEAD_S_MAX
-            if faults := [at for at in self._fault_times(gap.leader) if earliest <= at <= takeover.elected]:
-                broke = min((at for at in faults if at >= gap.started), default=gap.started)
-                ends = {names.STILL_LEADING: min(broke, ends[names.DETECT]), **ends}
-        start = takeover.elected if gap is None else min(gap.started, takeover.elected)
-        offset = self._unix_offset()
-        times = [offset + at for at in accumulate(ends.values(), max, initial=start)]
-        stages = dict(zip(ends, pairwise(times), strict=True))
-
+        stages = compute_stages(gap, () if gap is None else self._fault_times(previous), takeover.ends)
+        took_s = takeover.ends[names.FIRST_FLASHBLOCK] - min(period.start for period in stages.values())
         root = failover_root(self._chain_id, takeover.epoch + OVERRIDE_EPOCH_OFFSET * takeover.overrides)
         texts = {
             names.CAUSE: detection.cause,
@@ -198,18 +249,10 @@ class FailoverTrace:
             names.FLASHBLOCK_INDEX: index,
             **{key: text for key, text in texts.items() if text},
         }
-        failure = f"{detection.component}: {detection.reason}" if detection.component else None
-        for name, (started, ended) in stages.items():
-            self._stages.observe(name, ended - started, root)
-            instance = previous if name in OLD_LEADER_STAGES else self._node
-            error = failure if name == names.DETECT else None
-            self._stages.tracer.record_stage(root, name, started, ended, attributes, instance=instance, error=error)
-        cause = ": ".join(filter(None, (detection.cause, failure or detection.reason)))
-        label = {names.CAUSE: detection.cause, names.STAGE: names.LABEL}
-        self._stages.tracer.record_span(root, cause[:LABEL_CHARACTERS_MAX], times[0], times[0], label)
-        self._stages.observe(names.FAILOVER, now - start, root)
-        self._stages.tracer.record_root(root, names.FAILOVER, times[0], times[-1], attributes)
-        self._stages.tracer.flush_in_background()  # if this process died now, no other would record the failover
+        for name, period in stages.items():
+            self._stages.observe(name, period.seconds, root)
+        self._stages.observe(names.FAILOVER, took_s, root)
+        self._record_spans(root, stages, detection, previous, attributes)
         self.last_summary = {
             "epoch": takeover.epoch,
             "cause": detection.cause,
@@ -219,11 +262,33 @@ class FailoverTrace:
             "to": self._node,
             "block": number,
             "index": index,
-            "took_ms": round(1000 * (now - start), 1),
+            "took_ms": round(1000 * took_s, 1),
             "steps_ms": {
-                name.removeprefix("failover "): round(1000 * (ended - started), 1)
-                for name, (started, ended) in stages.items()
+                name.removeprefix("failover "): round(1000 * period.seconds, 1) for name, period in stages.items()
             },
             "trace_id": f"{root.trace_id:032x}",
         }
         self._on_finished(self.last_summary)
+
+    def _record_spans(
+        self,
+        root: TraceContext,
+        stages: Mapping[str, Period],
+        detection: Detection,
+        previous: str,
+        attributes: Mapping[str, Attribute],
+    ) -> None:
+        tracer = self._stages.tracer
+        offset = self._unix_offset()
+        spans = {name: Period(offset + start, offset + end) for name, (start, end) in stages.items()}
+        whole = Period(min(span.start for span in spans.values()), spans[names.FIRST_FLASHBLOCK].end)
+        failure = f"{detection.component}: {detection.reason}" if detection.component else None
+        for name, span in spans.items():
+            instance = previous if name in OLD_LEADER_STAGES else self._node
+            error = failure if name == names.DETECT else None
+            tracer.record_stage(root, name, span.start, span.end, attributes, instance=instance, error=error)
+        cause = ": ".join(filter(None, (detection.cause, failure or detection.reason)))
+        label = {names.CAUSE: detection.cause, names.STAGE: names.LABEL}
+        tracer.record_span(root, cause[:LABEL_CHARACTERS_MAX], whole.start, whole.start, label)
+        tracer.record_root(root, names.FAILOVER, whole.start, whole.end, attributes)
+        tracer.flush_in_background()  # if this process died now, no other would record the failover
