@@ -22,6 +22,8 @@ CUT_ERROR_S_MAX = 0.3
 LABEL_CHARACTERS_MAX = 80
 FAULT_LEAD_S_MAX = 1.0
 """How long a fault may precede the last commit: an entry may be under way, and a builder outlives a hung op-node."""
+SPAN_S_MIN = 4e-6
+"""Jaeger sorts rows by the microsecond of their start, so an empty stage must not start together with the next."""
 OLD_LEADER_STAGES = (names.STILL_LEADING, names.DETECT, names.LEADERSHIP_TRANSFER)
 NEW_LEADER_STAGES = (names.CLAIM, names.CATCH_UP, names.RESUME, names.FIRST_FLASHBLOCK)
 OVERRIDE_EPOCH_OFFSET = 1 << 63
@@ -89,6 +91,16 @@ def _ends_before_claim(gap: Gap, faults: Iterable[float], elected: float) -> dic
         return ends
     failed = min((at for at in causes if at >= gap.started), default=gap.started)
     return {names.STILL_LEADING: min(failed, detected), **ends}
+
+
+def _to_spans(stages: Mapping[str, Period], unix_offset: float) -> dict[str, Period]:
+    """Return the stages in Unix time, each at least SPAN_S_MIN long."""
+    spans = {}
+    start = unix_offset + min(period.start for period in stages.values())
+    for name, period in stages.items():
+        spans[name] = Period(start, max(unix_offset + period.end, start + SPAN_S_MIN))
+        start = spans[name].end
+    return spans
 
 
 class _GapTracker:
@@ -279,8 +291,7 @@ class FailoverTrace:
         attributes: Mapping[str, Attribute],
     ) -> None:
         tracer = self._stages.tracer
-        offset = self._unix_offset()
-        spans = {name: Period(offset + start, offset + end) for name, (start, end) in stages.items()}
+        spans = _to_spans(stages, self._unix_offset())
         whole = Period(min(span.start for span in spans.values()), spans[names.FIRST_FLASHBLOCK].end)
         failure = f"{detection.component}: {detection.reason}" if detection.component else None
         for name, span in spans.items():
@@ -289,6 +300,7 @@ class FailoverTrace:
             tracer.record_stage(root, name, span.start, span.end, attributes, instance=instance, error=error)
         cause = ": ".join(filter(None, (detection.cause, failure or detection.reason)))
         label = {names.CAUSE: detection.cause, names.STAGE: names.LABEL}
-        tracer.record_span(root, cause[:LABEL_CHARACTERS_MAX], whole.start, whole.start, label)
+        known_at = spans[names.DETECT].end - SPAN_S_MIN / 2 if names.DETECT in spans else whole.start
+        tracer.record_span(root, cause[:LABEL_CHARACTERS_MAX], known_at, known_at, label)
         tracer.record_root(root, names.FAILOVER, whole.start, whole.end, attributes)
         tracer.flush_in_background()  # if this process died now, no other would record the failover

@@ -120,6 +120,21 @@ def test_the_time_before_a_known_fault_is_not_detection(harness, faults, still_l
     assert (steps.get("still leading"), steps["detect"], sum(steps.values())) == (still_leading, detect, 500.0)
 
 
+@pytest.mark.parametrize("fault_at", [9.99, 10.05, 10.11])  # the first and the last leave another stage empty
+def test_starts_in_whole_microseconds_give_the_true_order_as_jaeger_needs(harness, fault_at):
+    failover = FailoverTrace(harness.stages, 901, NODE, lambda: 1_800_000_000.0, lambda _: [fault_at])
+    failover.on_committed("sequencer-0", 3, 7, 3, 10.0)
+    failover.on_leader_status(3, KILLED)
+    take_over(failover)
+    rows = sorted((int(span.start * 1e6), span.name) for span in harness.spans() if span.parent_id)
+    assert [name for _, name in rows] == [
+        *("failover still leading sequencer-0", "failover detect sequencer-0"),
+        "leader lost: conductor: connection closed",
+        *(f"failover {stage} {NODE}" for stage in ("elect", "claim", "catch-up", "resume", "first flashblock")),
+    ]
+    assert len(dict(rows)) == len(rows)
+
+
 def test_first_election_is_a_start(harness):
     assert take_over(FailoverTrace(harness.stages, 901, NODE)) == ("start", "", 200.0)
 
