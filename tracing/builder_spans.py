@@ -5,9 +5,10 @@ The builder decides which transactions of a flashblock are traced, and the frame
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from flashblocks.tracing import names
 from flashblocks.tracing.context import (
@@ -45,6 +46,16 @@ class _Build:
     traced: Sequence[bytes]
 
 
+class _Published(NamedTuple):
+    """A published flashblock with traced transactions, whose commit this builder has not seen yet."""
+
+    payload_id: bytes
+    number: int
+    flashblock_index: int
+    at: float
+    build: _Build
+
+
 class _PooledTransaction:
     """A transaction in the pool. `since` is when it arrived, or when a flashblock containing it was last published."""
 
@@ -67,6 +78,7 @@ class BuildTrace:
         self._chain_id = chain_id
         self._arrivals: OrderedDict[bytes, _PooledTransaction] = OrderedDict()
         self._builds: OrderedDict[tuple[bytes, int], _Build] = OrderedDict()
+        self._uncommitted = deque[_Published](maxlen=BUILDS_TRACKED_MAX)
         self._failover_left = 0
         self._request: TraceContext | None = None
 
@@ -138,6 +150,8 @@ class BuildTrace:
             return
         if self._failover_left and index:
             self._failover_left -= 1
+        if build.traced:
+            self._uncommitted.append(_Published(payload_id, number, index, now, build))
         traced = frozenset(build.traced)
         for tx_hash in hashes:
             waiting = self._arrivals.get(tx_hash)
@@ -161,6 +175,21 @@ class BuildTrace:
             pool = tracer.record_span(admit, names.POOL, since, started, attributes)
             tracer.record_group(pool, since, started)
             tracer.record_span(admit, names.INCLUDE, started, now, attributes, links=[build.span], span_context=own)
+
+    def on_committed(self, payload_id: bytes, index: int) -> None:
+        """Record that a flashblock which this builder published was committed."""
+        for each in tuple(self._uncommitted):
+            if (each.payload_id, each.flashblock_index) == (payload_id, index):
+                self._uncommitted.remove(each)
+
+    def on_sealed(self, number: int) -> None:
+        """Mark the inclusions up to this block that had no commit, such as those of a leader that has failed."""
+        while self._uncommitted and self._uncommitted[0].number <= number:
+            each = self._uncommitted.popleft()
+            attributes = flashblock_attributes(each.number, each.flashblock_index, each.payload_id, "unknown")
+            for tx_hash in each.build.traced:
+                include = stage_span(transaction_root(tx_hash), names.INCLUDE, each.build.span)
+                self._stages.tracer.record_stage(include, names.COMMIT_NOT_SEEN, each.at, each.at, attributes)
 
     def _select_traced(self, hashes: Sequence[bytes], now: float) -> list[bytes]:
         """Select the transactions to trace among those that have a root span.

@@ -50,6 +50,11 @@ class FlashblockPublisher:
         indexes = [index for index, known in self._block_hashes.items() if known == block_hash]
         return max(self._block_hashes) - max(indexes) if indexes else None
 
+    def published_in(self, block_hash: bytes) -> list[FlashblockFrame]:
+        """Return the frames published here that a sealed block consists of, or none if it is not made of them."""
+        last = max((index for index, known in self._block_hashes.items() if known == block_hash), default=-1)
+        return [frame for frame in self.published if frame.index <= last]
+
     def adopt(self, built: BuiltFlashblock) -> bool:
         """Append a flashblock to the executor's open block without streaming it. Return whether it was the next one."""
         flashblock = built.flashblock

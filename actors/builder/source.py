@@ -149,12 +149,17 @@ class FlashblockSource:
 
     def on_flashblock_applied(self, flashblock: Flashblock) -> None:
         """Handle a committed flashblock that was executed here. If another builder made it, continue after it."""
-        if flashblock.payload_id == self.core.payload_id and not self.publisher.has(flashblock):
+        if self.publisher.has(flashblock):
+            self._live.build_trace.on_committed(flashblock.payload_id, flashblock.index)
+        elif flashblock.payload_id == self.core.payload_id:
             self.publisher.replace_from(flashblock)
             self._dispatch(events.FlashblockCommittedEvent(flashblock.payload_id, flashblock.index, foreign=True))
 
     def on_head_changed(self, number: int, block_hash: bytes) -> None:
         """End the job once the head reaches its block's number, whichever client built that block."""
+        for frame in self.publisher.published_in(block_hash):
+            self._live.build_trace.on_committed(frame.payload_id, frame.index)
+        self._live.build_trace.on_sealed(number)
         if self._job is None or number != self._job.parent.number + 1:
             return
         missing = self.publisher.missing_from(block_hash)
