@@ -101,7 +101,7 @@ def find_cluster(name: str | None, *, has_conductor_option: bool = False) -> Run
     if hint := describe_missing_ray():
         raise CommandError(f"no cluster named {name!r} is known here{others}; {hint}")
     address = " --address auto" if watched_addresses() or is_node_of_ray_address() else ""
-    own = ", or pass --conductor URL for conductors that you run yourself" if has_conductor_option else ""
+    own = "\nFor conductors that you run yourself, pass --conductor URL." if has_conductor_option else ""
     raise CommandError(
         f"no cluster named {name!r} is running{others}; start one with: flashblocks up --name {name}{address}{own}"
     )

@@ -192,5 +192,5 @@ def format_unreachable_stream(name: str, urls: list[str]) -> str:
     return (
         f"all components are serving, but this host received no flashblock within {FIRST_FLASHBLOCK_S_MAX:.0f} s from "
         f"{' or '.join(urls)}: check the firewall. The cluster is still running; inspect it on one of its hosts "
-        f"with: flashblocks status --name {name}; stop it with: flashblocks down --name {name}"
+        f"with: flashblocks status --name {name}\nStop it with: flashblocks down --name {name}"
     )

@@ -29,6 +29,9 @@ OPTION_FILE_CHARACTERS_MAX = 100_000
 # Matches quoted or escaped text (group 1, which is kept) or a comment.
 _QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"(?:\\.|[^"\\])*"|\\.)|(?<!\S)#[^\n]*""", re.DOTALL)
 
+SYNONYMS = {"start": "up", "stop": "down", "restart": "rollout"}
+"""Other programs' words for our commands, which no comparison of spellings would find."""
+
 HELP_WIDTH = 80
 COMMANDS = {
     "up": ("flashblocks.cli.up", "start a cluster and show a live view of it"),
@@ -75,7 +78,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     command = words[0]
     rest = words[1:]
     if command not in COMMANDS:
-        suggestion = suggest(command, COMMANDS).removesuffix(".")
+        suggestion = suggest(SYNONYMS.get(command, command), COMMANDS).removesuffix(".")
         print(f"flashblocks: unknown command {command!r}{suggestion} (see flashblocks --help)", file=sys.stderr)
         return 2
     with nullcontext() if command in ENDED_BY_CLOSED_PIPE else tolerating_lost_output():

@@ -123,7 +123,8 @@ def place_components(hosts: Sequence[Host], *, groups: int, proxies: int, rpc_no
     if not sequencers:
         raise PlacementError(
             f"none of the {len(hosts)} hosts of this Ray cluster is a sequencer host; start Ray on them with: "
-            "flashblocks ray start --head-address HEAD  (or ray start --resources '{\"sequencer\": 1}')"
+            "flashblocks ray start --head-address HEAD\n"
+            "Or, with Ray's own command: ray start --resources '{\"sequencer\": 1}'"
         )
     # Without an edge host, user-facing services go to the hosts with the fewest groups, which are the last ones.
     edge_addresses = edges or list(reversed(sequencers))

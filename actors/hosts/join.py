@@ -48,7 +48,7 @@ def already_deployed(name: str, address: str, what: str = "") -> AlreadyDeployed
     """Return the error for a start that the running cluster *name* is in the way of."""
     return AlreadyDeployed(
         f"this Ray cluster already has actors of a cluster named {name!r}{what}, and they keep running; see them with: "
-        f"flashblocks status --name {name}; or stop them with: flashblocks down --name {name} --address {address}"
+        f"flashblocks status --name {name}\nOr stop them with: flashblocks down --name {name} --address {address}"
     )
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
+from flashblocks.actors.component.terminal import wrap
 from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles
 from flashblocks.cli.main import COMMANDS, main
 
@@ -54,6 +55,12 @@ def test_reports_unknown_command(capsys: pytest.CaptureFixture[str]) -> None:
 def test_commands_suggest_up_when_no_cluster_runs(words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     assert main(words) == 1
     assert "no cluster named 'default' is running; start one with: flashblocks up" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("words", [["status"], ["watch"], ["rewind", "1", "--reason", "test"]])
+def test_suggested_command_can_be_pasted_at_80_columns(words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(words) == 1
+    assert "  flashblocks up --name default" in wrap(capsys.readouterr().err, 80).splitlines()
 
 
 def test_down_succeeds_without_cluster(capsys: pytest.CaptureFixture[str]) -> None:

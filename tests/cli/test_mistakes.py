@@ -33,6 +33,8 @@ def files(tmp_path, monkeypatch):
     ("command", "message"),
     [
         ("stauts", "unknown command 'stauts'; did you mean status?"),
+        ("start", "did you mean up?"),
+        ("stop", "did you mean down?"),
         ("up --grups 3", "--grups 3; did you mean --groups?"),
         ("up --fork-url=x", "did you mean --fork?"),
         ("up --zzz", "unrecognized arguments: --zzz (see flashblocks up --help)"),
@@ -84,7 +86,7 @@ def test_url_with_a_comment_is_rejected(command, capsys):
         (f"up --address auto --port-offset {HUGE}", 1, "--port-offset"),
         ("up @directory", 2, "@directory"),
         ("down --name ..", 2, "the name of a cluster"),
-        ("status --name missing", 1, "no cluster named 'missing'"),
+        ("leader show --name missing", 1, "no cluster named 'missing'"),
         ("leader transfer --name=", 2, "the name of a cluster"),
         ("watch --url http://127.0.0.1", 2, "expected a WebSocket URL"),
         ("watch --url ws://[", 2, "expected a WebSocket URL"),
@@ -125,3 +127,11 @@ def test_unusable_value_gets_one_line(command, status, message, capsys):
 def test_down_does_not_take_a_path_for_a_name(tmp_path, capsys):
     assert run(["down", "--name", str(tmp_path / "directory")], capsys)[0] == 2
     assert (tmp_path / "directory").is_dir()
+
+
+def test_alternative_to_a_suggested_command_has_its_own_line(capsys):
+    assert main(["status", "--name", "missing"]) == 1
+    assert capsys.readouterr().err.splitlines() == [
+        "flashblocks status: no cluster named 'missing' is running; start one with: flashblocks up --name missing",
+        "For conductors that you run yourself, pass --conductor URL.",
+    ]
