@@ -25,8 +25,8 @@ ENGINE := flashblocks/execution/evm/engine
 up: setup  ## start five sequencers on this machine and watch them
 	$(BIN)/flashblocks up
 
-trace: jaeger  ## start them with Jaeger, kill the leader under load, and print links to the traces
-	@$(BIN)/python scripts/show_failover.py
+trace: setup  ## start them with Jaeger, kill the leader under load, and print links to the traces
+	@$(BIN)/flashblocks jaeger demo
 
 test: tools  ## format, lint, types, import contracts; unit and component tests, then cluster tests
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync check $(COMPILED_STAMP)
@@ -78,11 +78,11 @@ setup: $(STAMP)  ## install the runtime dependencies into .venv
 tools: $(TESTS_STAMP)  ## also install the test and benchmark dependencies
 
 jaeger: setup  ## also install Jaeger from conda-forge, unless one is on the PATH
-	@$(BIN)/python scripts/install_jaeger.py
+	@$(BIN)/flashblocks jaeger install
 
 deployment-tools: setup  ## also install Kubernetes' control plane and Docker Compose from conda-forge, for SUITE=deployment
-	@$(PIP) --upgrade --only-binary=:all: --target $(VENV)/$@/client -r scripts/conda-client.lock
-	@PYTHONPATH=$(VENV)/$@/client $(BIN)/python scripts/conda_install.py \
+	@$(PIP) --upgrade --only-binary=:all: --target $(VENV)/$@/client -r cli/install/conda-client.lock
+	@PYTHONPATH=$(VENV)/$@/client $(BIN)/python -P cli/install/conda_install.py \
 		kubernetes-server==1.34.3 'kubernetes-client 1.34.*' etcd docker-compose $(VENV)/$@
 
 $(STAMP): requirements.lock pyproject.toml
@@ -134,7 +134,7 @@ lock: tools  ## update the lock files; versions stay as they are, except those o
 		$(BIN)/python -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["build-system"]["requires"])' | \
 		$(COMPILE_LOCK) pyproject.toml - -o $$more || exit 1; \
 	done
-	echo py-rattler | $(COMPILE_LOCK) - -o scripts/conda-client.lock
+	echo py-rattler | $(COMPILE_LOCK) - -o cli/install/conda-client.lock
 
 engine:  ## rebuild the EVM engine from its crate; needs Rust with the target wasm32-unknown-unknown
 	cd $(ENGINE) && cargo build --release --locked --target-dir $(CURDIR)/build/engine \

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Installs the source tree that `ray up` has copied to a host. cluster.yaml and docs/cluster-aws.yaml run it at every
+# Installs the source tree that `ray up` has copied to a host, from a checkout or an installation. It runs at every
 # `ray up`, also while the chain runs. Its argument is the Python with which it creates the virtual environment.
 #
 # The launcher files of 0.4.0 contain the same steps, and an operator may alternate between those files and this script.

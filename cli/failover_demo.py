@@ -1,4 +1,4 @@
-"""``make trace``: start a cluster with Jaeger, kill its leader under load, and print links to the traces."""
+"""``flashblocks jaeger demo``: start a cluster with Jaeger, kill its leader under load, and link to the traces."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from flashblocks.chaos.drill_cluster import open_chain, sigterm_as_sigint
 from flashblocks.cli.discovery import DEFAULT_NAME, load_endpoints
 from flashblocks.cli.first_flashblock import wait_for_first_flashblock
 from flashblocks.cli.jaeger import Jaeger
-from flashblocks.cli.output import CommandError, print_line, print_notice, tolerating_lost_output
+from flashblocks.cli.output import CommandError, print_line, print_notice
 from flashblocks.cli.up import START_ERRORS, STOP_SIGNALS
 from flashblocks.cli.view import StreamView
 from flashblocks.tracing import names
@@ -40,9 +40,9 @@ class Delay(NamedTuple):
     wait: Span
 
 
-def main() -> int:
-    """Show a failover, keep the cluster running until Ctrl-C, and return the exit status."""
-    with tolerating_lost_output(), sigterm_as_sigint():
+def show_failover() -> None:
+    """Show a failover, and keep the cluster running until Ctrl-C. Raises CommandError if that fails."""
+    with sigterm_as_sigint():
         try:
             cluster = _start_cluster()
             try:
@@ -54,10 +54,8 @@ def main() -> int:
                 cluster.stop()
         except KeyboardInterrupt:
             pass
-        except (CommandError, ClusterError, *START_ERRORS) as error:
-            print_notice(f"make trace: {error}")
-            return 1
-    return 0
+        except (ClusterError, *START_ERRORS) as error:
+            raise CommandError(str(error)) from None
 
 
 def _start_cluster() -> LocalClusterHandle:
@@ -74,12 +72,14 @@ def _run(cluster: LocalClusterHandle) -> None:
     _, remarks = asyncio.run(wait_for_first_flashblock(cluster, StreamView(), print_line, wait_s=0, resumed=False))
     for line in remarks:
         print_notice(line)
-    epoch = _kill_leader_under_load(cluster.directory)
+    epoch, silence_ms = _kill_leader_under_load(cluster.directory)
     endpoints = load_endpoints(cluster.directory)
     assert endpoints.jaeger is not None
     failover, wait = _wait_for_delay(Path(endpoints.data_dir), Jaeger(endpoints.jaeger), epoch)
     print_line(
-        f"\n{format_pause(1000 * failover.seconds)}, step by step:\n"
+        f"\n{format_pause(1000 * failover.seconds)}; longest silence {silence_ms:.0f} ms "
+        f"(normally {endpoints.flashblock_time_ms} ms)\n"
+        "the failover, step by step:\n"
         f"  {endpoints.jaeger}/trace/{failover.trace_id}\n"
         "a transaction that waited for it:\n"
         f"  {endpoints.jaeger}/trace/{wait.trace_id}\n"
@@ -93,14 +93,14 @@ def _run(cluster: LocalClusterHandle) -> None:
         raise CommandError(f"the cluster failed: its supervisor ended with status {status}")
 
 
-def _kill_leader_under_load(directory: RunDirectory) -> int:
-    """Return the new leader's epoch, once the cluster has recovered."""
+def _kill_leader_under_load(directory: RunDirectory) -> tuple[int, float]:
+    """Return the new leader's epoch and the subscribers' longest silence in ms, once the cluster has recovered."""
     print_line(f"sending {TPS:g} transactions a second, and killing the leader's conductor …")
     with open_chain(directory) as chain, chain.checked(TPS) as report:
         leader = chain.kill_leader()
         print_line(f"{leader['group']} leads now, epoch {leader['epoch']}; waiting for the traces …")
     print_line("every preconfirmation was honoured" if report.passed else repr(report))
-    return int(leader["epoch"])
+    return int(leader["epoch"]), report.result.gap_ms_max
 
 
 def _wait_for_delay(data_dir: Path, jaeger: Jaeger, epoch: int) -> Delay:

@@ -1,4 +1,4 @@
-"""``flashblocks ray``: start and stop Ray on one host of a multi-host cluster, and manage its token.
+"""``flashblocks ray``: write the launcher file and the token of a multi-host cluster, and run Ray on one host.
 
 ``flashblocks ray start`` is ``ray start`` with this project's settings, and ``cluster.yaml`` runs it on every host. It
 leaves a watchdog running, which restarts Ray after an unexpected exit.
@@ -21,10 +21,12 @@ import msgspec
 from flashblocks.actors.cluster.placement import EDGE, EDGE_HOSTS
 from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, missing_dashboard_extra, server_environment
 from flashblocks.actors.component.command_line import ArgumentParser
+from flashblocks.actors.component.own_programs import own_program
 from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts import ray_options, ray_watchdog
 from flashblocks.actors.hosts.aws_head import protect_head
 from flashblocks.actors.hosts.start import find_clusters
+from flashblocks.cli.launcher_file import TEMPLATE, write_launcher_file
 from flashblocks.cli.libraries import check_libraries
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.tracing.cluster_variables import check_variables
@@ -50,7 +52,8 @@ def app(arguments: Sequence[str]) -> int:
 
 def build_parser() -> argparse.ArgumentParser:
     """Build the argument parser of ``flashblocks ray``."""
-    parser = ArgumentParser(prog="flashblocks ray", description="manage Ray on one host of a multi-host cluster")
+    description = "write a launcher file for 'ray up', or manage Ray on one of its hosts"
+    parser = ArgumentParser(prog="flashblocks ray", description=description)
     verbs = parser.add_subparsers(dest="verb", required=True, metavar="VERB", help="the operation to perform")
 
     def add_verb(name: str, run: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:
@@ -58,6 +61,10 @@ def build_parser() -> argparse.ArgumentParser:
         verb.set_defaults(run=run)
         return verb
 
+    config = add_verb("config", _write_config, "write a launcher file with which 'ray up' deploys this installation")
+    config.add_argument(
+        "file", nargs="?", type=Path, default=TEMPLATE, metavar="FILE", help=f"the file to create (default: {TEMPLATE})"
+    )
     start = add_verb("start", _start, "start Ray on this host under a watchdog, unless it is already running")
     _add_start_options(start)
     stop = add_verb("stop", _stop, "stop the Ray node that 'flashblocks ray start' started on this host")
@@ -133,6 +140,19 @@ def _add_start_options(start: argparse.ArgumentParser) -> None:
     start.add_argument(
         "--dry-run", action="store_true", help="print the environment and 'ray start' command without running it"
     )
+
+
+def _write_config(options: argparse.Namespace) -> int:
+    write_launcher_file(options.file)
+    file = shlex.quote(str(options.file))
+    ray = own_program("ray")
+    print_line(
+        f"wrote {options.file}. Enter your hosts where it says ADDRESS, and your SSH user and key. Then run:\n"
+        f"  {own_program('flashblocks')} ray token\n"
+        f"  {ray} up -y {file}\n"
+        f"  {ray} exec {file} 'flashblocks up --address auto --wait 300 --detach --data-dir /var/lib/flashblocks'"
+    )
+    return 0
 
 
 def _start(options: argparse.Namespace) -> int:

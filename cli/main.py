@@ -20,7 +20,7 @@ from flashblocks.cli.init_process import continue_under_init, exit_on_sigterm
 from flashblocks.cli.output import INTERRUPTED_STATUS, CommandError, discard, print_notice, tolerating_lost_output
 
 OPTION_FILE_DEPTH_MAX = 8
-LINUX_COMMANDS = ("up", "ray")
+LINUX_COMMANDS = ("up", "ray", "jaeger")
 SERVER_COMMANDS = ("up", "run")
 ENDED_BY_CLOSED_PIPE = ("watch", "run", "drill")
 """These commands stop when nobody reads their output. The others finish their work."""
@@ -48,6 +48,7 @@ COMMANDS = {
     "restore": ("flashblocks.cli.restore", "make a data directory from a backup"),
     "scale": ("flashblocks.cli.scale", "change the number of groups, proxies and rpc-nodes of a running cluster"),
     "trace": ("flashblocks.cli.trace", "show where the time of a transaction, block or failover was spent"),
+    "jaeger": ("flashblocks.cli.jaeger_command", "install Jaeger, or show a failover in it"),
     "incident": ("flashblocks.cli.incident", "show each conductor's events and actions around the last leader change"),
     "metrics": ("flashblocks.cli.metrics", "print all components' metrics, or their Prometheus scrape targets"),
     "drill": ("flashblocks.chaos.cli", "inject faults and check that subscribers lost no preconfirmation"),
@@ -60,7 +61,7 @@ COMMANDS = {
     "env": ("flashblocks.cli.env", "print the environment variables for using Ray's own client and CLI on a cluster"),
     "ray": (
         "flashblocks.cli.host_ray",
-        "manage Ray on one host of a multi-host cluster",
+        "write a launcher file for 'ray up', or manage Ray on one of its hosts",
     ),
     "genesis": ("flashblocks.cli.genesis", "print the genesis of the development chain"),
     "replay": ("flashblocks.cli.replay", "re-execute recorded blocks and compare their hashes"),

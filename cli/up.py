@@ -298,7 +298,7 @@ def _add_observability_options(group: argparse._ArgumentGroup, defaults: Cluster
         const=JAEGER,
         metavar="PATH",
         help="run this binary of Jaeger v2 or 1.x, or 'jaeger' or 'jaeger-all-in-one' from the PATH, or else that "
-        "of 'make jaeger', on loopback with the cluster and send it the traces (default: no Jaeger)",
+        "of 'flashblocks jaeger install', on loopback with the cluster and send it the traces (default: no Jaeger)",
     )
     group.add_argument(
         "--dashboard",

@@ -8,6 +8,8 @@ import sysconfig
 import tempfile
 from pathlib import Path
 
+sys.path.insert(0, str(Path(__file__).parents[1] / "cli" / "install"))  # the package is not installed yet
+
 from steps import PIP_INSTALL, StepFailed, run_installer, run_step
 
 SITE_PACKAGES = Path(sysconfig.get_path("purelib"))

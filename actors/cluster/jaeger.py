@@ -16,11 +16,14 @@ import msgspec
 
 from flashblocks.actors.cluster.container import is_in_container
 from flashblocks.actors.cluster.placement import LOOPBACK, http_url
+from flashblocks.actors.component.own_programs import own_program
 
 JAEGER = "jaeger"
 JAEGER_V1 = "jaeger-all-in-one"
 INSTALLED_JAEGER = Path(sysconfig.get_path("scripts"), JAEGER_V1)
-"""Where `make jaeger` puts it: in this Python environment, which may not be activated."""
+"""Where `flashblocks jaeger install` puts it: in this Python environment, which may not be activated."""
+USER_JAEGER = f"~/.local/share/flashblocks/{JAEGER_V1}"
+"""Where it goes if this user cannot write to the environment."""
 DOWNLOAD_PAGE = "https://www.jaegertracing.io/download/"
 UI_PORT = 16686
 STANDARD_JAEGER = http_url(LOOPBACK, UI_PORT)
@@ -61,13 +64,11 @@ V1_UNUSED_SERVERS = (
     *("PROCESSOR_JAEGER_BINARY_SERVER", "PROCESSOR_JAEGER_COMPACT_SERVER", "PROCESSOR_ZIPKIN_COMPACT_SERVER"),
 )
 """The servers that Jaeger 1.x cannot disable. By default they listen on fixed ports of every interface."""
-REMEDY = (
-    "In a clone of the repository, install Jaeger with: make jaeger\n"
+OTHER_REMEDIES = (
     f"Or download it from {DOWNLOAD_PAGE},\nand put it on the PATH or pass --jaeger PATH.\n"
     "Or use Docker:\n"
     f"  docker run --rm -d -p {LOOPBACK}:{UI_PORT}:{UI_PORT} -p {LOOPBACK}:{OTLP_PORT}:{OTLP_PORT} "
-    "jaegertracing/jaeger:latest\n"
-    f"  flashblocks up --otlp {http_url(LOOPBACK, OTLP_PORT)}"
+    "jaegertracing/jaeger:latest"
 )
 CONTAINER_REMEDY = (
     "Jaeger needs a container of its own. In a clone of the repository, start both with:\n"
@@ -90,12 +91,13 @@ class JaegerPorts(msgspec.Struct, frozen=True):
 def find_jaeger(program: str) -> tuple[str, int]:
     """Return the absolute path and the major version of *program*, a path or a name on the PATH.
 
-    The name `jaeger` also stands for Jaeger 1.x on the PATH, and then for `INSTALLED_JAEGER`.
+    The name `jaeger` also stands for Jaeger 1.x on the PATH, and then for those of `installation_paths`.
 
     Raises:
         JaegerError: If it is neither Jaeger v2 nor the all-in-one binary of Jaeger 1.x.
     """
-    candidates = (JAEGER, JAEGER_V1, str(INSTALLED_JAEGER)) if program == JAEGER else (os.path.expanduser(program),)
+    defaults = (JAEGER, JAEGER_V1, *map(str, installation_paths()))
+    candidates = defaults if program == JAEGER else (os.path.expanduser(program),)
     failure = JaegerError(f"--jaeger: {program}: program not found or not executable.\n{_remedy()}")
     for path in filter(None, map(shutil.which, candidates)):
         try:
@@ -105,8 +107,19 @@ def find_jaeger(program: str) -> tuple[str, int]:
     raise failure
 
 
+def installation_paths() -> tuple[Path, Path]:
+    """Return the paths of an installed Jaeger: that of this Python environment, and that of this user."""
+    return INSTALLED_JAEGER, Path(os.path.expanduser(USER_JAEGER))
+
+
 def _remedy() -> str:
-    return CONTAINER_REMEDY if is_in_container() else REMEDY
+    if is_in_container():
+        return CONTAINER_REMEDY
+    command = own_program("flashblocks")
+    return (
+        f"Install Jaeger with:\n  {command} jaeger install\n{OTHER_REMEDIES}\n"
+        f"  {command} up --otlp {http_url(LOOPBACK, OTLP_PORT)}"
+    )
 
 
 def _major_version(path: str) -> int:

@@ -9,7 +9,7 @@ import textwrap
 from contextlib import suppress
 from typing import TextIO
 
-PROGRAMS = "flashblocks|ray|cast|curl|ssh|sudo|export|rm|mv|cp|chmod|apt-get|pip|python[0-9.]*"
+PROGRAMS = "flashblocks|ray|cast|curl|docker|ssh|sudo|export|rm|mv|cp|chmod|apt-get|pip|python[0-9.]*"
 COMMAND = re.compile(rf"`[^`]*`|(?:^ *|(?<=: )|(?<=run ))(?:\S*/)?(?:{PROGRAMS}) (?!\S+: ).*")
 """A command stays on one line, so that it can be pasted. `flashblocks up: …` begins an error instead."""
 UNBREAKABLE_SPACE = "\0"

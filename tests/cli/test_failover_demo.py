@@ -1,4 +1,4 @@
-"""Tests of the traces to which `make trace` links. `.ci/first_use.py` runs the target itself."""
+"""Tests of the traces to which `flashblocks jaeger demo` links. test_jaeger_command.py runs the command itself."""
 
 from flashblocks.cli.failover_demo import find_delay
 from flashblocks.tracing import names

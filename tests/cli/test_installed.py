@@ -1,21 +1,18 @@
 """The wheel works in a fresh environment, next to a project whose packages are named like our subpackages."""
 
-import os
 import shutil
-import site
-import subprocess
 import sys
+import tarfile
 import tomllib
 import zipfile
-from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+import yaml
 
-ROOT = Path(__file__).parents[2]
-SUBPACKAGES = ("actors", "chaos", "cli", "raft", "tracing")
-RUN_S_MAX = 150.0
+from tests.wheels import ROOT, SUBPACKAGES, build_wheel, copy_checkout, install_wheel, read_package, run
+
 SUITE = """
 import importlib
 
@@ -50,34 +47,6 @@ class Project(NamedTuple):
         return run([str(self.bin / command[0]), *command[1:]], self.path, environment)
 
 
-def run(command: Sequence[str], directory: Path, environment: Mapping[str, str] | None = None) -> str:
-    # Do not pass on this run's PYTEST_ variables: options for plugins that the project lacks would abort its run.
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
-    done = subprocess.run(
-        command,
-        cwd=directory,
-        env={**inherited, **(environment or {})},
-        capture_output=True,
-        text=True,
-        timeout=RUN_S_MAX,
-        check=False,
-    )
-    assert done.returncode == 0, f"{command}: {done.stdout[-3000:]}{done.stderr[-3000:]}"
-    return done.stdout
-
-
-def build_wheel(directory: Path, *, symlinks: bool = True) -> Path:
-    sources = directory / "sources"
-    leave_out = shutil.ignore_patterns(".*", "__pycache__", "*.egg-info", "build", "tests", "docs", "node_modules")
-    shutil.copytree(ROOT, sources, symlinks=True, ignore=leave_out)
-    for name in () if symlinks else SUBPACKAGES:
-        (sources / "flashblocks" / name).unlink()
-        (sources / "flashblocks" / name).write_text(f"../{name}")  # as git does with core.symlinks=false
-    wheel = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--no-build-isolation", "--no-index"]
-    run([*wheel, "--wheel-dir", str(directory), str(sources)], directory)
-    return next(directory.glob("*.whl"))
-
-
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return build_wheel(tmp_path_factory.mktemp("wheel"))
@@ -95,12 +64,7 @@ def create_user_project(path: Path) -> Path:
 def project(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Project:
     path = create_user_project(tmp_path_factory.mktemp("project"))
     environment = tmp_path_factory.mktemp("environment")
-    run([sys.executable, "-m", "venv", "--without-pip", str(environment)], environment)
-    (packages,) = environment.glob("lib/python*/site-packages")
-    install = [sys.executable, "-m", "pip", "--python", str(environment / "bin/python"), "install", "--quiet"]
-    run([*install, "--no-deps", "--no-index", "--ignore-installed", str(wheel)], environment)
-    # Reuse the installed dependencies. This repository stays invisible, because nested .pth files are not read.
-    (packages / "locked.pth").write_text("\n".join(site.getsitepackages()))
+    install_wheel(wheel, environment)
     return Project(path, environment / "bin")
 
 
@@ -139,6 +103,38 @@ def test_wheel_has_single_top_level_package(wheel: Path) -> None:
 def test_checkout_without_symlinks_builds_the_same_wheel(wheel: Path, tmp_path: Path) -> None:
     with zipfile.ZipFile(wheel) as whole, zipfile.ZipFile(build_wheel(tmp_path, symlinks=False)) as built:
         assert sorted(built.namelist()) == sorted(whole.namelist())
+
+
+@pytest.mark.release
+def test_source_distribution_has_the_files_that_the_wheel_copies(wheel: Path, tmp_path: Path) -> None:
+    sources = copy_checkout(tmp_path / "sources")
+    run([sys.executable, "-c", "from setuptools import build_meta; build_meta.build_sdist('dist')"], sources)
+    with zipfile.ZipFile(wheel) as built, tarfile.open(next(sources.glob("dist/*"))) as archive:
+        copied = {Path(name).name for name in built.namelist() if "/_project/" in name}
+        assert {"cluster.yaml"} < copied <= {name.partition("/")[2] for name in archive.getnames()}
+
+
+@pytest.mark.extended
+@pytest.mark.skipif(shutil.which("rsync") is None, reason="needs rsync")
+def test_launcher_file_gives_a_host_the_tree_of_a_checkout_and_can_alternate_with_one(
+    project: Project, tmp_path: Path
+) -> None:
+    def copy_to_host(launcher: Path) -> dict[Path, bytes]:
+        config = yaml.safe_load(launcher.read_text())
+        excludes = [f"--exclude={pattern}" for pattern in config["rsync_exclude"]]
+        for target, source in config["file_mounts"].items():
+            if target.startswith("~/flashblocks/"):
+                slash = "/" if (launcher.parent / source).is_dir() else ""
+                run(["rsync", "-a", *excludes, source + slash, str(tree / Path(target).name)], launcher.parent)
+        return read_package(tree)
+
+    (tree := tmp_path / "host").mkdir()
+    project.run("flashblocks", "ray", "config", str(tmp_path / "mine.yaml"))
+    assert str(ROOT) not in (tmp_path / "mine.yaml").read_text()
+    installed = copy_to_host(tmp_path / "mine.yaml")
+    checkout = copy_to_host(ROOT / "cluster.yaml")
+    assert installed.items() <= checkout.items()
+    assert all("/engine/" in str(path) or path.suffix == ".md" for path in checkout.keys() - installed.keys())
 
 
 @pytest.mark.extended

@@ -26,6 +26,7 @@ NEEDS_INDEX = "installs a release, which needs a package index"
 EXEMPT = {
     "make test": "runs the test suite itself, as CI does",
     "make trace": "needs conda-forge; .ci/first_use.py runs it",
+    "flashblocks jaeger demo": "needs conda-forge; tests/cli/test_jaeger_command.py runs it",
     "flashblocks up --detach --op-node ./op-node": NEEDS_OP_NODE,
     "flashblocks up --op-node '0=./op-node --l1={l1_url} --l2={engine_url} --l2.jwt-secret={jwt_secret_path} "
     "--rollup.config={rollup_config} …'": NEEDS_OP_NODE,

@@ -2,6 +2,7 @@
 
 import json
 import re
+import sys
 from pathlib import Path
 
 import msgspec
@@ -18,6 +19,7 @@ from flashblocks.actors.cluster.jaeger import (
 )
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import OFFSET_MAX, OFFSET_STEP, cluster_ports
+from flashblocks.actors.component.terminal import wrap
 from flashblocks.actors.external.actor import Settings
 from flashblocks.cli.jaeger import TRACES_MAX
 from flashblocks.cli.main import main
@@ -52,12 +54,13 @@ def test_rejects_other_programs(tmp_path, help_text):
 
 def test_without_a_binary_prints_the_download_page_and_the_docker_command(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr("flashblocks.actors.cluster.jaeger.INSTALLED_JAEGER", tmp_path / "absent")
     assert main(["up", "--jaeger"]) == 1
-    error = capsys.readouterr().err
-    assert "make jaeger" in error
+    error = wrap(capsys.readouterr().err, 80)
+    assert f"\n  {Path(sys.executable).with_name('flashblocks')} jaeger install\n" in error, "it is not on the PATH"
     assert DOWNLOAD_PAGE in error
-    assert "docker run --rm -d -p 127.0.0.1:16686:16686" in error
+    assert re.search(r"\n  docker run --rm -d -p 127.0.0.1:16686:16686 .* jaegertracing/jaeger:latest\n", error)
 
 
 @pytest.mark.parametrize("program", ["absent", "/bin/true"])
@@ -65,7 +68,7 @@ def test_remedy_in_a_container_is_compose(program, monkeypatch, capsys):
     monkeypatch.setenv("FLASHBLOCKS_CONTAINER", "1")
     assert main(["up", "--jaeger", program]) == 1
     error = capsys.readouterr().err
-    assert "docker compose up" in error and "make jaeger" not in error and "127.0.0.1" not in error
+    assert "docker compose up" in error and "jaeger install" not in error and "127.0.0.1" not in error
 
 
 @pytest.mark.parametrize("words", [["--otlp", "http://127.0.0.1:1"], ["--address", "auto"], ["http://127.0.0.1:1"]])

@@ -1,4 +1,7 @@
-"""Runs the long steps of an installation, and shows their progress instead of their output."""
+"""Runs the long steps of an installation, and shows their progress instead of their output.
+
+`make setup` uses this module before anything is installed, so it imports only the standard library.
+"""
 
 import re
 import signal

@@ -1,6 +1,7 @@
 """Installs packages from conda-forge with py-rattler: conda_install.py SPECIFICATION... DIRECTORY
 
 The environment is DIRECTORY/prefix, and the caches are in DIRECTORY too. It prints the packages once it has found them.
+py-rattler is no dependency: the caller installs conda-client.lock somewhere, and puts that on the PYTHONPATH.
 """
 
 import asyncio
@@ -8,8 +9,8 @@ import os
 import sys
 from pathlib import Path
 
-import rattler
-from rattler.networking import Client, RetryMiddleware
+import rattler  # type: ignore[import-not-found]
+from rattler.networking import Client, RetryMiddleware  # type: ignore[import-not-found]
 
 DOWNLOAD_S_MAX = 600
 

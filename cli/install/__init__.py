@@ -1,0 +1,1 @@
+"""Downloads of programs that pip cannot install, and the progress that an installation shows."""
