@@ -220,6 +220,7 @@ def _save_reports(reports: list[Report], directory: Path) -> list[str]:
 
 def _jaeger_commands(test: _Test, directory: Path) -> list[str]:
     """Return a command for each failover: those of the reports, and those that only the traces have."""
+    from flashblocks.actors.component.own_programs import own_program
     from flashblocks.chaos.reports.saved_traces import saved_failovers, trace_command
     from flashblocks.tracing import names
 
@@ -230,11 +231,12 @@ def _jaeger_commands(test: _Test, directory: Path) -> list[str]:
     }
     reported = {each.trace_id: each.epoch for report in test.reports for each in report.result.failovers}
     option = f"--open {shlex.quote(test.jaeger)}" if test.jaeger else "--open"
+    program = own_program("flashblocks")  # editors and CI run pytest without activating its environment
     lines = []
     for trace_id, epoch in (saved | reported).items():
-        command = trace_command(trace_id, directory if trace_id in saved else None)
+        command = trace_command(trace_id, directory if trace_id in saved else None, program)
         lines += [f"to open the failover to epoch {epoch} in Jaeger:", f"  {command} {option}"]
     return lines or [
         "no failover was traced; to open a transaction in Jaeger:",
-        f"  {trace_command('TXHASH', directory)} {option}",
+        f"  {trace_command('TXHASH', directory, program)} {option}",
     ]

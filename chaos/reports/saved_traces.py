@@ -25,10 +25,10 @@ FAILOVER_FILES = f"**/{TRACE_DIRECTORY}/*{FAILOVERS_SUFFIX}*"
 CACHED_FAILOVERS_MAX = 1000
 
 
-def trace_command(trace_id: str, directory: Path | None = None) -> str:
+def trace_command(trace_id: str, directory: Path | None = None, program: str = "flashblocks") -> str:
     """Return the command that shows a trace, from the files under `directory` if there is one."""
     source = [] if directory is None else ["--data-dir", str(directory.absolute())]
-    return shlex.join(["flashblocks", "trace", trace_id, *source])
+    return f"{program} {shlex.join(['trace', trace_id, *source])}"
 
 
 def copy_traces(data_dir: Path, directory: Path, since: float) -> None:

@@ -174,7 +174,10 @@ def run_pytest(directory: Path, *options: str) -> tuple[str, dict[str, str]]:
 
 
 def commands_in(text: str) -> list[list[str]]:
-    return [shlex.split(line) for line in re.findall(r"(?m)^  flashblocks (trace .* --open.*)$", text)]
+    """Return the arguments of each command, whose program a shell must find."""
+    commands = [shlex.split(line) for line in re.findall(r"(?m)^  (.*flashblocks'? trace .* --open.*)$", text)]
+    assert all(shutil.which(program) for program, *_ in commands)
+    return [arguments for _, *arguments in commands]
 
 
 @pytest.mark.parametrize(
