@@ -366,9 +366,9 @@ def run_in_foreground(files: WatchdogFiles, config: WatchdogConfig) -> int:
         0, once Ray has been stopped deliberately under either watchdog.
     """
     while True:
-        if files.read_status() is not None:
+        if (other := files.read_status()) is not None:
             _log("another watchdog is running on this host; waiting for it to exit")
-            while files.read_status() is not None:
+            while (status := files.read_status()) is not None and status[0] == other[0]:
                 time.sleep(POLL_S)
             is_stopped = not files.config.exists()
         else:

@@ -279,7 +279,10 @@ def test_foreground_watchdog_outlives_a_restart(watched: WatchedRay, has_taken_o
             watched.process.kill()
             os.kill(raylet, signal.SIGKILL)
             wait_until(lambda: watched.files.read_status() == (unit.pid, True))
+        else:
+            unit.send_signal(signal.SIGSTOP)  # as on a busy host, it misses the time without a watchdog
         subprocess.run([*ray, "restart", "--node-address", "10.0.0.11"], check=True)
+        unit.send_signal(signal.SIGCONT)
         assert any(b"another watchdog" in line for line in unit.stdout)
         subprocess.run([*ray, "stop", "--node-address", "10.0.0.11"], check=True)
         assert unit.wait(WAIT_S_MAX) == 0
