@@ -14,10 +14,13 @@ from tests.promises import preparations
 PAGES = [
     ("0.2.0", "README.md"),
     *(("0.2.0", f"docs/{name}.md") for name in ("developers", "drills", "operators", "simulation", "tracing")),
+    ("0.2.0", "docs/many-hosts.md"),
     ("0.3.0", "docs/how-to/read-traces.md"),
     ("0.3.0", "docs/how-to/test-an-app.md"),
     ("0.3.0", "docs/tutorials/chaos-test.md"),
     ("0.3.0+8f4c52ad", "README.md"),
+    ("0.4.0", "docs/tutorials/chaos-test.md"),
+    ("0.5.0", "README.md"),
 ]
 """The pages whose examples differ from those of every earlier release, and from today's, which `tests/docs` runs."""
 PROJECTS = [("0.2.0", "chaos")]
