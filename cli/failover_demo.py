@@ -24,7 +24,7 @@ from flashblocks.cli.up import START_ERRORS, STOP_SIGNALS
 from flashblocks.cli.view import StreamView
 from flashblocks.tracing import names
 from flashblocks.tracing.cluster_variables import EXPORT_S, check_variables
-from flashblocks.tracing.pause import format_pause, format_silence
+from flashblocks.tracing.pause import format_cost
 from flashblocks.tracing.reader import Span, orphan_spans, read_files, root_span
 
 SECOND_NAME = "trace"
@@ -77,7 +77,7 @@ def _run(cluster: LocalClusterHandle) -> None:
     assert endpoints.jaeger is not None
     failover, wait = _wait_for_delay(Path(endpoints.data_dir), Jaeger(endpoints.jaeger), epoch)
     print_line(
-        f"\n{format_pause(1000 * failover.seconds)}, {format_silence(silence_ms, endpoints.interval_ms)}\n"
+        f"\n{format_cost([1000 * failover.seconds], silence_ms, endpoints.interval_ms)}\n"
         "the failover, step by step:\n"
         f"  {endpoints.jaeger}/trace/{failover.trace_id}\n"
         "a transaction that waited for it:\n"

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Sequence
 
 import msgspec
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.chaos.checking.evaluation import percentile
 from flashblocks.chaos.checking.evidence import INCONCLUSIVE, Verdict
 from flashblocks.chaos.clients.load_observers import LoadObserver
 from flashblocks.chaos.clients.load_sender import LoadSender, SendCounts
@@ -131,5 +131,5 @@ def quantiles(values: Sequence[float]) -> dict[str, float]:
     if not values:
         return {}
     ordered = sorted(values)
-    ranks = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "max": 1.0}
-    return {name: round(ordered[math.ceil(len(ordered) * rank) - 1], 1) for name, rank in ranks.items()}
+    percents = {"p50": 50, "p90": 90, "p99": 99, "max": 100}
+    return {name: round(percentile(ordered, percent), 1) for name, percent in percents.items()}

@@ -15,7 +15,7 @@ from flashblocks.chaos.history import DrillStarted, FlashblockSeen, HistoryEvent
 from flashblocks.chaos.reports.saved_traces import saved_failovers, trace_command
 from flashblocks.chaos.reports.summary import format_bound, format_ms, format_pause_figures
 from flashblocks.chaos.reports.timeline_svg import TimelineChart, gap_bars, stats_row
-from flashblocks.tracing.pause import PAUSE, format_pause, format_silence
+from flashblocks.tracing.pause import PAUSE, format_cost
 
 CLOSE_UPS_MAX = 12
 VIOLATIONS_MAX = 50
@@ -195,7 +195,7 @@ def _close_ups(chart: TimelineChart, runs: Sequence[FaultRun], interval_ms: floa
     parts = []
     for position, run in enumerate(runs):
         target = "/".join(filter(None, (run.group, run.actor)))
-        cost = ", ".join([*map(format_pause, run.failover_pauses_ms), format_silence(run.silence_ms, interval_ms)])
+        cost = format_cost(run.failover_pauses_ms, run.silence_ms, interval_ms)
         title = f"fault {run.run}: {run.fault} {target}, {cost}, next flashblock after {run.gap_ms:.0f} ms"
         opened = " open" if position == 0 else ""
         drawn = chart.close_up(run)

@@ -14,7 +14,7 @@ from flashblocks.chaos.expectation import RecoveryBound
 from flashblocks.chaos.faults.process import ACTORS
 from flashblocks.chaos.history import FailoverTraced
 from flashblocks.chaos.reports.result_store import pretty_json
-from flashblocks.tracing.pause import PAUSE, format_pause, format_silence
+from flashblocks.tracing.pause import PAUSE, format_cost
 
 VIOLATIONS_SHOWN = 20
 WIDTH = 80
@@ -100,13 +100,14 @@ def format_pause_figures(result: DrillResult) -> tuple[str, str]:
 
 def format_pauses(result: DrillResult) -> list[str]:
     """Return the lines on a drill's failover pauses and the subscribers' longest silence, as far as it has them."""
-    silence_ms = result.longest_silence_ms
-    silences = [] if silence_ms is None else [format_silence(silence_ms, result.interval_ms)]
-    if len(result.failover_pauses_ms) < 2:
-        line = ", ".join([*map(format_pause, result.failover_pauses_ms), *silences])
-        return [line] if line else []
-    p50, longest = format_pause_figures(result)
-    return [f"{PAUSE}: p50 {p50} ms, max {longest} ms, in {len(result.failover_pauses_ms)} failovers", *silences]
+    pauses_ms = result.failover_pauses_ms
+    lines = []
+    if len(pauses_ms) > 1:
+        p50, longest = format_pause_figures(result)
+        lines.append(f"{PAUSE}: p50 {p50} ms, max {longest} ms, in {len(pauses_ms)} failovers")
+    if cost := format_cost([] if lines else pauses_ms, result.longest_silence_ms, result.interval_ms):
+        lines.append(cost)
+    return lines
 
 
 def format_traces(result: DrillResult) -> list[str]:
@@ -125,8 +126,7 @@ def format_run(run: FaultRun, count: int, failovers: Sequence[FailoverTraced], i
     place = f"{run.run:3}/{count}  "
     actor = "" if set(run.actor.split("+")) == set(ACTORS) else run.actor
     fault = f"{run.fault} {'/'.join(filter(None, (run.group, actor)))}".rstrip()
-    pauses = [format_pause(each.took_ms) for each in measured_failovers(failovers)]
-    cost = ", ".join([*pauses, format_silence(run.silence_ms, interval_ms)])
+    cost = format_cost((each.took_ms for each in measured_failovers(failovers)), run.silence_ms, interval_ms)
     causes = "".join(f"; {describe_failover(each)}" for each in failovers)
     return (
         f"{place}{fault}: in sync {run.restored_ms / 1000:.1f} s\n"

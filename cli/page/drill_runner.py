@@ -21,7 +21,7 @@ from flashblocks.chaos.reports.saved_traces import TRACE_DIRECTORY
 from flashblocks.chaos.reports.summary import catalogue_json
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.page.events import DrillEvent
-from flashblocks.tracing.pause import format_pause, format_silence
+from flashblocks.tracing.pause import format_cost
 
 SAVED_HISTORIES_MAX = 20
 LOAD_ARGUMENTS = ("--tps", "10", "--duration", "30", "--mix", "transfer,erc20", "--json")
@@ -141,10 +141,10 @@ def _final_event(at: float, name: str, stdout: bytes, last_line: str, kept: str)
         (result,) = orjson.loads(stdout)
     except ValueError:
         return DrillEvent(at, name, ABORTED, last_line, kept)
-    figures = list(map(format_pause, result.get("failover_pauses_ms", ())))
-    if (silence_ms := result.get("longest_silence_ms")) is not None:
-        figures.append(format_silence(silence_ms, result["interval_ms"]))
-    cost = ", ".join(figures) or f"next flashblock after {result['gap_ms_max']:.0f} ms"
+    cost = format_cost(
+        result.get("failover_pauses_ms", ()), result.get("longest_silence_ms"), result.get("interval_ms")
+    )
+    cost = cost or f"next flashblock after {result['gap_ms_max']:.0f} ms"
     text = f"{cost}, lost {result['lost']}, gaps {result['gaps']}"
     broken = "; ".join((result["violations"] or result["doubts"])[:3])
     return DrillEvent(at, name, result["verdict"], broken or text, kept)

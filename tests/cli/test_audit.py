@@ -62,7 +62,7 @@ class AuditedChain:
     async def interrupt_audit(self, *, at_once: bool = False) -> Result:
         """Begin a block that stays open, wait until the audit has checked the faulty block, and press Ctrl-C.
 
-        The audit then waits in vain for the open block's seal. `at_once` ends that wait with a second Ctrl-C.
+        The audit then waits for the open block's seal until it times out. With `at_once`, a second Ctrl-C ends that.
         """
         assert self._process.stdout is not None and self._process.stderr is not None
         self.sequencer.start_block()
