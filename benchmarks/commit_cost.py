@@ -267,6 +267,7 @@ class Group:
     def _start_sequencer(self, _: str) -> None:
         self.stop_sequencer()
         self.is_sequencing = True
+        self._cluster.sequencer_starts += 1
         self._task = asyncio.create_task(self._sequence())
 
     def _import(self, envelope: dict[str, Any]) -> None:
@@ -362,6 +363,7 @@ class Cluster:
         self.relayed = Route()
         self.is_hurried = False
         self.kills = 0
+        self.sequencer_starts = 0
         self.cleanup = cleanup
 
     @property
@@ -401,9 +403,6 @@ class Cluster:
         flags = [f"--{key.replace('_', '-')}={value}" for key, value in settings.items()]
         with (self.directory / f"{name}.log").open("a") as log:
             return await self._spawn(FLASHBLOCKS, "run", component, *flags, stdout=log, stderr=log)
-
-    async def read_epoch(self) -> int:
-        return max([(await group.conductor.call("flashblocks_status"))["epoch"] for group in self.groups])
 
     async def settle(self) -> None:
         """Wait until every group is healthy, and then until the next block begins."""
@@ -570,9 +569,9 @@ async def measure_each(sizes: list[int], measure: Callable[[Cluster], Awaitable[
             directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="commit-cost-")))
             cluster = Cluster(kilobytes, directory, cleanup)
             await cluster.start()
-            epoch = await cluster.read_epoch()
+            starts = cluster.sequencer_starts
             figures = await measure(cluster)
-            figures["leader changes without a kill"] = await cluster.read_epoch() - epoch - cluster.kills
+            figures["leader changes without a kill"] = cluster.sequencer_starts - starts - cluster.kills
         print(subject, {label: round(value, 2) for label, value in figures.items()}, file=sys.stderr)
         for label, value in figures.items():
             rows.setdefault(label, {})[subject] = value
