@@ -23,6 +23,18 @@ START_S_MAX = 60.0
 WAIT_S_MAX = 90.0
 POLL_S = 0.05
 FLAGS = ("--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--remote-debugging-port=0")
+AIM = """(element) => {
+  if (!element) return null;
+  window.isClickPending = true;
+  addEventListener('click', (event) => {
+    window.isClickPending = !element.contains(event.target);
+    if (window.isClickPending) { event.preventDefault(); event.stopPropagation(); }
+  }, {capture: true, once: true});
+  element.scrollIntoView({block: 'center'});
+  const box = element.getBoundingClientRect();
+  return [box.x + box.width / 2, box.y + box.height / 2];
+}"""
+"""Returns an element's centre, and cancels the next click if it hits something else, as it can on a growing page."""
 
 
 class Tab:
@@ -82,16 +94,16 @@ class Tab:
         return value
 
     async def click(self, selector: str, text: str = "") -> None:
-        """Click the first element that matches `selector` and contains `text`."""
+        """Click the first element that matches `selector` and contains `text`, again if it has moved meanwhile."""
         holds = f"e => e.textContent.includes({json.dumps(text)})"
         found = f"[...document.querySelectorAll({json.dumps(selector)})].find({holds})"
-        await self.wait_for(f"Boolean({found})")
-        place = (
-            f"(() => {{ const e = {found}; e.scrollIntoView({{block: 'center'}}); const b = e.getBoundingClientRect(); "
-        )
-        x, y = await self.evaluate(place + "return [b.x + b.width / 2, b.y + b.height / 2]; })()")
-        for kind in ("mousePressed", "mouseReleased"):
-            await self.call("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
+        async with asyncio.timeout(WAIT_S_MAX):
+            while True:
+                x, y = await self.wait_for(f"({AIM})({found})")
+                for kind in ("mousePressed", "mouseReleased"):
+                    await self.call("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
+                if not await self.evaluate("window.isClickPending"):
+                    return
 
     async def press(self, key: str, text: str = "") -> None:
         """Press a key."""
