@@ -31,6 +31,7 @@ from tests.raft.simulated_members import (
     SimulatedNode,
     SimulatedTransport,
     World,
+    change_members,
     create_world,
     has_converged,
     run,
@@ -289,6 +290,26 @@ def test_full_restart_with_one_wiped_disk_loses_nothing(tmp_path, monkeypatch):
         assert last_indices(world) == {2}
 
 
+def test_member_follows_a_leader_that_joined_while_it_was_down(tmp_path, monkeypatch):
+    with create_world(tmp_path, 0, monkeypatch) as world:
+        world.proposes = False
+        leader = wait_for_claimed_leader(world)
+        joining, absent, *_ = (node for node in world.nodes.values() if node is not leader)
+        world.non_voters.add(joining.name)
+        change_members(leader.consensus, joining.name)
+        run(world, 1.0, with_faults=False)
+        assert joining.name not in absent.consensus.membership.addresses
+        absent.crash()
+        world.non_voters.clear()
+        run(world, 2.0, with_faults=False)
+        leader.consensus.transfer_leadership(joining.name, lambda result, reason: None)
+        run(world, CALM_S, False, until=lambda: is_ready_leader(joining))
+        assert is_ready_leader(joining)
+        absent.start()
+        run(world, 3.0, False, until=lambda: has_converged(world))
+        assert has_converged(world), "the member has not caught up"
+
+
 @pytest.mark.release
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("block", range(20))
@@ -347,14 +368,7 @@ def never_sync(context) -> None:
     context.setattr(Journal, "sync", lambda self: None)
 
 
-MUTANTS = (
-    never_sync,
-    forget_votes,
-    trust_snapshot_chunks,
-    vote_after_losing_journal,
-    vote_with_an_empty_disk,
-    ignore_non_members,
-)
+MUTANTS = (never_sync, forget_votes, trust_snapshot_chunks, vote_after_losing_journal, vote_with_an_empty_disk)
 
 
 @pytest.mark.release
@@ -403,6 +417,12 @@ def test_earlier_term_test_fails_without_follow_guard(tmp_path, monkeypatch):
     follow_any_leader(monkeypatch)
     with pytest.raises(AssertionError):
         test_wiped_member_is_not_counted_by_leader_of_earlier_term(tmp_path, monkeypatch)
+
+
+def test_new_leader_test_fails_if_non_members_are_ignored(tmp_path, monkeypatch):
+    ignore_non_members(monkeypatch)
+    with pytest.raises(AssertionError, match="has not caught up"):
+        test_member_follows_a_leader_that_joined_while_it_was_down(tmp_path, monkeypatch)
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
