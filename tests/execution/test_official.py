@@ -39,6 +39,7 @@ BLOB_GAS_DENOMINATOR = {"Cancun": 3_338_477, "Prague": 5_007_716, "Osaka": 5_007
 
 pytestmark = [
     pytest.mark.release,
+    pytest.mark.timeout(1800),  # CALLBlake2f_MaxRounds runs four billion rounds for each fork
     pytest.mark.skipif(FOLDER is None, reason="set ETHEREUM_TESTS to a folder with Ethereum's state tests"),
 ]
 
