@@ -80,9 +80,7 @@ class RevmInstance:
             self._clock,
             self._fetch,
         )
-        self._instance = instance = Instance(
-            module, {callback.__name__[1:]: self._guarded(callback) for callback in callbacks}
-        )
+        self._instance = instance = Instance(module, {each.__name__[1:]: each for each in callbacks}, self._abort)
         self._engine = instance.function("create")()
         self._reserve_message, self._run, self._fastlz_size = (
             instance.function(name) for name in ("reserve_input", "run", "fastlz_size")
@@ -199,20 +197,13 @@ class RevmInstance:
             flags |= CREATE_COLLIDES
         return flags, nonce, balance.to_bytes(32, "big"), code.hash
 
+    def _abort(self, error: BaseException) -> None:
+        """Abort the transaction whose callback has raised `error`, which is raised again after revm returns."""
+        self._host_error = error
+        self._memory[self._exchange_buffer] = STATUS_ABORT
+
     # Host callbacks. Each reads its request from the exchange buffer and overwrites it with the response. Their names,
     # without the underscore, are the names of the module's imports.
-
-    def _guarded(self, callback: Callable[[], None]) -> Callable[[], None]:
-        """Wrap a callback so that an exception aborts the transaction and is re-raised after revm returns."""
-
-        def guarded() -> None:
-            try:
-                callback()
-            except BaseException as error:
-                self._host_error = error
-                self._memory[self._exchange_buffer] = STATUS_ABORT
-
-        return guarded
 
     def _account(self) -> None:
         buffer = self._exchange_buffer

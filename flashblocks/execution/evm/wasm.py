@@ -12,7 +12,8 @@ import ctypes
 import errno
 import faulthandler
 import signal
-from collections.abc import Callable, Mapping
+import traceback
+from collections.abc import Callable, Iterator, Mapping
 from importlib.metadata import version
 from typing import Any
 
@@ -95,22 +96,46 @@ def restore_trap_handlers() -> None:
         _sigaction(number, handler, None)
 
 
+def _serve_calls(run: Callable[[], None], on_error: Callable[[BaseException], None]) -> Iterator[int]:
+    """Call `run` for each item after the first, and yield the null pointer that tells wasmtime to continue.
+
+    If a callback raises, ctypes returns an undefined pointer, and the process crashes. A function cannot prevent that,
+    because a pending signal, such as Ctrl-C, raises before its first line. A generator resumes inside its `try`.
+    """
+    while True:
+        try:
+            while True:
+                yield 0
+                run()
+        except GeneratorExit:
+            return
+        except BaseException as error:
+            # Omit this frame, because clearing the traceback's frames would close the generator.
+            on_error(error.with_traceback(error.__traceback__ and error.__traceback__.tb_next))
+
+
 class Instance:
     """A module instance and its linear memory, which stay valid until `close` or as long as this object lives.
 
-    `imports` are functions without arguments that must not raise.
+    `imports` are functions without arguments. What one raises goes to `on_error`, and the module continues.
 
     Raises:
         MemoryError: If the operating system refuses the instance's memory or its 4 GiB of addresses.
         WasmTrap: If the module cannot be instantiated for another reason.
     """
 
-    def __init__(self, module: Module, imports: Mapping[str, Callable[[], None]]) -> None:
+    def __init__(
+        self,
+        module: Module,
+        imports: Mapping[str, Callable[[], None]],
+        on_error: Callable[[BaseException], None] = traceback.print_exception,
+    ) -> None:
         self._store = wasmtime.Store(module.engine)
         self._context = ctypes.cast(self._store._context(), ctypes.c_void_p)
         self._callbacks: list[Any] = []
         functions = [
-            self._create_import(declared.type, imports[declared.name or ""]) for declared in module.module.imports
+            self._create_import(declared.type, _serve_calls(imports[declared.name or ""], on_error))
+            for declared in module.module.imports
         ]
         try:
             self._exports = wasmtime.Instance(self._store, module.module, functions).exports(self._store)
@@ -135,12 +160,9 @@ class Instance:
         self._store.close()
         self._callbacks.clear()  # they usually refer to this object's owner, which makes a reference cycle
 
-    def _create_import(self, kind: Any, run: Callable[[], None]) -> wasmtime.Func:
-        def called() -> int:
-            run()
-            return 0
-
-        callback = _Import(called)
+    def _create_import(self, kind: Any, calls: Iterator[int]) -> wasmtime.Func:
+        next(calls)
+        callback = _Import(calls.__next__)
         function = ffi.wasmtime_func_t()
         self._callbacks.append(callback)
         _new_function(

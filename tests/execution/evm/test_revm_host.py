@@ -5,7 +5,9 @@ import gzip
 import random
 import resource
 import shutil
+import signal
 import subprocess
+import traceback
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -150,6 +152,25 @@ def test_instance_is_usable_after_deadline_abort(chain: Any) -> None:
     with pytest.raises(OutOfTime):
         call(chain.spec, chain.head, chain.state, gas=10**9, deadline=3.0, clock=lambda: next(ticks), **endless)
     assert call(chain.spec, chain.head, chain.state, gas=50_000, **endless).error == "out of gas"
+
+
+@pytest.mark.parametrize(
+    "body", ["", "gas balance pop", "gas sload pop", "push0 push0 push0 push0 1 gas staticcall pop"]
+)
+def test_ctrl_c_aborts_a_call_and_leaves_the_instance_usable(chain: Any, body: str) -> None:
+    endless = {"to": TARGET, **code_override(f"x: {body} @x jump")}
+    previous = signal.signal(signal.SIGVTALRM, signal.default_int_handler)
+    gc.disable()  # Python ignores an interrupt in a finalizer
+    try:
+        for _ in range(10):
+            assert call(chain.spec, chain.head, chain.state, gas=50_000, **endless).error == "out of gas"
+            with pytest.raises(KeyboardInterrupt) as caught:
+                signal.setitimer(signal.ITIMER_VIRTUAL, 0.005)
+                call(chain.spec, chain.head, chain.state, gas=10**12, **endless)
+            traceback.clear_frames(caught.tb)  # as unittest does
+    finally:
+        gc.enable()
+        signal.signal(signal.SIGVTALRM, previous)
 
 
 def test_deadline_is_checked_before_every_host_precompile(chain: Any) -> None:
