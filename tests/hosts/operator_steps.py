@@ -169,6 +169,7 @@ def kill_ray_agent_on_head(deployment: Deployment) -> None:
         before = raylet()
         head.run("pkill", "-KILL", "-f", "^ray::RuntimeEnvAgent|^[^ ]*python[^ ]* (-u )?[^ ]*runtime_env/agent/main.py")
         wait_until(lambda: raylet() not in ("", before), wait_s_max=RECOVERY_S_MAX)
+        asyncio.run(wait_for_ray(head))
         deployment.await_nodes()
 
 
