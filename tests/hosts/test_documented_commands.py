@@ -55,6 +55,7 @@ def kill_the_leader(machines: Machines) -> None:
 
 def test_page_deploys_replaces_a_host_and_the_head_and_upgrades() -> None:
     commands = [each for page in PAGES for each in examples(ROOT / "docs" / page)]
+    commands = [each for each in commands if each.key != "flashblocks ray config"]  # the tutorial skips it in a clone
     with Machines((*HOSTS, NEW_HEAD)) as machines:
         for machine in machines:  # a host's root file system is read-only
             machine.run("sh", "-c", "mount -t tmpfs tmpfs /var/lib && install -d -m 700 /var/lib/flashblocks")
