@@ -5,6 +5,7 @@ from itertools import permutations
 import pytest
 
 from flashblocks.chaos.history import GapAnnounced, PendingRead
+from flashblocks.chaos.simulation.evaluation import STALLED
 from flashblocks.chaos.simulation.schedule import INGRESS
 from flashblocks.conductor.override import OverrideState
 from flashblocks.conductor.rejoin import CONFLICT_REASON, REFUSED_REASON, REFUSED_S_MAX
@@ -99,6 +100,20 @@ def test_flashblocks_survive_an_outage_that_paused_peers_take_for_a_failover(see
         s.wait(1.5)
         s.reconnect()
         assert_adopted(s, leader)
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the quorum commits one flashblock for each round trip")
+def test_stream_does_not_stall_while_distant_regions_adopt_the_blocks():
+    with Scenario(regions=(0, 1, 2), round_trip_ms=80) as s:
+        leader = s.leader
+        cut_all_links(s, s.followers)
+        lead_alone(s, leader, 10.0)
+        s.reconnect()
+        require(s.until(lambda: s.conductor(leader).state_selector.standalone is None, 15.0), "the override has ended")
+        call_all(s, s.groups, "conductor_resume")
+        violations = s.finish()
+        require(violations.keys() <= {STALLED}, "no other rule is broken")
+        assert violations == {}
 
 
 def test_blocks_survive_when_hung_peers_wake():
