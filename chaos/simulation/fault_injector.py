@@ -133,7 +133,7 @@ class FaultInjector:
                 reconnect = self._cut(_paths_between([group], [each for each in self._groups if each != group]))
                 return self.operator.remove_competing(group, plan.lasts_s, reconnect)
             case faults.PAUSE:
-                return self.operator.pause(group, plan.lasts_s)
+                return self.operator.pause(group, plan.lasts_s, partial(self.override.needs_paused, group))
             case faults.WRONG_VOTER:
                 return self.operator.add_wrong_voter(group)
             case faults.RESET:

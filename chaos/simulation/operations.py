@@ -123,11 +123,12 @@ class Operator:
 
         await asyncio.gather(*map(switch, self._groups))
 
-    async def pause(self, group: str, lasts_s: float) -> None:
-        """Pause a conductor for a while."""
+    async def pause(self, group: str, lasts_s: float, is_needed: Callable[[], bool]) -> None:
+        """Pause a conductor for a while, and then for as long as another operation needs that."""
         with suppress(RpcRejected, RpcNoResponse):
             await self._conductors[group].call("conductor_pause")
         await asyncio.sleep(lasts_s)
+        await wait_while(is_needed)
         await self.call_until_done(group, "conductor_resume")
 
     async def call_until_done(self, group: str, method: str, *params: Any) -> None:

@@ -81,6 +81,10 @@ class OverrideRunbook:
         """Return whether a fault must last longer. A quorum has to take over although one clock in three is wrong."""
         return self.is_running and plan.kind in CLOCK_KINDS and (len(self._groups) - 1) // 2 > 0
 
+    def needs_paused(self, group: str) -> bool:
+        """Return whether resuming this group now could outvote the override."""
+        return self.is_running and group != self._standalone
+
     def begin(self, plan: FaultPlan) -> Coroutine[Any, Any, None]:
         """Kill the other conductors or cut all links between groups, and return the operator's response."""
         self._standalone = plan.group

@@ -68,3 +68,15 @@ def test_follower_leads_under_an_override_beside_faults_of_links_disks_and_clock
         assert inject(s, faults.PARTITION, other, lasts_s=2.0) == other
         assert inject(s, faults.LOSE_JOURNAL, standalone) != standalone
         assert s.finish() == {}
+
+
+def test_pause_does_not_end_while_the_runbook_of_an_override_needs_it():
+    with Scenario() as s:
+        standalone, other = s.followers
+        inject(s, faults.PAUSE, other, lasts_s=0.2)
+        inject(s, faults.OVERRIDE, standalone, lasts_s=1.0, draw=0.9)
+        assert s.until(lambda: s.conductor(standalone).state_selector.override_active, 3.0)
+        assert s.status(other)["paused"]
+        assert s.until(lambda: not s.cluster.injector.in_progress, 10.0)
+        assert not s.status(other)["paused"]
+        assert s.finish() == {}
