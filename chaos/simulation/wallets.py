@@ -27,7 +27,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
 from flashblocks.execution.block.genesis import DEFAULT_CHAIN_ID
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.execution.primitives.signing import sign_transaction
-from flashblocks.wire.hexadecimal import data, to_int
+from flashblocks.wire.hexadecimal import data, to_bytes, to_int
 from flashblocks.wire.keccak import keccak256
 
 NONCE_REUSED: Final = "nonce reused"
@@ -203,6 +203,7 @@ class Wallets:
             await asyncio.sleep(PAUSE_S_MAX * draw() ** 2)
             node = next(nodes)
             asked_at = now()
+            pooled = {key for key, each in used.items() if self._is_pooled(each, asked_at)}
             rewind_epoch = self._rewind_epoch(node)
             try:
                 query = node.call("eth_getTransactionCount", data(account.address), "pending", timeout_s=timeout_s)
@@ -217,7 +218,7 @@ class Wallets:
                 self._skips.append(f"at {now():.3f} s {_name_of(node)} offered the nonce {nonce} instead of {unused}")
             unused = max(unused, nonce + 1)
             if (earlier := used.get(nonce)) is not None and earlier.hash not in self._dropped:
-                await self._on_nonce_reused(earlier, node, asked_at)
+                await self._on_nonce_reused(earlier, node, asked_at, was_pooled=nonce in pooled)
                 continue
             raw = sign_transaction(
                 account.private_key,
@@ -248,12 +249,12 @@ class Wallets:
         for node in self._nodes if self._rewindable else ():
             await self._wait_for_sealed_nonce(node, account.address)
 
-    async def _on_nonce_reused(self, earlier: _Sent, node: RpcClient, asked_at: float) -> None:
-        """Record a violation, unless no copy of the earlier transaction could be reached."""
+    async def _on_nonce_reused(self, earlier: _Sent, node: RpcClient, asked_at: float, *, was_pooled: bool) -> None:
+        """Record a violation, unless no copy of the earlier transaction could be reached throughout the query."""
         ingress = self._ingress.process
         is_ingress_up = ingress is not None and ingress.has_run_since(asked_at)
         has_builder_restarted = earlier.builders != self._pools.builder_processes()
-        if not self._pools.is_in_reachable_pool(keccak256(earlier.raw), asked_at):
+        if not (was_pooled and self._is_pooled(earlier, asked_at)):
             if not is_ingress_up and (has_builder_restarted or earlier.rewind_count < len(self._commit_log.rewinds)):
                 return
             if ingress is not earlier.ingress and has_builder_restarted:
@@ -261,6 +262,9 @@ class Wallets:
                 return
         text = f"at {self._platform.monotonic():.3f} s {_name_of(node)} offered the nonce of {earlier.description}"
         self._reuses.append((earlier.hash, text))
+
+    def _is_pooled(self, sent: _Sent, since: float) -> bool:
+        return self._pools.is_in_reachable_pool(to_bytes(sent.hash), since)
 
     def _rewind_epoch(self, node: RpcClient) -> int:
         return self._commit_log.epoch_received_by(self._network.slots[_name_of(node)].process)

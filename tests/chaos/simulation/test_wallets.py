@@ -1,6 +1,8 @@
 """What the wallets see under chosen faults, and that their rules catch a defective rpc-node."""
 
+import math
 from contextlib import closing
+from functools import partial
 
 import pytest
 
@@ -9,7 +11,7 @@ from flashblocks.chaos.history import ObservedBlock, RewindAnnounced, Transactio
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import NO_RECOVERY, ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.commit_log import Commit
-from flashblocks.chaos.simulation.schedule import INGRESS, LEADER, FaultPlan
+from flashblocks.chaos.simulation.schedule import INGRESS, LEADER, RPC_NODES, FaultPlan
 from flashblocks.chaos.simulation.wallets import (
     DROPPED_TRANSACTION_MINED,
     NONCE_REUSED,
@@ -21,8 +23,9 @@ from flashblocks.execution.block.genesis import DEFAULT_CHAIN_ID
 from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.rpc_node.sent_transactions import SentTransactions
-from flashblocks.wire.hexadecimal import data, to_bytes
+from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.keccak import keccak256
+from tests.chaos.simulation.scenario import Scenario, require
 
 pytestmark = pytest.mark.extended
 
@@ -146,3 +149,49 @@ def test_pool_that_learns_of_a_rewind_late_keeps_what_was_sent_after_it():
             live.pool.add(decode_for_pool(raw, len(raw)), 0.0)
         live.enter_era(era + 1)
         assert [tx.hash for tx in live.pending_transactions()] == [keccak256(raw)]
+
+
+def test_nonce_query_need_not_count_a_transaction_that_reaches_a_pool_only_after_it_began():
+    with Scenario() as s:
+        wallets, ingress, leader = s.cluster.execution._wallets, s.network.slots[INGRESS], s.leader
+
+        def pools_with(sent):
+            clients = [(group, each) for group in s.groups for each in ("builder", "fallback-el")]
+            return [each for each in clients if to_bytes(sent.hash) in s.slot(*each).component.client.live.pool]
+
+        def find_only_at_the_builder():
+            accepted = (each for each in wallets._sent.values() if s.clock.now - 0.01 < each.accepted_at < math.inf)
+            return [each for each in accepted if pools_with(each) == [(leader, "builder")]]
+
+        require(only_copies := s.until(find_only_at_the_builder, 3.0), "no standby pool has an accepted transaction")
+        s.act("kill", leader, component="builder")
+        s.act("start", leader, component="builder")
+        s.act("pause", s.followers[0], component="fallback-el")  # each query waits a second for it
+        s.act("kill", *s.groups)  # the pools keep what they get
+        with s.clock.as_running_loop():
+            ingress.kill()
+            s.wait(2.0)
+            ingress.start()
+        s.wait(1.5)
+        require(pools_with(only_copies[0]), "the ingress has forwarded it again")
+        assert NONCE_REUSED not in s.finish()
+
+
+def test_catches_the_nonce_of_a_pooled_transaction_although_the_ingress_is_down_and_a_builder_has_restarted():
+    async def one_too_low(read, *params):
+        return quantity(to_int(await read(*params)) - 1)
+
+    with Scenario() as s:
+        wallets, follower = s.cluster.execution._wallets, s.followers[0]
+        s.act("kill", *s.groups)  # the pools keep what they get
+        s.wait(1.0)
+        for node in RPC_NODES:
+            methods = s.network.slots[node].component.server.methods
+            methods["eth_getTransactionCount"] = partial(one_too_low, methods["eth_getTransactionCount"])
+        s.wait(0.5)  # for the sends that are under way
+        wallets._reuses.clear()
+        s.act("kill", follower, component="builder")
+        with s.clock.as_running_loop():
+            s.network.slots[INGRESS].kill()
+        s.wait(1.0)
+        assert NONCE_REUSED in {each.rule for each in wallets.violations(())}
