@@ -138,18 +138,19 @@ async def test_chain_that_is_behind_catches_up_although_every_get_payload_fails(
 
 @RELEASE
 @pytest.mark.parametrize("receiver", ["builder", "rollup-boost"])
-@pytest.mark.parametrize("number", [38, 48])
+@pytest.mark.parametrize(("number", "published"), [(38, 1), (48, 1), (38, 21)])
 @on_stacks()
-async def test_failover_inside_a_large_block_loses_nothing(stack, number, receiver):
+async def test_failover_inside_a_large_block_loses_nothing(stack, number, published, receiver):
+    """More than 20 are published only as the block ends. It may then reach the other op-nodes only by a reset."""
     leader = await stack.start_conductors()
     first = await next_block(stack)
     await send(stack, [f"{group}/{receiver}" for group in stack.groups], transactions := large(number))
-    await wait_until_published(stack, transactions, 16)
+    await wait_until_published(stack, transactions, published)
     await stack.kill(f"{leader}/conductor")
     assert sum(counts_in(await read_blocks(stack, first, 4), hashes_of(transactions))) == number
     await stack.start(f"{leader}/conductor")
     await assert_recovers_without_a_rewind(stack)
-    assert not any(map(stack.resets_requested, stack.groups))
+    assert published > 20 or not any(map(stack.resets_requested, stack.groups))
 
 
 @RELEASE
