@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -263,7 +264,9 @@ async def test_waiting_for_connection_does_not_count_towards_timeout(
 
 
 @pytest.mark.usefixtures("short_timeouts")
-async def test_sealed_transactions_are_released_while_the_load_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_sealed_transactions_are_released_while_the_load_runs(idle_clock, monkeypatch) -> None:
+    # On the wall clock, a stall would make the overdue transactions a burst.
+    monkeypatch.setattr(load_sender, "time", SimpleNamespace(time=idle_clock.platform.schedule_time))
     kept = []
 
     class CountingTracker(load_tracker.LoadTracker):
