@@ -1,6 +1,7 @@
 """Tracers match geth 1.17.2's responses to the same `debug_traceCall`, with the gas costs in force since Cancun."""
 
 import json
+from json.scanner import py_make_scanner
 from typing import Any
 
 import orjson
@@ -27,9 +28,9 @@ CODE_HASHES = {
 }
 
 
-def run_trace(
+def encoded_trace(
     config: Any = None, *, code: str = CODE, other: str = REVERTS, gas: int = 100_000, budget: int = 10**6
-) -> Any:
+) -> bytes:
     accounts = parse_state_overrides({CONTRACT: {"code": code}, OTHER: {"code": other}, CALLER: {"balance": "0x64"}})
     trace = trace_call(
         BLOCK_FACTORY.spec,
@@ -43,7 +44,11 @@ def run_trace(
         value=1,
         overrides=accounts,
     )
-    return json.loads(orjson.dumps(trace))
+    return orjson.dumps(trace)
+
+
+def run_trace(config: Any = None, **options: Any) -> Any:
+    return json.loads(encoded_trace(config, **options))
 
 
 def test_struct_logger_matches_geth() -> None:
@@ -109,7 +114,10 @@ def test_flat_call_tracer_matches_geth() -> None:
 
 def test_call_tracer_handles_maximum_call_depth() -> None:
     recursive = "0x" + assemble("push0 push0 push0 push0 push0 address gas call").hex()
-    trace = run_trace({"tracer": "callTracer"}, code=recursive, gas=2**40)
+    encoded = encoded_trace({"tracer": "callTracer"}, code=recursive, gas=2**40)
+    decoder = json.JSONDecoder()
+    decoder.scan_once = py_make_scanner(decoder)  # the scanner in C cannot nest so deeply in Python 3.12.0 to 3.12.2
+    trace = decoder.decode(encoded.decode())
     depth = 1
     while "calls" in trace:
         (trace,) = trace["calls"]
