@@ -32,6 +32,7 @@ from flashblocks.chaos.history import (
 )
 from flashblocks.chaos.reports.summary import format_result
 from tests.chaos.histories import chain, drill_started, failover, seen, stream
+from tests.chaos.slow_floods import is_only_slowed_by_flood
 
 
 def test_a_failover_is_measured_from_the_fault_to_the_successors_first_flashblock():
@@ -169,6 +170,16 @@ def test_serving_drill_requires_preconfirmations_and_cadence():
     assert unserved.violations == ["not served: 1 of 1 transactions were not preconfirmed"]
     halting = evaluate(failover(serves, silence_s=1.5))
     assert [text[:33] for text in halting.violations] == ["not served: p99 between two flash"]
+
+
+def test_only_a_brief_pause_without_other_harm_is_put_down_to_a_slow_machine():
+    def is_excused(silence_s, *events):
+        history = failover(drill_started(expect=StreamExpectation.SERVES), silence_s=silence_s)
+        return is_only_slowed_by_flood(msgspec.to_builtins(evaluate([*history, *events])))
+
+    assert is_excused(1.5)
+    assert not is_excused(1.5, TransactionSent(99.1, "unheard"))
+    assert not is_excused(4.5)
 
 
 def halted_history(*, lifted, leak=False):

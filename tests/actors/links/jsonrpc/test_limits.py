@@ -174,6 +174,20 @@ async def test_batch_timeout_rejects_remaining_calls():
     await server.close()
 
 
+async def test_other_work_runs_between_the_calls_of_a_batch():
+    """A builder serves reads on the event loop that also builds its flashblocks."""
+    order = []
+
+    async def read():
+        order.append("read")
+        asyncio.get_running_loop().call_soon(order.append, "other work")
+
+    server = await serve({"read": read})
+    await post(server, b"[" + b",".join([b'{"id":1,"method":"read"}'] * 3) + b"]")
+    assert order == ["read", "other work"] * 3
+    await server.close()
+
+
 async def test_websocket_applies_backpressure_at_the_concurrency_limit():
     running = 0
     peak = 0
