@@ -83,13 +83,15 @@ def may_be_discarded(number: int, block_hash: bytes, state: ReplicatedState) -> 
 def rewind_targets(head_number: int, state: ReplicatedState) -> list[tuple[int, bytes]]:
     """Return the committed blocks, newest first, that may be ancestors of a head that is not on the committed chain.
 
-    A discarded branch begins at the target of a rewind. The other targets, at doubling distances, keep the rewind
-    short for a branch that begins later.
+    A discarded branch begins at the target of a rewind, and an outvoted override's after the oldest known block. The
+    other targets, at doubling distances, keep the rewind short for a branch that begins later.
     """
     top = min(head_number - 1, state.head_number)
-    heights = (top + 1 - 2**power for power in range(len(state.recent_hashes).bit_length()))
-    recent = {number: block_hash for number in heights if (block_hash := state.hash_at(number)) is not None}
     targets = {rewind.number: rewind.block_hash for rewind in state.rewinds if rewind.number <= top}
+    heights = [top + 1 - 2**power for power in range(len(state.recent_hashes).bit_length())]
+    if not targets:
+        heights.append(min(top, state.head_number + 1 - len(state.recent_hashes)))
+    recent = {number: block_hash for number in heights if (block_hash := state.hash_at(number)) is not None}
     return sorted((recent | targets).items(), reverse=True)
 
 

@@ -9,7 +9,7 @@ request that this head calls for, and queries again:
             QUERYING -> OFFERING    -> QUERYING     the op-node is far behind, so its engine may sync to the head
             QUERYING -> BACKFILLING -> QUERYING     the op-node does not import the pushed blocks
             QUERYING -> REWINDING   -> QUERYING     the op-node is on a chain that was rewound
-            QUERYING -> SEARCHING   -> REWINDING    the op-node is stuck on an unlisted discarded branch
+            QUERYING -> SEARCHING   -> REWINDING    the op-node is stuck on a branch that no rewind lists
             QUERYING -> ADOPTING    -> QUERYING     the op-node has blocks that the quorum lacks
     IDLE -> FAST_PUSHING -> IDLE                    the head is already known, so both queries are skipped
     IDLE -> REWINDING -> IDLE                       the op-node is sequencing a development chain that was reverted
@@ -460,13 +460,26 @@ class OpNodeSync:
         return state.rewinds[-1].number == state.head_number < status.head_number
 
     def _may_be_discarded(self, status: OpNodeStatus) -> bool:
-        is_own_work = status.active or self._context.raft_status.standalone
-        return not is_own_work and may_be_discarded(status.head_number, status.head_hash, self._state)
+        return not self._is_own_work(status) and may_be_discarded(status.head_number, status.head_hash, self._state)
+
+    def _is_own_work(self, status: OpNodeStatus) -> bool:
+        return status.active or self._context.raft_status.standalone
+
+    def _keeps_replaced_head(self, status: OpNodeStatus) -> bool:
+        """Return whether the quorum has sealed another block in place of upstream's unsafe head, as after an override.
+
+        Upstream's op-node drops the pushed blocks that do not extend its head. A safe block is for `ReorgRecovery`.
+        """
+        state = self._state
+        is_replaced = state.hash_at(status.head_number) not in (None, status.head_hash)
+        is_derived = state.hash_at(status.safe_number) not in (None, status.safe_hash)
+        return status.is_upstream and is_replaced and not is_derived and not self._is_own_work(status)
 
     def _is_stuck_on_other_branch(self, status: OpNodeStatus) -> bool:
         now = self._context.now
         self._search_timer.observe(now, status.head_hash)
-        return self._may_be_discarded(status) and self._search_timer.has_expired(now)
+        is_on_other_branch = self._may_be_discarded(status) or self._keeps_replaced_head(status)
+        return is_on_other_branch and self._search_timer.has_expired(now)
 
     def on_rewind_target(self, event: RewindTargetResultEvent) -> SyncResult:
         """Rewind the op-node to the committed ancestor that was found, unless a leader can adopt what follows it."""

@@ -20,7 +20,7 @@ FOREIGN = b"\xee" * 32
 STEP_S = 0.25
 
 
-def run(harness: CoreHarness, head: tuple[int, bytes], seconds: float) -> list:
+def run(harness: CoreHarness, head: tuple[int, bytes], seconds: float, **status) -> list:
     """Answer as an op-node that stays at `head` and rejects every block, and return the other actions."""
     unanswered = []
     poll = harness.core.poller.op_node_query.request
@@ -31,7 +31,7 @@ def run(harness: CoreHarness, head: tuple[int, bytes], seconds: float) -> list:
         while pending:
             action = pending.pop(0)
             if isinstance(action, QueryOpNodeAction):
-                harness.report_op_node_status(action, head)
+                harness.report_op_node_status(action, head, **status)
                 pending += harness.actions
             elif isinstance(action, PushBlockAction):
                 pending += harness.dispatch(PushBlockResultEvent(action, ok=False))
@@ -63,6 +63,15 @@ def test_blocks_ahead_of_a_chain_that_was_never_rewound_are_kept():
     assert not any(isinstance(each, FindRewindTargetAction | RewindOpNodeAction) for each in actions)
 
 
+@pytest.mark.parametrize(("safe_number", "is_searched"), [(1, True), (3, False)])
+def test_upstreams_replaced_head_is_left_unless_it_is_derived_from_l1(safe_number, is_searched):
+    harness = CoreHarness(blocks=4)
+    harness.actions = []
+    safe_hash = harness.chain.state_machine.state.hash_at(1) if is_searched else FOREIGN
+    actions = run(harness, (3, FOREIGN), LAG_S_MAX + 1, is_upstream=True, safe_number=safe_number, safe_hash=safe_hash)
+    assert (FindRewindTargetAction(3, FOREIGN) in actions) is is_searched
+
+
 def test_leader_does_not_adopt_the_branch_that_was_just_discarded():
     harness = CoreHarness(blocks=4)
     harness.become_leader()
@@ -77,6 +86,11 @@ def test_rewind_candidates_are_the_rewind_targets_and_blocks_at_doubling_distanc
     state = harness.chain.state_machine.state
     assert rewind_targets(206, state) == [(number, state.hash_at(number)) for number in (20, 19, 17, 13, 5, 2)]
     assert [number for number, _ in rewind_targets(2, state)] == [1, 0]
+
+
+def test_oldest_known_block_is_the_last_candidate_on_a_chain_that_was_never_rewound():
+    state = CoreHarness(blocks=12).chain.state_machine.state
+    assert rewind_targets(11, state) == [(number, state.hash_at(number)) for number in (10, 9, 7, 3, 0)]
 
 
 @pytest.mark.parametrize("outcome", ["committed head", "nothing", "overtaken by a rewind"])

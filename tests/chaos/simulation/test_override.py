@@ -7,6 +7,7 @@ import pytest
 from flashblocks.chaos.history import GapAnnounced, PendingRead
 from flashblocks.chaos.simulation.evaluation import STALLED
 from flashblocks.chaos.simulation.schedule import INGRESS
+from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
 from flashblocks.conductor.override import OverrideState
 from flashblocks.conductor.rejoin import CONFLICT_REASON, REFUSED_REASON, REFUSED_S_MAX
 from flashblocks.execution.accounts import TEST_ACCOUNTS
@@ -335,6 +336,23 @@ def test_readers_leave_the_blocks_of_an_outvoted_override(was_rewound):
         s.reconnect()
         head = await_end(s, leader)
         require(not state_of(s, leader).is_canonical(*head), "the override was outvoted")
+        assert s.finish().keys() <= RULES_OF_REPLACED_BLOCKS, "all nodes agree, and every transaction is mined"
+
+
+@pytest.mark.parametrize("client", ["op-geth", "op-reth"])
+def test_upstreams_op_node_leaves_the_blocks_of_an_outvoted_override(client):
+    """It drops the pushed blocks, because they do not extend its head."""
+    with Scenario(upstream=UpstreamPrograms(client=client), upstream_boosts=("flashblocks",)) as s:
+        leader, others = s.leader, s.followers
+        cut_all_links(s)
+        lead_alone(s, leader)
+        restore(s, permutations(others))
+        s.wait(3.5)
+        s.reconnect()
+        head = await_end(s, leader)
+        require(not state_of(s, leader).is_canonical(*head), "the override was outvoted")
+        op_node = s.slot(leader, "op-node").component
+        assert s.until(lambda: op_node.head and op_node.head.hash == state_of(s, others[0]).head_hash, 20.0)
         assert s.finish().keys() <= RULES_OF_REPLACED_BLOCKS, "all nodes agree, and every transaction is mined"
 
 
