@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -178,8 +178,9 @@ async def running_rpc_node(directory: Path, execution_url: str, *ingress_urls: s
 async def test_drop_through_rpc_node_frees_the_nonce(tmp_path: Path, through: str) -> None:
     async with running_fallback_el(tmp_path, FORGE) as (component, _):
         url = component.client.rpc_server.url
-        async with running_ingress(tmp_path, url) as ingress:
-            front_urls = [ingress.server.url] if through == "an ingress" else []
+        # An ingress that the node did not know would take over the pool's transactions, and send them again.
+        async with running_ingress(tmp_path, url) if through == "an ingress" else nullcontext() as ingress:
+            front_urls = [ingress.server.url] if ingress else []
             async with (
                 running_rpc_node(tmp_path, url, *front_urls) as node,
                 operator_client(node.server.url) as operator,
