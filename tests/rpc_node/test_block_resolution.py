@@ -16,6 +16,7 @@ from flashblocks.rpc_node.block_resolution import (
     resolve_state,
 )
 from flashblocks.rpc_node.events import BlockRef
+from flashblocks.rpc_node.pending import MAX_UNCONFIRMED_BLOCKS
 from tests.rpc_node.harness import HEAD, PendingHarness, flashblock
 from tests.state_machines import state_machine_test
 
@@ -97,9 +98,10 @@ class ClientModel(RuleBasedStateMachine):
         self.next = (height, index + 1)
         self.last_hash = arrival.block_hash
 
-    @precondition(lambda self: self.next[1] > 0)
+    @precondition(lambda self: self.next[1] > 0 and self.next[0] <= HEAD.number + MAX_UNCONFIRMED_BLOCKS)
     @rule()
     def seal_block(self) -> None:
+        """No execution client confirms a block here, so the node follows the stream only up to its limit."""
         height, _ = self.next
         block = BlockRef(height, self.last_hash)
         self.harness.execute_actions(self.harness.machine.on_sealed(self.harness.now, block))
