@@ -143,6 +143,14 @@ class TestCommits:
         member.disconnect("a")
         assert member.consensus.caught_up_members() == {"c"}
 
+    def test_member_that_is_rejoining_is_not_caught_up_however_little_it_lacks(self, member):
+        """If it were promoted, and the leader then restarted, the leader could need a vote that it cannot give."""
+        member.lead()
+        member.acknowledge("c", rejoining=True)
+        assert member.consensus.caught_up_members() == {"a"}
+        member.acknowledge("c")
+        assert member.consensus.caught_up_members() == {"a", "c"}
+
 
 class TestLeadership:
     def test_steps_down_at_a_higher_term_and_may_vote_in_it(self, member):

@@ -140,6 +140,14 @@ def test_forfeits_its_vote_in_the_term_of_the_leader_that_it_caught_up_with(wipe
     assert (is_rejoining(wiped), votes(wiped, 5)[1]) == (False, False)
 
 
+def test_tells_the_leader_that_it_is_rejoining_until_it_has_caught_up(wiped):
+    tell(wiped, "ac", term=3)
+    (behind,) = wiped.append(5, (1, 0), entry(2, 5), commit=3)
+    wiped.append(5, (2, 5), entry(3, 5), commit=3)
+    (caught_up,) = wiped.append(5, (3, 5), entry(4, 5), commit=3)
+    assert (behind.get("rejoining"), caught_up.get("rejoining")) == (True, None)
+
+
 def test_quarantined_journal_keeps_its_term_but_must_catch_up(member):
     member.stop()
     quarantine_journal(member.directory)
