@@ -219,6 +219,20 @@ async def test_replaced_transaction_in_a_pool_does_not_displace_its_replacement(
     assert await harness.call("admin_queuedTransactions") == [replacement]
 
 
+@pytest.mark.parametrize(("pool_era", "restored"), [(0, []), (1, [0])], ids=["missed the revert", "current"])
+@on_virtual_clock
+async def test_damaged_journal_is_not_refilled_with_what_a_revert_has_dropped(world, tmp_path, pool_era, restored):
+    harness = await IngressHarness.start(world, tmp_path, rewindable=True)
+    await harness.rewind(0)
+    await harness.send(*range(1, 10))
+    await asyncio.sleep(2 * SYNC_INTERVAL_S)
+    path = tmp_path / "data/outbox" / journal.JOURNAL_FILE
+    path.write_bytes(path.read_bytes()[:-200])
+    harness.serve("admin_exportTxpool", {"transactions": [transfer(0)], "era": pool_era})
+    await harness.restart()
+    assert [nonce for nonce in await harness.queued() if nonce == 0] == restored
+
+
 @on_virtual_clock
 async def test_clients_on_a_discarded_block_neither_seal_a_transaction_nor_use_up_a_nonce(world, tmp_path):
     async def next_nonce(address, block):
