@@ -5,7 +5,9 @@ from itertools import permutations
 import pytest
 
 from flashblocks.chaos.history import GapAnnounced, PendingRead
+from flashblocks.chaos.simulation.cli import Selection, run_seed
 from flashblocks.chaos.simulation.evaluation import STALLED
+from flashblocks.chaos.simulation.raft_rules import LEADERSHIP_SPIN
 from flashblocks.chaos.simulation.schedule import INGRESS
 from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
 from flashblocks.conductor.override import OverrideState
@@ -115,6 +117,14 @@ def test_stream_does_not_stall_while_distant_regions_adopt_the_blocks():
         violations = s.finish()
         require(violations.keys() <= {STALLED}, "no other rule is broken")
         assert violations == {}
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="each successor lacks blocks, and hands over in turn")
+def test_leadership_does_not_spin_if_the_standalone_groups_client_hangs_as_its_override_ends():
+    """No scenario has reproduced this seed yet. If a change of timing makes it pass, the fault may still exist."""
+    outcome = run_seed(53_842_811_725, Selection())
+    require(set(outcome.rules) <= {LEADERSHIP_SPIN} and not outcome.crash, "no other rule is broken")
+    assert outcome.passed
 
 
 def test_blocks_survive_when_hung_peers_wake():
