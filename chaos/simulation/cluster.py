@@ -401,10 +401,8 @@ class SimulatedCluster:
         return violations
 
     def _make_observable(self, plan: FaultPlan) -> FaultPlan:
-        """Extend a cut of the builder's port to its group, if rollup-boost is upstream's and so cannot probe it."""
-        boosts = self._options.upstream_boosts
-        is_upstream = boosts[self.groups.index(plan.group) % len(boosts)] is not None
-        is_hidden = is_upstream and (plan.kind, plan.component) == (faults.EDGE_CUT, "builder")
+        """Extend a cut of the builder's port to its group, if the group or its peers may be unable to probe it."""
+        is_hidden = any(self._options.upstream_boosts) and (plan.kind, plan.component) == (faults.EDGE_CUT, "builder")
         return msgspec.structs.replace(plan, component=faults.GROUP) if is_hidden else plan
 
     def demand_service(self, plans: list[FaultPlan]) -> list[Violation]:

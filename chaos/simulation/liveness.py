@@ -1,7 +1,7 @@
 """The liveness phase: some groups stay broken, the leader's among them, and the healthy quorum must serve users.
 
-Two groups are both needed for a quorum, so there the fault spares the leader's Raft member. Behind upstream's
-rollup-boost, a cut of the builder's port hits the whole group, because the conductor cannot observe that port alone.
+Two groups are both needed for a quorum, so there the fault spares the leader's Raft member. If any rollup-boost
+is upstream's, a cut of the builder's port hits the whole group, because only two groups with ours can prove that cut.
 
 The phase begins once there is a leader, the operator has finished, and every lost journal is refilled. It does not wait
 for any group to catch up. A run with an explicit schedule has no such phase.

@@ -61,3 +61,9 @@ def test_users_are_not_served_if_every_nonce_query_takes_two_seconds(monkeypatch
     monkeypatch.setattr(PoolLookup, "next_nonce", delayed)
     with Scenario(1) as s:
         assert demand_service(s) == [NOT_SERVED]
+
+
+def test_builders_cut_hits_the_whole_group_if_no_peer_can_probe_its_own_builder():
+    with Scenario(upstream_boosts=(None, "flashblocks", "subblocks")) as s:
+        plan = faults.FaultPlan(0.0, faults.EDGE_CUT, s.groups[0], "builder", math.inf, 0.0)
+        assert s.cluster._make_observable(plan).component == faults.GROUP
