@@ -16,16 +16,12 @@ from tests.docs.example_runner import (
     run_examples,
 )
 from tests.docs.pages import CODE_BLOCK, MANUAL, ROOT, SHELL_LANGUAGES, examples
-from tests.docs.terminal import Terminal
-from tests.promises.preparations import RELEASED_PREPARATIONS, Preparations, start_cluster
+from tests.promises.preparations import RELEASED_PREPARATIONS, Preparations
 
 README = ROOT / "README.md"
 
 
-PREPARATIONS: Preparations = {
-    ("test-an-app.md", 'node = Web3(Web3.HTTPProvider("http://127.0.0.1:8545"))'): start_cluster,
-    ("README.md", "def test_killing_the_leader_breaks_no_preconfirmation(flashblocks):"): Terminal.stop_clusters,
-}
+PREPARATIONS: Preparations = {}
 """What a page's text tells or assumes the reader to have done before an example that no release has printed yet."""
 
 

@@ -89,6 +89,8 @@ RELEASED_PREPARATIONS: Preparations = {
     ): start_cluster,
     ("use-ray.md", 'eval "$(flashblocks env)"'): start_cluster,
     ("use-ray.md", "flashblocks up --dashboard --detach"): require_dashboard,
+    ("test-an-app.md", 'node = Web3(Web3.HTTPProvider("http://127.0.0.1:8545"))'): start_cluster,
+    ("README.md", "def test_killing_the_leader_breaks_no_preconfirmation(flashblocks):"): Terminal.stop_clusters,
     # The pages of 0.2.0.
     ("developers.md", "async def listen():"): start_cluster,
     ("developers.md", 'flashblocks up --fork "$RPC_URL"'): serve_live_chain,
