@@ -13,13 +13,17 @@ from flashblocks.cli.output import CommandError, print_json, print_line, print_n
 from flashblocks.cli.remote_load import CANNOT_RUN_STATUS, add_key_options, check_urls, confirm_load, exit_status
 
 PRINTED_MAX = 10
+TPS_DEFAULT = 10.0
+DURATION_S_DEFAULT = 5.0
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks load`` to *parser*."""
     add_name_option(parser)
-    parser.add_argument("--tps", type=float, help="transactions to send per second; required without --burst")
-    parser.add_argument("--duration", type=float, metavar="S", help="seconds to keep sending; required without --burst")
+    parser.add_argument("--tps", type=float, help=f"transactions to send per second (default: {TPS_DEFAULT:g})")
+    parser.add_argument(
+        "--duration", type=float, metavar="S", help=f"seconds to keep sending (default: {DURATION_S_DEFAULT:g})"
+    )
     parser.add_argument(
         "--burst",
         type=int,
@@ -107,11 +111,10 @@ def _rate_and_duration(options: argparse.Namespace) -> tuple[float, float]:
         if options.burst <= 0:
             raise CommandError("--burst must be greater than 0")
         return float(options.burst), 1.0
-    if options.tps is None or options.duration is None:
-        raise CommandError("specify --tps and --duration, or --burst")
-    if options.duration <= 0:
+    duration = DURATION_S_DEFAULT if options.duration is None else options.duration
+    if duration <= 0:
         raise CommandError("--duration must be greater than 0")
-    return options.tps, options.duration
+    return TPS_DEFAULT if options.tps is None else options.tps, duration
 
 
 def _print_report(report: dict[str, Any], *, has_stream: bool) -> None:

@@ -11,8 +11,10 @@ from flashblocks.cli.main import main
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        ([], "specify --tps and --duration, or --burst"),
-        (["--tps", "5"], "specify --tps and --duration"),
+        ([], "no cluster named 'default'"),
+        (["--tps", "5"], "no cluster named 'default'"),
+        (["--duration", "1"], "no cluster named 'default'"),
+        (["--duration", "0"], "--duration must be greater than 0"),
         (["--tps", "5", "--duration", "0"], "--duration must be greater than 0"),
         (["--burst", "0"], "--burst must be greater than 0"),
         (["--burst", "10", "--tps", "5"], "cannot be combined"),

@@ -56,6 +56,14 @@ EXEMPT = {
 }
 """The examples that are not run, with the reason."""
 
+EXEMPT_IN_README = {
+    ". .venv/bin/activate": "the terminal has activated the environment",
+    "pip install web3": "needs a package index",
+    "pip install . pytest": "needs a package index; tests/cli/test_installed.py runs its equivalent",
+    "flashblocks up --jaeger": "needs the Jaeger that `flashblocks jaeger demo` installs",
+}
+"""The same for the commands in the README's sentences."""
+
 UNTIL_INTERRUPTED = {
     "flashblocks watch --name rehearsal": r"\d+",
     "flashblocks metrics --serve 127.0.0.1:9464": r"127\.0\.0\.1:9464",
@@ -73,6 +81,7 @@ EARLIER_EXPECTED_OUTPUT = {'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9
 EXPECTED_OUTPUT = {
     'w3 = Web3(Web3.HTTPProvider("http://127.0.0.1:8545/public"))': "preconfirmed in block",
     'node = Web3(Web3.HTTPProvider("http://127.0.0.1:8545"))': "'result'",
+    "flashblocks load": "of 50 scheduled",
     "flashblocks drill simulate --seeds 5 --mutant no-fence": "stale epoch",
     "def test_the_stream_never_pauses(flashblocks):": "in Jaeger:\n  flashblocks trace ",
     "ray list actors": "sequencer-0/conductor",

@@ -8,6 +8,7 @@ ROOT = Path(__file__).parents[2]
 MANUAL = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 SHELL_LANGUAGES = ("console", "sh", "bash", "shell")
 CODE_BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.S | re.M)
+INLINE_COMMAND = re.compile(r"`((?:flashblocks|make|pip|ray|\.)\s[^`]+)`")
 
 
 class Example(NamedTuple):
@@ -29,10 +30,17 @@ def code_blocks(page: Path, language: str) -> list[str]:
     return [block for found, block in CODE_BLOCK.findall(page.read_text()) if found == language]
 
 
-def examples(page: Path) -> list[Example]:
-    """Return a page's shell commands and Python programs in order."""
+def examples(page: Path, *, in_sentences: bool = False) -> list[Example]:
+    """Return a page's shell commands and Python programs in order.
+
+    With `in_sentences`, that includes the commands in its sentences, unless they repeat an earlier one.
+    """
     found = []
-    for language, block in CODE_BLOCK.findall(page.read_text()):
+    parts = [*CODE_BLOCK.split(page.read_text()), "", ""]
+    for text, language, block in zip(parts[::3], parts[1::3], parts[2::3], strict=True):
+        if in_sentences:
+            commands = (" ".join(each.split()) for each in INLINE_COMMAND.findall(text))
+            found += [Example(each) for each in commands if each not in {earlier.key for earlier in found}]
         if language == "python":
             found.append(Example(block, is_python=True))
         elif language in SHELL_LANGUAGES:

@@ -7,6 +7,7 @@ import pytest
 
 from tests.docs.example_runner import (
     EXEMPT,
+    EXEMPT_IN_README,
     EXIT_STATUSES,
     EXPECTED_OUTPUT,
     PAGE_S_MAX,
@@ -15,7 +16,7 @@ from tests.docs.example_runner import (
     is_exempt,
     run_examples,
 )
-from tests.docs.pages import CODE_BLOCK, MANUAL, ROOT, SHELL_LANGUAGES, examples
+from tests.docs.pages import CODE_BLOCK, MANUAL, ROOT, SHELL_LANGUAGES, Example, examples
 from tests.promises.preparations import RELEASED_PREPARATIONS, Preparations
 
 README = ROOT / "README.md"
@@ -25,9 +26,14 @@ PREPARATIONS: Preparations = {}
 """What a page's text tells or assumes the reader to have done before an example that no release has printed yet."""
 
 
+def printed_in(page: Path) -> list[Example]:
+    return examples(page, in_sentences=page == README)
+
+
 def run_page(page: Path, home: Path) -> dict[str, str]:
-    """Run a page's examples, and return the output of each."""
-    printed = [each for each in examples(page) if not is_exempt(each)]
+    """Run a page's examples, and return the output of each. Those of the README include its sentences' commands."""
+    exempt = EXEMPT_IN_README if page == README else {}
+    printed = [each for each in printed_in(page) if not is_exempt(each) and each.key not in exempt]
     return run_examples(page.name, printed, home, PREPARATIONS | RELEASED_PREPARATIONS)
 
 
@@ -58,9 +64,9 @@ def test_page_runs(page: Path, tmp_path: Path) -> None:
 
 
 def test_tables_name_only_printed_examples() -> None:
-    printed = {(page.name, example.key) for page in MANUAL for example in examples(page)}
+    printed = {(page.name, example.key) for page in MANUAL for example in printed_in(page)}
     assert PREPARATIONS.keys() <= printed
-    named = {*EXEMPT, *UNTIL_INTERRUPTED, *EXIT_STATUSES, *EXPECTED_OUTPUT, *PROGRAM_FILES}
+    named = {*EXEMPT, *EXEMPT_IN_README, *UNTIL_INTERRUPTED, *EXIT_STATUSES, *EXPECTED_OUTPUT, *PROGRAM_FILES}
     assert named <= {key for _, key in printed}
 
 
