@@ -24,6 +24,8 @@ import pytest
 from flashblocks.chaos.observers import OBSERVERS, ChainObserver
 
 if TYPE_CHECKING:
+    from pluggy import Result
+
     from flashblocks.chaos.chain import Chain
     from flashblocks.chaos.reports.report import Report
 
@@ -95,10 +97,13 @@ class EvidencePlugin(ChainObserver):
         """Begin to observe a test."""
         self._forget_test()
 
-    @pytest.hookimpl(wrapper=True, tryfirst=True)  # the outermost wrapper sees the outcome after `xfail`
-    def pytest_runtest_makereport(self, item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    @pytest.hookimpl(hookwrapper=True, tryfirst=True)  # the outermost wrapper sees the outcome after `xfail`
+    def pytest_runtest_makereport(self, item: pytest.Item) -> Generator[None, Result[pytest.TestReport], None]:
         """Note a failure in any phase, and add the evidence and the warnings to the report of the last."""
-        report = yield
+        outcome = yield
+        if outcome.excinfo is not None:  # another plugin has failed, which pytest reports
+            return
+        report = outcome.get_result()
         test = self._test
         test.has_failed |= report.failed
         self._find_in_fixtures(item)
@@ -108,7 +113,6 @@ class EvidencePlugin(ChainObserver):
             if test.has_failed and (test.uses_chain or test.reports):
                 setattr(report, EVIDENCE, "\n".join([*map(repr, test.reports), *self._keep_files(item.name)]))
             self._forget_test()
-        return report
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         """Collect the reports that have something to print, also those of xdist's workers."""
@@ -147,8 +151,11 @@ class EvidencePlugin(ChainObserver):
         config = self._config
         if not hasattr(config, "_tmp_path_factory"):  # outside a fixture, pytest has no public access to it
             return "pytest's tmpdir plugin is disabled"
-        if config.getini("tmp_path_retention_policy") == "none" or not int(config.getini("tmp_path_retention_count")):
-            return "pytest's tmp_path_retention options keep no files"
+        with suppress(ValueError):  # pytest has these options since 7.3
+            if config.getini("tmp_path_retention_policy") == "none" or not int(
+                config.getini("tmp_path_retention_count")
+            ):
+                return "pytest's tmp_path_retention options keep no files"
         if self._kept_tests >= KEPT_TESTS_MAX:
             return f"{KEPT_TESTS_MAX} failed tests have kept theirs; run this test alone"
         return ""

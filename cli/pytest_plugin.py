@@ -13,13 +13,15 @@ import shlex
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO
 
 import pytest
 
 if TYPE_CHECKING:
+    from pluggy import Result
+
     from flashblocks.chaos.chain import Chain
 
 UP_DEFAULT = "--groups 3 --dev --no-page"
@@ -59,12 +61,21 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
         )
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
+@pytest.hookimpl(hookwrapper=True)  # pytest 7 may come with a pluggy that lacks `wrapper`
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, Result[None], None]:
     """Undo the faults that a test leaves behind, before its fixtures are torn down."""
     chain = item.session.stash.get(_CHAIN, None)
-    with contextlib.nullcontext() if chain is None else chain.fault_scope():
-        return (yield)
+    with contextlib.ExitStack() as scope:
+        if chain is not None:
+            scope.enter_context(chain.fault_scope())
+        outcome = yield
+        try:
+            scope.close()
+        except Exception as error:
+            if not hasattr(outcome, "force_exception"):  # since pluggy 1.1, which wants no wrapper to raise
+                raise
+            error.__context__ = outcome.exception
+            outcome.force_exception(error)
 
 
 @pytest.fixture(scope="session")

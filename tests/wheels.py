@@ -13,7 +13,7 @@ SUBPACKAGES = ("actors", "chaos", "cli", "raft", "tracing")
 RUN_S_MAX = 150.0
 
 
-def run(command: Sequence[str], directory: Path, environment: Mapping[str, str] | None = None) -> str:
+def run(command: Sequence[str], directory: Path, environment: Mapping[str, str] | None = None, status: int = 0) -> str:
     # Do not pass on this run's PYTEST_ variables: options for plugins that the project lacks would abort its run.
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     done = subprocess.run(
@@ -25,7 +25,7 @@ def run(command: Sequence[str], directory: Path, environment: Mapping[str, str] 
         timeout=RUN_S_MAX,
         check=False,
     )
-    assert done.returncode == 0, f"{command}: {done.stdout[-3000:]}{done.stderr[-3000:]}"
+    assert done.returncode == status, f"{command}: {done.stdout[-3000:]}{done.stderr[-3000:]}"
     return done.stdout
 
 
