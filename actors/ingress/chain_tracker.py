@@ -335,14 +335,17 @@ class ChainTracker:
         newest = to_int(latest.get("number"))
         if self.sealed_number is None:
             self.sealed_number = newest - 1
-        await self._detect_reorg(newest, latest.get("hash"))
+        head = self._tracker.lineage.head
+        if head is not None and newest < min(self.sealed_number, head.number):
+            return  # the client has stopped, possibly on blocks that a leader override has replaced
+        await self._detect_reorg(url, newest, latest.get("hash"))
         first = max(self.sealed_number + 1, newest - BLOCKS_PER_STEP_MAX)
         for number in range(first, newest + 1):
             block = latest
             if number != newest:
                 (found,) = await self._peers.call_many([("eth_getBlockByNumber", (quantity(number), False))], url)
                 block = expect_object(found, "block")
-            if epoch != self.rewind_epoch or await self._detect_reorg(number - 1, block.get("parentHash")):
+            if epoch != self.rewind_epoch or await self._detect_reorg(url, number - 1, block.get("parentHash")):
                 return
             if number > self.sealed_number:  # the stream may have been faster
                 hashes = [to_bytes(tx_hash, 32) for tx_hash in block.get("transactions", [])]
@@ -369,15 +372,16 @@ class ChainTracker:
         self.sealed_number = number
         _remember(self._block_hashes, number, block_hash)
 
-    async def _detect_reorg(self, number: int, block_hash: Any) -> bool:
+    async def _detect_reorg(self, url: str, number: int, block_hash: Any) -> bool:
         """If another block was reported at this height, go back to the common ancestor and return True.
 
         No rewind announces that on a third party's stream, or when a quorum replaces the blocks of a leader override.
+        The client at `url` may be the only one that has the other branch.
         """
         ancestor = number
         while self._block_hashes.get(ancestor, block_hash) != block_hash:
-            block = expect_object(await self._peers.call("eth_getBlockByHash", block_hash, False), "block")
-            block_hash = block.get("parentHash")
+            (block,) = await self._peers.call_many([("eth_getBlockByHash", (block_hash, False))], url)
+            block_hash = expect_object(block, "block").get("parentHash")
             ancestor -= 1
         if ancestor == number:
             return False

@@ -26,9 +26,10 @@ from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import Block
 from flashblocks.rpc_node.actions import BackfillAction
 from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent
+from flashblocks.rpc_node.protected_blocks import ClientChain
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.flashblock import Flashblock
-from flashblocks.wire.hexadecimal import WireError, data, to_bytes, to_int
+from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import PRUNED_HISTORY
 
 CONFIRMING_CLIENTS = 2
@@ -120,6 +121,31 @@ class ClientSync:
             urls
         ):
             protected.on_rewind(0)
+
+    async def detect_override(self) -> None:
+        """Compare the chains of all clients if one contradicts a protected block, and the stream has moved on."""
+        protected, committed = self._local.protected, self.committed
+        if not protected.contradicting or committed is None or committed.number <= self._local.chain.head.number:
+            return
+        chains: dict[str, ClientChain] = {}
+
+        async def read_chain(url: str) -> None:
+            names = "latest", *map(quantity, protected.heights_to_compare(url, committed))
+            calls = [("eth_getBlockByNumber", (name, False)) for name in names]
+            try:
+                head, *others = map(_parse_block_ref, await call_batch(self._peers.client(url), calls))
+            except (RpcNoResponse, RpcRejected):
+                head = None
+            if head is None:
+                self._peers.deprioritize(url)
+            else:
+                chains[url] = ClientChain(head, *others)
+
+        await asyncio.gather(*map(read_chain, self._peers.urls))
+        before = protected.number
+        protected.on_client_chains(chains, committed)
+        if protected.number < before:
+            self._log.error("following a leader override, which replaces sealed blocks", above=protected.number)
 
     # Execution results
 

@@ -23,7 +23,7 @@ from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.jsonrpc.nonce_queries import DevChainPosition
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.client_sync import ClientHeads, ClientSync
-from flashblocks.actors.rpc_node.local_chain import LocalChain
+from flashblocks.actors.rpc_node.local_chain import PROTECTED_FILE, LocalChain
 from flashblocks.actors.rpc_node.metrics import DriverMetrics
 from flashblocks.actors.rpc_node.proxy_streams import ProxyStreams
 from flashblocks.actors.rpc_node.publisher import UpdatePublisher
@@ -251,11 +251,13 @@ class PendingDriver:
     def describe_divergence(self) -> str:
         """Return why the node does not follow the groups' chain and what to do, or an empty string if it does."""
         protected = self._local.protected
-        if not protected.is_contradicted(self.peers.urls) or not self.machine.is_stale(self._now()):
+        is_contradicted = protected.is_contradicted(self.peers.urls) or protected.is_contradicted_by_stream
+        if not is_contradicted or not self.machine.is_stale(self._now()):
             return ""
         return (
             f"the groups have replaced its sealed block {protected.number} without a rewind, so it keeps its own "
-            "chain; stop the cluster and bring back the groups' data, or empty this node's directory to follow them"
+            "chain; stop the cluster and bring back the groups' data, or empty this node's directory to follow them. "
+            f"To follow a leader override, delete the file `{PROTECTED_FILE}` there, and restart this node"
         )
 
     def streams_up(self) -> int:
@@ -378,6 +380,8 @@ class PendingDriver:
             await self._clients.poll_heads()
             if not self.streams_up():
                 await self._clients.infer_rewind()
+            elif self.machine.is_stale(self._now()):
+                await self._clients.detect_override()
 
     async def _store_lineage_loop(self) -> None:
         while True:

@@ -86,10 +86,12 @@ class LocalChain:
             self._protected_mark.write(self.protected.number)
 
     async def store_lineage(self) -> None:
-        """Write `lineage` to disk if it has changed."""
-        file, lineage = self._lineage_file, self.lineage
+        """Write `lineage` to disk if it has changed, and `protected.number` if it has fallen."""
+        file, lineage, mark = self._lineage_file, self.lineage, self._protected_mark
         if file is not None and lineage is not None and file.is_behind(lineage):
             await self.run_in_chain_thread(lambda: self._write_lineage(file, lineage))
+        elif mark is not None and self.protected.number < mark.position:
+            await self.run_in_chain_thread(lambda: mark.write(self.protected.number))
 
     def _write_lineage(self, file: LineageFile, lineage: Lineage) -> None:
         if self._protected_mark is not None:  # first, because a restarted node ignores the rewinds in `file`

@@ -3,7 +3,7 @@
 import pytest
 
 from flashblocks.rpc_node.events import BlockRef
-from flashblocks.rpc_node.protected_blocks import ProtectedBlocks
+from flashblocks.rpc_node.protected_blocks import ClientChain, ProtectedBlocks
 from flashblocks.wire.frames import SealedFrame
 from tests.rpc_node.harness import fake_hash
 
@@ -69,3 +69,35 @@ def test_contradiction_lasts_until_the_clients_have_the_block_or_a_rewind_releas
     assert protected.contradicting == set("bcd")
     protected.on_rewind(7)
     assert not protected.contradicting and not protected.compare("b", block(8, "x"))
+
+
+def compare_chains(protected, chains, committed):
+    """Compare chains that are given as the head's number and the number of the last block that is the local one."""
+
+    def block_at(client, number):
+        head, common = chains[client]
+        return None if number > head else block(number, "" if number <= common else "x")
+
+    heights = {each: (head, *protected.heights_to_compare(each, committed)) for each, (head, _) in chains.items()}
+    found = {each: ClientChain(*(block_at(each, number) for number in heights[each])) for each in chains}
+    protected.on_client_chains(found, committed)
+
+
+@pytest.mark.parametrize(
+    ("chains", "number", "is_reported"),
+    [
+        pytest.param({"a": (14, 5), "b": (14, 5)}, 5, False, id="a group that was behind"),
+        pytest.param({"a": (14, 5), "b": (13, 5), "e": (10, 10)}, 5, False, id="beside a group that has stopped"),
+        pytest.param({"a": (14, 5), "b": (14, 5), "e": (13, 13)}, 10, False, id="beside a group that goes on"),
+        pytest.param({"a": (14, 0), "b": (14, 0)}, 10, True, id="a group that was behind and wiped"),
+        pytest.param({"e": (14, 5), "f": (14, 5)}, 10, True, id="a group that has lost the blocks"),
+        pytest.param({"g": (14, 5)}, 10, True, id="a client that has never agreed"),
+        pytest.param(dict.fromkeys("abe", (14, 5)), 10, True, id="more than one group"),
+        pytest.param({"a": (12, 5)}, 10, False, id="a stray client"),
+    ],
+)
+def test_only_one_group_that_never_had_the_blocks_may_replace_them(chains, number, is_reported):
+    protected = protected_after([block(5)] * 2 + [block(10)] * 4, announced(10))
+    protected.on_client_head("e", block(0), announced(10), CLIENTS)
+    compare_chains(protected, chains, block(14, "x"))
+    assert (protected.number, protected.is_contradicted_by_stream) == (number, is_reported)
