@@ -31,6 +31,7 @@ from flashblocks.actors.conductor.miner_relay import MERGE_METHOD, MinerRelay
 from flashblocks.actors.conductor.neighbours import NeighbourCheck
 from flashblocks.actors.conductor.op_node_client import QUERY_S_MAX, OpNodeClient
 from flashblocks.actors.conductor.op_node_repair import OpNodeRepair
+from flashblocks.actors.conductor.override_restart import READINESS_METHOD, OverrideRestart
 from flashblocks.actors.conductor.peer_client import PeerClient, admit_peers
 from flashblocks.actors.conductor.peers import QUERY_S_MAX as PEER_S_MAX
 from flashblocks.actors.conductor.peers import PeerPoller
@@ -106,6 +107,7 @@ class Conductor:
         restore_epoch = 0 if restore is None else restore.epoch
         genesis = raft_settings.genesis_number, raft_settings.genesis_hash
         self.state_selector = StateSelector(self.raft, self.clock, self._on_state_change, genesis, restore_epoch)
+        self._override_restart = OverrideRestart(raft_settings.data_dir, self.state_selector, log)
         registry = CollectorRegistry()
         stages = platform.stages("conductor", settings.name, settings.data_dir, registry)
         self.trace = ConductorTrace(
@@ -210,6 +212,7 @@ class Conductor:
             self.metrics,
             log,
             self.edge.stream_cut_off_s,
+            self._override_restart.store,
         )
 
     def _create_peer_links(self) -> None:
@@ -252,6 +255,7 @@ class Conductor:
         self.rewinds = RewindRpc(self.state_selector, self.control, self._rewind_check)
         commit = {"conductor_commitUnsafePayload": self.control.commit_unsafe_payload}
         unguarded = self.rpc.methods() | self.protocol.methods() | commit
+        unguarded[READINESS_METHOD] = self._override_restart.withhold(self.rpc.readiness)
         methods = guard_operator_methods(unguarded, secret, settings.operator_addresses) | self.rewinds.methods(secret)
         for name, method in (MERGE_METHOD, self.miner_relay.merge), (OLDEST_METHOD, self._rewind_check.oldest_state):
             methods[name] = admit_peers(self._peer_secret, method, methods[name])
@@ -278,6 +282,8 @@ class Conductor:
 
     async def start(self) -> None:
         """Open the Raft journal, join the Raft cluster and bind the ports."""
+        connect = partial(self._platform.rpc_client, timeout_s=PEER_S_MAX)
+        await self._override_restart.wait_for_standalone_peer(self._peer_urls, connect)
         await self.journal.open()
         if self.switches.current.paused:
             self.control.dispatch(events.ConductorPausedEvent())
@@ -290,6 +296,7 @@ class Conductor:
                 await self.metrics_server.start()
             except OSError as error:  # the RPC port has the metrics too
                 self.log.warning("the metrics port is not served", port=self.settings.metrics_port, error=str(error))
+        await self._override_restart.restore(self.op_node)
         self.log.info("conductor started", rpc=self.server.url, ws=self.stream_server.port)
 
     async def run(self) -> None:

@@ -73,6 +73,7 @@ class ControlLoop:
         metrics: ConductorMetrics,
         log: Logger,
         stream_cut_off_s: Callable[[], float] = lambda: 0.0,
+        on_state_selected: Callable[[], None] = lambda: None,
     ) -> None:
         self.core = ConductorCore(
             settings.name,
@@ -99,6 +100,7 @@ class ControlLoop:
         self._settings = settings
         self._stream = stream
         self._stream_cut_off_s = stream_cut_off_s
+        self._on_state_selected = on_state_selected
         self._trace = trace
         self._metrics = metrics
         self._log = log
@@ -206,6 +208,7 @@ class ControlLoop:
                 self.tasks.spawn(self.override_executor.open_standalone(action), "open standalone state")
             case actions.SelectStateAction():
                 self.override_executor.select_state(action)
+                self._on_state_selected()
             case actions.TransferLeadershipAction():
                 self.tasks.spawn(
                     self._transfer_leadership(action, self._explain_transfer(action)), "transfer leadership"

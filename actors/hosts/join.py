@@ -30,6 +30,7 @@ from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.size import StoredSize
 from flashblocks.actors.cluster.storage.stored_cluster import NOTE_EVENT, StoredCluster, merge_hosts, reconcile
 from flashblocks.actors.cluster.storage.stored_history import check_history
+from flashblocks.actors.component.override_file import StoredOverride
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, SPEC_FILE, ClusterSpec, JoinRequest
 from flashblocks.wire.durable import write_file
@@ -96,14 +97,27 @@ def find_stored_cluster(request: JoinRequest, hosts: Sequence[Host]) -> StoredCl
 
 
 def check_stored_history(spec: ClusterSpec, hosts: Sequence[Host]) -> list[str]:
-    """Raise `OptionsError` if a host shows blocks that the groups cannot recover. Return notes for the operator."""
+    """Raise `OptionsError` if a host shows blocks that the groups cannot recover. Return notes for the operator.
+
+    After an override, this also makes the conductors wait for its group, so it must be the last check that can fail.
+    """
     if spec.temporary_data:
         return []
     addresses = [host.address for host in hosts if host.sequencer or host.edge]
+
+    def announce(override: StoredOverride) -> None:
+        wanted = set(spec.placement.groups)
+        if failed := wanted - ray_cluster.announce_overrides(wanted, spec.data_dir, override, STORED_SIZE_S_MAX):
+            raise OptionsError(
+                f"{override.node} has the blocks of a leader override, but {spec.data_dir} on "
+                f"{', '.join(sorted(failed))} cannot be written; check its disk, and run `up` again"
+            )
+
     return check_history(
         spec.options,
         spec.placement.groups,
         lambda with_logs: ray_cluster.read_stored_histories(addresses, spec.data_dir, with_logs, STORED_SIZE_S_MAX),
+        announce,
     )
 
 

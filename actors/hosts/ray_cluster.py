@@ -31,7 +31,8 @@ from flashblocks.actors.cluster.ray_actor import actor_class
 from flashblocks.actors.cluster.ray_environment import NAMESPACE, namespace_of
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY, RunDirectory
 from flashblocks.actors.cluster.storage.stored_cluster import StoredCluster, read_stored_cluster
-from flashblocks.actors.cluster.storage.stored_history import StoredHistory, read_stored_history
+from flashblocks.actors.cluster.storage.stored_history import StoredHistory, announce_override, read_stored_history
+from flashblocks.actors.component.override_file import StoredOverride
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, SPEC_FILE, ClusterSpec
 from flashblocks.actors.local.ray_cluster import component_job_config
@@ -351,6 +352,13 @@ def read_stored_histories(
         timeout_s,
         max_calls=int(with_logs),
     )
+
+
+def announce_overrides(
+    addresses: Collection[str], data_dir: str, override: StoredOverride, timeout_s: float
+) -> set[str]:
+    """Run `announce_override` on the hosts *addresses*, and return those on which it has succeeded in time."""
+    return set(_ask_hosts(addresses, lambda path: announce_override(path, override), Path(data_dir), timeout_s))
 
 
 def list_data_directories(addresses: Collection[str], data_dir: str, timeout_s: float) -> dict[str, list[str]]:

@@ -66,8 +66,9 @@ from flashblocks.actors.cluster.storage.stored_cluster import (
     read_stored_cluster,
     reconcile,
 )
-from flashblocks.actors.cluster.storage.stored_history import check_local_history
+from flashblocks.actors.cluster.storage.stored_history import announce_override, check_local_history
 from flashblocks.actors.component.dev_chain import is_dev_genesis
+from flashblocks.actors.component.override_file import StoredOverride
 from flashblocks.tracing.cluster_variables import cluster_variables
 from flashblocks.tracing.collector_variables import TRACES_PATH, collector_variables, jaeger_v1_variables
 from flashblocks.wire.durable import make_directory, write_file
@@ -165,8 +166,9 @@ def start(
         if custom is not None and is_dev_genesis(custom.genesis):
             stored = msgspec.structs.replace(stored, is_dev_chain=True)
         options, notes = reconcile(options, omitted, stored)
+        overrides: list[StoredOverride] = []
         if data_dir is not None:
-            notes += check_local_history(options, data_dir)
+            notes += check_local_history(options, data_dir, overrides.append)
         check_host(options.host)
         check_external_binaries(options)
         claim = claim_name(options.name)
@@ -189,6 +191,8 @@ def start(
             if data_lock is None and not temporary and (data_lock := lock_data_directory(data)) is not None:
                 held.append(data_lock)
             write_file(data / SIZE_FILE, encode_size(options), private=True)  # --set may hold API keys
+            for override in overrides:
+                announce_override(data, override)
             with closing(ProgressWriter(claim.directory.progress, command_at)) as events:
                 for note in notes:
                     events.emit(NOTE_EVENT, text=note)

@@ -78,10 +78,10 @@ def rebuild_groups(data, source):
     """Follow "When `up` refuses to start" in docs/runbooks/host-failure.md."""
     for index in range(3):
         group = data / f"sequencer-{index}"
-        for part in ("conductor/raft", "fallback-el/chain", "builder/chain"):
-            shutil.rmtree(group / part, ignore_errors=True)
-        for client in ("fallback-el", "builder"):
-            shutil.copytree(data / source / "chain", group / client / "chain")
+        shutil.rmtree(group / "conductor/raft", ignore_errors=True)
+        for client in {group / "fallback-el", group / "builder"} - {data / source}:
+            shutil.rmtree(client / "chain", ignore_errors=True)
+            shutil.copytree(data / source / "chain", client / "chain")
 
 
 @pytest.mark.parametrize("kind", [(), ("--dev",)], ids=["ordinary", "development"])

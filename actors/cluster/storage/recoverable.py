@@ -2,7 +2,8 @@
 
 - Raft continues from any log that a quorum can elect. A rewind in that log explains the higher blocks of a directory
   that has missed it.
-- A group whose clients are ahead of its own log has built those blocks under an override, which can be repeated.
+- A group whose clients are ahead of its own log has built those blocks under an override. A quorum commits
+  them unless it outvotes that override; see `flashblocks.conductor.rejoin`.
 - The execution clients get missing blocks from each other, and the newest ones from the logs, but none from the edge.
 - If all logs are empty, the first leader commits the blocks of its own fallback EL. Any voter may be that leader.
 """
@@ -36,6 +37,7 @@ class RaftLog(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         earliest: The number of the oldest block that the state holds; `head` + 1 if it holds none.
         rewind_epoch: The epoch of the newest rewind, or 0.
+        epoch: The newest leader epoch, which `owner` has claimed.
         is_rejoining: Whether the member has lost entries, and so does not lead.
         voters: Those of the membership with this `version`. Earlier releases did not store them.
     """
@@ -43,6 +45,9 @@ class RaftLog(msgspec.Struct, frozen=True, kw_only=True):
     head: int
     earliest: int
     rewind_epoch: int = 0
+    epoch: int = 0
+    owner: str = ""
+    has_open_block: bool = False
     is_rejoining: bool = False
     version: int = 0
     voters: tuple[str, ...] = ()
@@ -53,13 +58,19 @@ class RaftLog(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class GroupData(msgspec.Struct, frozen=True):
-    """What a group starts with. `log` is None if it is empty or damaged."""
+    """What a group starts with.
+
+    Attributes:
+        log: None if it is empty or damaged.
+        override_epoch: The epoch of an override whose end the conductor has not recorded, or 0.
+    """
 
     name: str
     fallback: Blocks
     builder: Blocks
     log: RaftLog | None = None
     is_voter: bool = True
+    override_epoch: int = 0
 
 
 class Shortfall(msgspec.Struct, frozen=True):
@@ -97,6 +108,39 @@ def _reach_of_override(group: GroupData) -> int:
     """Return the block that was open when the group's override ended, or 0. The edge may have sealed it already."""
     head = max(group.fallback.head, group.builder.head)
     return head + 1 if group.log is not None and head > group.log.head else 0
+
+
+def find_override(groups: Sequence[GroupData]) -> GroupData | None:
+    """Return the group that has the newest blocks of an override, unless its log shows that this has been outvoted."""
+    logged = [(each, each.log) for each in groups if each.log is not None]
+    recorded = [
+        each
+        for each, log in logged
+        if each.override_epoch and each.fallback.head > log.head
+        if log.epoch <= each.override_epoch or log.owner == each.name
+    ]
+    if recorded:
+        return max(recorded, key=lambda each: each.fallback.head)
+    # Earlier releases record no override, and neither does op-node's. Without a rewind, nothing else explains this.
+    ahead = [each for each, _ in logged if all(each.fallback.head > log.head for _, log in logged)]
+    is_certain = len(ahead) == 1 and not any(log.rewind_epoch for _, log in logged)
+    return ahead[0] if is_certain and not find_outvoting(ahead[0], groups) else None
+
+
+def find_outvoting(standalone: GroupData, groups: Sequence[GroupData]) -> list[GroupData]:
+    """Return the groups whose logs would outvote an override: they have a later epoch, or entries of two more blocks.
+
+    That is every other group if the standalone one has lost entries, and so cannot lead.
+    """
+    own = standalone.log
+    assert own is not None
+
+    def outvotes(log: RaftLog) -> bool:
+        if log.epoch > own.epoch and log.owner == standalone.name:  # the quorum was committing the override's blocks
+            return False
+        return own.is_rejoining or log.epoch > own.epoch or log.head + log.has_open_block > own.head + 1
+
+    return [each for each in groups if each is not standalone and each.log is not None and outvotes(each.log)]
 
 
 def _without_logs(voters: Sequence[GroupData], furthest: Blocks, start: int) -> Shortfall | None:

@@ -1,4 +1,4 @@
-"""The check with which ``flashblocks up`` refuses to replace sealed blocks. It reads, and never writes.
+"""The check with which ``flashblocks up`` refuses to replace sealed blocks. Only `announce_override` writes.
 
 `recoverable` has the rules. The Raft logs can be large, so they are replayed only if the other directories leave a
 doubt.
@@ -21,16 +21,20 @@ from flashblocks.actors.cluster.storage.recoverable import (
     Shortfall,
     find_gap,
     find_lost_quorum,
+    find_outvoting,
+    find_override,
     find_shortfall,
 )
 from flashblocks.actors.cluster.storage.stored_cluster import REJOINING_MARKER
 from flashblocks.actors.component.chain_files import read_cluster_identity, read_genesis_hash, read_genesis_number
+from flashblocks.actors.component.override_file import OVERRIDE_FILE, StoredOverride, read_override, write_override
 from flashblocks.actors.component.restored_data import EXECUTION_DATA, RESTORED_DIRECTORY, read_restored_head
 from flashblocks.execution.chain.store import StoreError, read_frame
 from flashblocks.execution.chain.stored_head import read_stored_head
 from flashblocks.wire.chain_identity import IDENTITY_FILE, ChainIdentity, read_directory_identity
 
 RUNBOOK = "docs/runbooks/host-failure.md#when-up-refuses-to-start"
+RAFT_DIRECTORIES = "sequencer-[0-9]/conductor/raft"
 THIS_MACHINE = ""
 LINEAGE_FILE = "lineage.json"  # of the rpc-node, which the cluster code does not import
 SEALED_JOURNALS = "sealed/*/outbox.log"  # of the ingress, likewise
@@ -51,6 +55,7 @@ class StoredHistory(msgspec.Struct, frozen=True, kw_only=True):
         stores: By the component's directory, such as ``rpc-0/rpc-node``.
         groups: Whether the conductor has joined Raft, for each group that has a component's directory.
         logs: By group. It is empty unless the logs were replayed.
+        overrides: The epoch of each group that has recorded an override of its own.
     """
 
     chain: ChainIdentity = ChainIdentity()
@@ -59,10 +64,13 @@ class StoredHistory(msgspec.Struct, frozen=True, kw_only=True):
     stores: dict[str, Blocks] = {}
     groups: dict[str, bool] = {}
     logs: dict[str, RaftLog] = {}
+    overrides: dict[str, int] = {}
 
 
 HistoryReader = Callable[[bool], Mapping[str, StoredHistory | None]]
 """Returns the result of `read_stored_history` on each host that responds, given whether to replay the logs."""
+OverrideHandler = Callable[[StoredOverride], None]
+"""Gets the override whose blocks the start must keep. `announce_override` must then run on every group's host."""
 
 
 def read_stored_history(data_dir: Path, with_logs: bool) -> StoredHistory | None:
@@ -88,7 +96,18 @@ def read_stored_history(data_dir: Path, with_logs: bool) -> StoredHistory | None
         stores=stores,
         groups={each.parent.name: _has_joined(each.parent) for each in groups},
         logs=logs,
+        overrides={
+            override.node: override.epoch
+            for each in data_dir.glob(RAFT_DIRECTORIES)
+            if (override := read_override(each)) is not None and override.node == each.parents[1].name
+        },
     )
+
+
+def announce_override(data_dir: Path, override: StoredOverride) -> None:
+    """Make the conductors in *data_dir* wait for the standalone group at their next start."""
+    for directory in data_dir.glob(RAFT_DIRECTORIES):
+        write_override(directory, override)
 
 
 def _has_joined(group: Path) -> bool:
@@ -128,7 +147,7 @@ def _read_logs(data_dir: Path) -> dict[str, RaftLog]:
     """Replay each group's log. Raise ValueError if that is impossible although the log may be intact."""
     genesis_path = str(data_dir / GENESIS_FILE)
     logs = {}
-    for directory in data_dir.glob("sequencer-[0-9]/conductor/raft"):
+    for directory in data_dir.glob(RAFT_DIRECTORIES):
         from flashblocks.raft.journal import NewerFormat
         from flashblocks.raft.stored_log import read_configuration, replay_log
         from flashblocks.replicated_state.state_machine import StateMachine
@@ -145,6 +164,9 @@ def _read_logs(data_dir: Path) -> dict[str, RaftLog]:
                 head=state.head_number,
                 earliest=state.head_number + 1 - len(state.sealed_blocks),
                 rewind_epoch=state.rewinds[-1].epoch if state.rewinds else 0,
+                epoch=state.epoch,
+                owner=state.owner,
+                has_open_block=state.open_block is not None,
                 is_rejoining=not _has_joined(group),
                 version=configuration.version,
                 voters=configuration.voters,
@@ -152,13 +174,22 @@ def _read_logs(data_dir: Path) -> dict[str, RaftLog]:
     return logs
 
 
-def check_local_history(options: ClusterOptions, data_dir: Path) -> list[str]:
+def check_local_history(
+    options: ClusterOptions, data_dir: Path, on_override: OverrideHandler = lambda _: None
+) -> list[str]:
     """Run `check_history` for a cluster on this machine."""
     hosts = [THIS_MACHINE] * options.groups
-    return check_history(options, hosts, lambda with_logs: {THIS_MACHINE: read_stored_history(data_dir, with_logs)})
+    return check_history(
+        options, hosts, lambda with_logs: {THIS_MACHINE: read_stored_history(data_dir, with_logs)}, on_override
+    )
 
 
-def check_history(options: ClusterOptions, group_hosts: Sequence[str], read: HistoryReader) -> list[str]:
+def check_history(
+    options: ClusterOptions,
+    group_hosts: Sequence[str],
+    read: HistoryReader,
+    on_override: OverrideHandler = lambda _: None,
+) -> list[str]:
     """Check that a start with each group on its host replaces no sealed block, and return notes for the operator.
 
     Raises:
@@ -169,25 +200,56 @@ def check_history(options: ClusterOptions, group_hosts: Sequence[str], read: His
         if silent := sorted(set(group_hosts) - found.keys()):
             return [f"the blocks on {', '.join(silent)} could not be read, so `up` has not compared the hosts' chains"]
         hosts = _hosts_of_one_chain(found, group_hosts)
-        if not hosts or _has_external_data(options, hosts):
+        if not hosts:
             return []
         groups, others = _assign_directories(options, group_hosts, hosts)
+        recorded = [StoredOverride(each.name, each.override_epoch) for each in groups if each.override_epoch]
+        if _has_external_data(options, hosts):
+            if len(recorded) == 1:
+                on_override(recorded[0])
+            return []
         furthest = max(store.head for each in hosts.values() for store in (each.initial, *each.stores.values()))
         have_joined = all(hosts[host].groups.get(each.name) for each, host in zip(groups, group_hosts, strict=True))
         are_stored = all(each.fallback.directory and each.fallback.head == furthest for each in groups)
-        if have_joined and are_stored:
+        if have_joined and are_stored and not recorded:
             return []
     shortfall = find_shortfall(groups, others, max(each.start for each in hosts.values()))
     if shortfall is None and not options.seats:  # upstream's programs may have the blocks, or derive them from L1
         shortfall = find_gap(groups, others)
     if shortfall is not None:
         raise OptionsError(_describe(shortfall))
+    notes = []
     if lost := find_lost_quorum(groups):
-        return [
+        notes.append(
             f"{', '.join(lost)} lost their Raft logs, and the other groups are no quorum; bring those directories "
             f"back, restore a backup, override the leader, or rebuild the groups ({RUNBOOK})"
-        ]
-    return []
+        )
+    elif (standalone := find_override(groups)) is not None:
+        notes.append(_check_override(standalone, groups, group_hosts, on_override))
+    return notes
+
+
+def _check_override(
+    standalone: GroupData, groups: Sequence[GroupData], group_hosts: Sequence[str], on_override: OverrideHandler
+) -> str:
+    """Return what becomes of an override's blocks. Raise `OptionsError` if the chain would lose its newest ones."""
+    assert standalone.log is not None
+    name = standalone.name
+    built = f"{name} has built blocks {standalone.log.head + 1} to {standalone.fallback.head} under a leader override"
+    outvoting = find_outvoting(standalone, groups)
+    if not outvoting:
+        on_override(StoredOverride(name, standalone.override_epoch or max(standalone.log.epoch, 1)))
+        return f"{built}; the quorum now commits them, but the block that was open at the stop is lost"
+    names = ", ".join(each.name for each in outvoting)
+    if any(each.log is not None and each.log.head + 1 >= standalone.fallback.head for each in outvoting):
+        return f"{built}, but {names} continued the chain with other blocks, which replace them"
+    host = group_hosts[groups.index(standalone)]
+    place = f"the data directory on {host}" if host else "the data directory"
+    raise OptionsError(
+        f"{built}, and a quorum would replace them, because its Raft log lacks entries of {names}. Nothing was "
+        f"changed. To keep these blocks, rebuild the groups from {standalone.fallback.directory} ({RUNBOOK}). To give "
+        f"them up, delete {name}/conductor/raft/{OVERRIDE_FILE} in {place}, and run `up` again"
+    )
 
 
 def _hosts_of_one_chain(
@@ -226,7 +288,8 @@ def _assign_directories(
         initial = msgspec.structs.replace(hosts[host].initial, directory="")
         fallback, builder = (stores.pop((host, f"{name}/{each}"), initial) for each in ("fallback-el", "builder"))
         is_voter = index < options.groups - options.joining_groups
-        groups.append(GroupData(name, fallback, builder, hosts[host].logs.get(name), is_voter))
+        override_epoch = hosts[host].overrides.get(name, 0)
+        groups.append(GroupData(name, fallback, builder, hosts[host].logs.get(name), is_voter, override_epoch))
     return groups, list(stores.values())
 
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from flashblocks.actors.component.override_file import OVERRIDE_FILE
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.chaos.simulation.raft_node import is_for_event_loop
 from flashblocks.replicated_state.commands import EpochClaimed
@@ -153,7 +154,7 @@ async def test_override_with_quorum_only_changes_rpc_responses(world: World, tmp
 
 @on_virtual_clock
 async def test_standalone_blocks_that_quorum_cannot_adopt_are_replaced(world: World, tmp_path: Path) -> None:
-    """The standalone conductor dies with its state, leaving its execution client on a chain of its own."""
+    """The standalone conductor loses its state and its file, leaving its execution client on a chain of its own."""
     async with three_groups(tmp_path, world=world) as deployment, StreamObserver(deployment) as listener:
         standalone = await lose_quorum(deployment)
         first = standalone.conductor.component.raft.replicated_state.head_number + 1
@@ -161,6 +162,7 @@ async def test_standalone_blocks_that_quorum_cannot_adopt_are_replaced(world: Wo
         await wait_for_stream_progress(listener)
         await until(lambda: standalone.head > first + 1, "blocks built without a quorum")
         await standalone.kill_conductor()
+        (tmp_path / standalone.name / "raft" / OVERRIDE_FILE).unlink()
         standalone_hashes = {number: hash_ for hash_, number in standalone.boost.numbers.items() if number >= first}
         for group in deployment.groups:
             if group is not standalone:

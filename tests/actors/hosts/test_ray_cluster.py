@@ -19,6 +19,8 @@ from flashblocks.actors.hosts.ray_options import GCS_PORT, METRICS_PORT
 from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles
 from flashblocks.actors.hosts.signalling import connect_to_hosts, send_signal
 from tests.actors.local import ray_user
+from tests.system.test_lost_directories import assert_chain_continues
+from tests.system.test_stop_during_an_override import leading_alone
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(500)]
@@ -96,6 +98,19 @@ def endpoints(ray_address: str) -> Iterator[dict[str, Any]]:
     done = run_cli("up", "--address", ray_address, "--name", NAME, *shape, "--detach", "--json")
     yield orjson.loads(done.stdout)
     run_cli("down", "--name", NAME)
+
+
+def test_up_keeps_the_blocks_of_an_override(ray_address: str, tmp_path: Path) -> None:
+    """This test comes first, because the cluster of the others uses the same ports."""
+    up = ("up", "--address", ray_address, "--name", NAME, "--data-dir", str(tmp_path), "--detach", "--json")
+    try:
+        with leading_alone(orjson.loads(run_cli(*up, "--groups", "2", "--proxies", "1").stdout)) as transfer:
+            run_cli("down", "--name", NAME)
+        done = run_cli(*up)
+        assert "under a leader override; the quorum now commits them" in " ".join(done.stderr.split())
+        assert_chain_continues(orjson.loads(done.stdout), transfer)
+    finally:
+        run_cli("down", "--name", NAME)
 
 
 def test_cluster_runs_and_reports_its_endpoints(endpoints: dict[str, Any]) -> None:

@@ -12,6 +12,8 @@ from flashblocks.actors.cluster.storage.recoverable import (
     RaftLog,
     find_gap,
     find_lost_quorum,
+    find_outvoting,
+    find_override,
     find_shortfall,
 )
 from flashblocks.raft.log_statuses import EARLY_VOTERS_MAX
@@ -103,6 +105,46 @@ def test_blocks_of_an_override_count_while_its_group_has_them():
     assert find_shortfall([group(0, log=5, fallback=HEAD - 1), *others], [RPC], 0) is None
     assert find_shortfall([group(0, log=5, fallback=HEAD - 2), *others], [RPC], 0)
     assert find_shortfall([group(0, log=None, fallback=0), *others], [RPC], 0)
+
+
+def overridden(index=0, fallback=HEAD, **fields):
+    return replace(group(index, log=5, fallback=fallback, **{"epoch": 1, **fields}), override_epoch=1)
+
+
+@pytest.mark.parametrize(
+    ("first", "is_found"),
+    [
+        pytest.param(overridden(), True, id="recorded"),
+        pytest.param(overridden(rewind_epoch=1), True, id="recorded after a rewind"),
+        pytest.param(overridden(epoch=2, owner="sequencer-0"), True, id="partly committed"),
+        pytest.param(overridden(epoch=2, owner="sequencer-1", rewind_epoch=2), False, id="outvoted"),
+        pytest.param(overridden(fallback=5), False, id="without a sealed block"),
+        pytest.param(group(0, log=5, epoch=1), True, id="of an earlier release"),
+        pytest.param(group(0, log=5, epoch=1, rewind_epoch=1), False, id="a client that has yet to rewind"),
+        pytest.param(group(0, log=2, epoch=1), False, id="given up by the operator"),
+    ],
+)
+def test_override_is_found_by_its_record_or_its_blocks(first, is_found):
+    assert find_override([first, *groups(5, 5, 5, epoch=1)[1:]]) == (first if is_found else None)
+
+
+def test_the_later_of_two_overrides_counts():
+    assert find_override([overridden(0, fallback=20), overridden(1), group(2, 5, 5)]).name == "sequencer-1"
+
+
+@pytest.mark.parametrize(
+    ("log", "outvotes"),
+    [
+        ({"log": 5, "has_open_block": True}, False),
+        ({"log": 6}, False),
+        ({"log": 6, "has_open_block": True}, True),
+        ({"log": 5, "epoch": 2, "owner": "sequencer-1"}, True),
+        ({"log": 9, "epoch": 2, "owner": "sequencer-0"}, False),
+    ],
+)
+def test_a_log_outvotes_an_override_with_a_later_epoch_or_a_second_block(log, outvotes):
+    standalone, other = overridden(), group(1, fallback=5, **{"epoch": 1, **log})
+    assert find_outvoting(standalone, [standalone, other, group(2, log=None)]) == [other] * outvotes
 
 
 def test_without_logs_every_voter_needs_every_block():
