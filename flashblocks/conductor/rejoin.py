@@ -26,6 +26,7 @@ from flashblocks.replicated_state.commands import (
     RejectionReason,
     Rewind,
     StateChange,
+    UnknownOutcome,
 )
 from flashblocks.replicated_state.standalone import StandaloneChain
 
@@ -47,7 +48,7 @@ class RejoinResult(Enum):
 
 
 class QuorumRejoin:
-    """The rejoin of one standalone chain, with one request in flight. It may be interrupted and started again."""
+    """The rejoin of one standalone chain. It may be interrupted and started again."""
 
     def __init__(self, context: StepContext) -> None:
         self._context = context
@@ -109,13 +110,15 @@ class QuorumRejoin:
         return self._on_adopted(self._adopter.start(AdoptBlocksAction(state.epoch, *standalone.state.head), standalone))
 
     def awaits(self, event: AdoptionEvent) -> bool:
-        """Return whether the event is the result of the request in flight."""
+        """Return whether the event is the result of a request in flight."""
         return self._adopter.awaits(event) or event.request is self._rewind.request
 
     def on_result(self, event: AdoptionEvent) -> RejoinResult:
         """Continue after an event that it `awaits`."""
         if isinstance(event, ProposalResultEvent) and isinstance(event.outcome, Rejected):
             self._has_future_blocks |= event.outcome.reason is RejectionReason.WRONG_CLOCK
+        elif isinstance(event, ProposalResultEvent) and isinstance(event.outcome, UnknownOutcome):
+            self._counted_until = self._context.now  # a slow link is no refusal
         if not self._rewind.complete(event.request):
             return self._on_adopted(self._adopter.on_result(event))
         assert isinstance(event, ProposalResultEvent)

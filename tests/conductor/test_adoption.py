@@ -3,14 +3,20 @@
 import msgspec
 import pytest
 
-from flashblocks.conductor.actions import AdoptBlocksAction, FetchBlockAction
-from flashblocks.conductor.adoption import ADOPTED_WITH_FLASHBLOCKS_MAX, BlockAdopter
+from flashblocks.conductor.actions import AdoptBlocksAction, FetchBlockAction, ProposeAction
+from flashblocks.conductor.adoption import (
+    ADOPTED_WITH_FLASHBLOCKS_MAX,
+    IN_FLIGHT_BYTES_MAX,
+    IN_FLIGHT_PROPOSALS_MAX,
+    BlockAdopter,
+)
 from flashblocks.conductor.context import StepContext
 from flashblocks.conductor.events import BlockFetchedEvent, ProposalResultEvent, RaftStatus
 from flashblocks.conductor.proposals import append_command, appended_frame, new_block_timestamp, seal_command
 from flashblocks.conductor.publishing import open_block_frames
 from flashblocks.conductor.successors import PeerReports
 from flashblocks.replicated_state.commands import (
+    ENTRY_SIZE_BYTES_MAX,
     TRACE_CONTEXT_CHARACTERS_MAX,
     Accepted,
     Claim,
@@ -18,9 +24,16 @@ from flashblocks.replicated_state.commands import (
     Seal,
     SealWithPayload,
 )
-from flashblocks.replicated_state.standalone import StandaloneStateMachine, append_commands_for, seal_command_for
+from flashblocks.replicated_state.standalone import (
+    StandaloneChain,
+    StandaloneStateMachine,
+    append_commands_for,
+    seal_command_for,
+)
+from flashblocks.replicated_state.state import SEALED_BLOCKS_MAX
 from flashblocks.wire.engine import Envelope, envelope_to_bytes
-from tests.conductor.chain_builder import GENESIS, NODE, ChainBuilder
+from flashblocks.wire.flashblock import body_digest
+from tests.conductor.chain_builder import GENESIS, NODE, ChainBuilder, flashblock
 
 
 def chain_with_open_block() -> ChainBuilder:
@@ -74,8 +87,12 @@ def test_block_without_flashblocks_is_sealed_with_payload() -> None:
     assert (command.number, command.parent_hash, command.payload) == (1, GENESIS, envelope_to_bytes(envelope))
 
 
-def adopt(quorum: ChainBuilder, head: tuple[int, bytes], envelopes, standalone=None) -> bool:
-    """Let node b claim epoch 9 and adopt blocks. Its execution client has `envelopes`."""
+def adopt(quorum: ChainBuilder, head: tuple[int, bytes], envelopes, standalone=None, in_flight=None) -> bool:
+    """Let node b claim epoch 9 and adopt blocks. Its execution client has `envelopes`.
+
+    `in_flight` gets the uncommitted commands after each step.
+    """
+    in_flight = [] if in_flight is None else in_flight
     machine = quorum.state_machine
     machine.apply(Claim(9, "b"))
 
@@ -85,8 +102,11 @@ def adopt(quorum: ChainBuilder, head: tuple[int, bytes], envelopes, standalone=N
     context = StepContext("b", PeerReports([]), status())
     adopter = BlockAdopter(context)
     result = adopter.start(AdoptBlocksAction(9, *head), standalone)
+    requests = []
     while result is None:
-        (request,) = context.actions
+        requests += [each for each in context.actions if isinstance(each, FetchBlockAction | ProposeAction)]
+        in_flight.append([each.command for each in requests if isinstance(each, ProposeAction)])
+        request = requests.pop(0)
         if isinstance(request, FetchBlockAction):
             envelope = envelopes.get(request.number)
             event = BlockFetchedEvent(request, envelope and envelope_to_bytes(envelope))
@@ -146,6 +166,54 @@ def test_blocks_built_under_override_are_adopted_in_order(missing: int | None, a
     envelopes = {number: envelope for number, envelope in source.envelopes.items() if number != missing}
     assert adopt(quorum, source.state_machine.head, envelopes) is adopted
     assert quorum.state_machine.head[0] == head
+
+
+def test_small_blocks_are_pipelined_once_the_first_is_committed() -> None:
+    source, quorum, in_flight = ChainBuilder(), ChainBuilder(), []
+    source.add_blocks(SEALED_BLOCKS_MAX)
+    assert adopt(quorum, source.state_machine.head, {}, standalone_chain(source), in_flight)
+    assert [len(each) for each in in_flight[:3]] == [1, IN_FLIGHT_PROPOSALS_MAX, IN_FLIGHT_PROPOSALS_MAX]
+    assert quorum.state_machine.head == source.state_machine.head
+
+
+def standalone_chain(source: ChainBuilder) -> StandaloneChain:
+    return StandaloneChain(source.state_machine.state, 0, None)
+
+
+@pytest.mark.parametrize(("size_bytes", "count"), [(IN_FLIGHT_BYTES_MAX // 4, 4), (2 * IN_FLIGHT_BYTES_MAX, 1)])
+def test_bytes_in_flight_exceed_the_limit_by_at_most_one_block(size_bytes: int, count: int) -> None:
+    source, quorum, in_flight = ChainBuilder(), ChainBuilder(), []
+    for _ in range(2 * count + 2):
+        source.add_fallback_block(bytes(size_bytes))
+    assert adopt(quorum, source.state_machine.head, source.envelopes, standalone_chain(source), in_flight)
+    assert max(map(len, in_flight)) == count
+    assert quorum.state_machine.head == source.state_machine.head
+
+
+def test_no_flashblock_is_committed_on_top_of_one_that_differs() -> None:
+    source, quorum = ChainBuilder(), ChainBuilder()
+    source.add_blocks(1)
+    first, second, _ = append_commands_for(source.state_machine.sealed_block(1), 1, NODE)
+    for command in first, msgspec.structs.replace(second, body=b"other", digest=body_digest(b"other")):
+        quorum.state_machine.apply(command)
+    before = quorum.state_machine.open_block
+    assert not adopt(quorum, source.state_machine.head, {}, standalone_chain(source))
+    assert quorum.state_machine.open_block == before
+
+
+def test_old_block_that_no_entry_can_hold_is_committed_as_flashblocks(monkeypatch: pytest.MonkeyPatch) -> None:
+    def large_flashblock(*position):
+        small = flashblock(*position)
+        diff = msgspec.structs.replace(small.diff, transactions=(bytes(ENTRY_SIZE_BYTES_MAX // 2),))
+        return msgspec.structs.replace(small, diff=diff)
+
+    source, quorum = ChainBuilder(), ChainBuilder()
+    with monkeypatch.context() as patch:
+        patch.setattr("tests.conductor.chain_builder.flashblock", large_flashblock)
+        source.add_blocks(1, flashblocks=2)
+    source.add_blocks(ADOPTED_WITH_FLASHBLOCKS_MAX)
+    assert adopt(quorum, source.state_machine.head, {}, standalone_chain(source))
+    assert quorum.state_machine.head == source.state_machine.head
 
 
 def test_both_commands_that_begin_a_block_expose_its_timestamp_to_the_clock_check() -> None:

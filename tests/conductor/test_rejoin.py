@@ -20,6 +20,7 @@ from flashblocks.wire.engine import envelope_to_bytes
 from tests.conductor.chain_builder import NODE, ChainBuilder
 
 TIMEOUT = UnknownOutcome("timeout")
+QUEUE_FULL = Rejected(RejectionReason.QUEUE_FULL, "")
 WRONG_CLOCK = Rejected(RejectionReason.WRONG_CLOCK, "")
 
 
@@ -70,13 +71,14 @@ class RestartedLeader:
         self.rejoin.start()
         context.start_step(self._status(), context.now, float)
         result = self.rejoin.advance()
+        requests = []
         while result is RejoinResult.UNDECIDED:
             assert context.now < 10 * REFUSED_S_MAX, "the rejoin does not end"
-            requests = [each for each in context.actions if isinstance(each, FetchBlockAction | ProposeAction)]
+            requests += [each for each in context.actions if isinstance(each, FetchBlockAction | ProposeAction)]
             if not requests:
                 context.start_step(self._status(), context.next_tick_at, float)
             else:
-                (request,) = requests
+                request = requests.pop(0)
                 if isinstance(request, FetchBlockAction):
                     event = BlockFetchedEvent(request, envelope_to_bytes(self.client.envelopes[request.number]))
                 else:
@@ -90,7 +92,7 @@ class RestartedLeader:
 
 
 @pytest.mark.parametrize(("committed", "rewinds"), [(0, []), (2, [(1, CONFLICT_REASON)]), (3, [])])
-@pytest.mark.parametrize("failure", [TIMEOUT, Rejected(RejectionReason.QUEUE_FULL, "")])
+@pytest.mark.parametrize("failure", [TIMEOUT, QUEUE_FULL])
 def test_payload_replaces_the_open_block_only_if_they_differ(committed, rewinds, failure):
     leader = RestartedLeader(committed)
     failures = [failure]
@@ -126,13 +128,20 @@ def test_slow_quorum_that_commits_each_block_after_its_timeout_loses_no_block():
     assert (leader.quorum.head, leader.rewinds) == (leader.client.state_machine.head, [])
 
 
-@pytest.mark.parametrize(("failure", "reasons"), [(TIMEOUT, []), (WRONG_CLOCK, [REFUSED_REASON])])
+def test_block_that_is_still_on_its_way_after_a_timeout_is_not_withdrawn():
+    leader = RestartedLeader()
+    timeouts = [TIMEOUT]
+    leader.run(lambda command: timeouts.pop() if timeouts else leader.commit(command), proposal_s=REFUSED_S_MAX + 1)
+    assert (leader.quorum.head, leader.rewinds) == (leader.client.state_machine.head, [])
+
+
+@pytest.mark.parametrize(("failure", "reasons"), [(QUEUE_FULL, []), (WRONG_CLOCK, [REFUSED_REASON])])
 def test_progress_renews_the_deadline_except_for_blocks_from_the_future(failure, reasons):
     leader = RestartedLeader(head=6)
     refused = set()
 
     def refuse_once(command):
-        if isinstance(command, Rewind) or command.number in refused:
+        if isinstance(command, Rewind) or command.number in refused or command.number > leader.quorum.head[0] + 1:
             return leader.commit(command)
         refused.add(command.number)
         return failure

@@ -1,13 +1,10 @@
 """What the runbook "Run without a quorum" promises about the blocks of an override when a quorum returns."""
 
-from itertools import permutations
+from itertools import cycle, islice, permutations
 
 import pytest
 
 from flashblocks.chaos.history import GapAnnounced, PendingRead
-from flashblocks.chaos.simulation.cli import Selection, run_seed
-from flashblocks.chaos.simulation.evaluation import STALLED
-from flashblocks.chaos.simulation.raft_rules import LEADERSHIP_SPIN
 from flashblocks.chaos.simulation.schedule import INGRESS
 from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
 from flashblocks.conductor.override import OverrideState
@@ -15,7 +12,7 @@ from flashblocks.conductor.rejoin import CONFLICT_REASON, REFUSED_REASON, REFUSE
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.replicated_state.commands import Append, Claim, Rejected, RejectionReason, Rewind, UnknownOutcome
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes
-from tests.chaos.simulation.scenario import DefaultScenario, Scenario, require
+from tests.chaos.simulation.scenario import DefaultScenario, Scenario, among_upstreams_programs, require
 
 pytestmark = pytest.mark.extended
 
@@ -105,26 +102,123 @@ def test_flashblocks_survive_an_outage_that_paused_peers_take_for_a_failover(see
         assert_adopted(s, leader)
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the quorum commits one flashblock for each round trip")
 def test_stream_does_not_stall_while_distant_regions_adopt_the_blocks():
     with Scenario(regions=(0, 1, 2), round_trip_ms=80) as s:
         leader = s.leader
         cut_all_links(s, s.followers)
         lead_alone(s, leader, 10.0)
+        since = s.clock.now
         s.reconnect()
         require(s.until(lambda: s.conductor(leader).state_selector.standalone is None, 15.0), "the override has ended")
         call_all(s, s.groups, "conductor_resume")
-        violations = s.finish()
-        require(violations.keys() <= {STALLED}, "no other rule is broken")
-        assert violations == {}
+        s.wait(1.0)
+        assert s.longest_silence(since) < 1.0
+        assert s.finish() == {}
 
 
+@pytest.mark.release
+def test_stream_pauses_briefly_after_an_override_of_ten_minutes():
+    """The oldest blocks have left the standalone state, and are fetched from the execution client."""
+    with DefaultScenario(regions=(0, 1, 2), round_trip_ms=30) as s:
+        leader = s.leader
+        cut_all_links(s, s.followers)
+        lead_alone(s, leader, 600.0)
+        since = s.clock.now
+        s.reconnect()
+        head = await_end(s, leader, 30.0)
+        s.wait(3.0)
+        assert state_of(s, leader).is_canonical(*head)
+        assert s.longest_silence(since) < 1.0
+
+
+def lead_alone_with_large_blocks(s, group, megabytes, paused=()):
+    """Build blocks of about 2 MB under an override."""
+    cut_all_links(s, paused)
+    lead_alone(s, group, 2.0)
+    sent = []
+    for account in islice(cycle(TEST_ACCOUNTS[:8]), 10 * megabytes):
+        sent.append(s.send(account, data=bytes(100_000), gas_limit=1_100_000))
+        s.wait(0.1)
+    require(s.until(lambda: s.is_streamed(sent[-1]), 2.0), "the override has included the transactions")
+
+
+def assert_leads_throughout_the_adoption(s, group, seconds):
+    """Reconnect, and expect one leadership from the group's claim until all groups have imported its blocks."""
+    conductor = s.conductor(group)
+    s.reconnect()
+    require(s.until(lambda: conductor.control.core.override.state is OverrideState.REJOINING, 3.0), "it has claimed")
+    term, transfers = conductor.raft.term, s.record_calls(conductor.raft, "transfer_leadership")
+    number, block_hash = conductor.state_selector.standalone.state.head
+    await_end(s, group, seconds)
+    assert s.until(lambda: all(s.conductor(each).control.core.op_node_head[0] > number + 1 for each in s.groups), 15.0)
+    assert (conductor.raft.term, transfers) == (term, [])
+    assert state_of(s, group).is_canonical(number, block_hash) and not state_of(s, group).rewinds
+
+
+@pytest.mark.parametrize(
+    ("groups", "mbit", "streamed_blocks"),
+    [(5, 30, 1), *(pytest.param(*each, marks=pytest.mark.release) for each in [(3, 4, 16), (3, 2, 0)])],
+)
+def test_leader_behind_a_narrow_uplink_stays_while_it_commits_large_blocks(groups, mbit, streamed_blocks, monkeypatch):
+    """The other groups have fast links and are not paused, so each could take over."""
+    monkeypatch.setattr("flashblocks.conductor.adoption.ADOPTED_WITH_FLASHBLOCKS_MAX", streamed_blocks)
+    with DefaultScenario(groups) as s:
+        leader = s.leader
+        s.network.limit_rate(leader, s.groups, mbit)
+        lead_alone_with_large_blocks(s, leader, 4)
+        assert_leads_throughout_the_adoption(s, leader, 60.0)
+
+
+def test_leader_stays_although_upstreams_builder_does_not_stream_the_adopted_open_block_again():
+    with among_upstreams_programs(3) as s:
+        leader = s.leader
+        cut_all_links(s)
+        lead_alone(s, leader)
+        require(s.until(lambda: (block := state_of(s, leader).open_block) and block.last_index == 0, 3.0), "it builds")
+        assert_leads_throughout_the_adoption(s, leader, 3.0)
+
+
+@pytest.mark.parametrize(
+    "loss", ["its links", *(pytest.param(each, marks=pytest.mark.release) for each in ["all links", "leadership"])]
+)
+def test_large_blocks_survive_a_loss_halfway_through_their_adoption(loss):
+    with DefaultScenario() as s:
+        leader, others = s.leader, s.followers
+        s.network.limit_rate(leader, s.groups, 20)
+        lead_alone_with_large_blocks(s, leader, 4, others)
+        number, block_hash = state_of(s, leader).head
+        s.reconnect()
+        require(s.until(lambda: s.head(leader) >= number - 1, 10.0), "the quorum has committed some blocks")
+        if loss == "leadership":
+            s.act("pause", leader)
+        else:
+            s.isolate(*(s.groups if loss == "all links" else [leader]))
+        s.wait(3.0)
+        require(s.head(others[0]) < number, "the quorum lacks some blocks")
+        s.act("wake", leader)
+        s.reconnect()
+        head = await_end(s, leader, 15.0)
+        assert state_of(s, leader).is_canonical(*head) and state_of(s, leader).is_canonical(number, block_hash)
+        assert not state_of(s, leader).rewinds
+        assert_chain_continues(s, leader)
+
+
+@pytest.mark.release
 @pytest.mark.xfail(strict=True, raises=AssertionError, reason="each successor lacks blocks, and hands over in turn")
 def test_leadership_does_not_spin_if_the_standalone_groups_client_hangs_as_its_override_ends():
-    """No scenario has reproduced this seed yet. If a change of timing makes it pass, the fault may still exist."""
-    outcome = run_seed(53_842_811_725, Selection())
-    require(set(outcome.rules) <= {LEADERSHIP_SPIN} and not outcome.crash, "no other rule is broken")
-    assert outcome.passed
+    """The other groups are so far behind that their engines sync from the hung clients, instead of taking pushes."""
+    with DefaultScenario(4, single_flashblock_from=0) as s:
+        leader = s.leader
+        cut_all_links(s)
+        lead_alone(s, leader, 12.0)
+        transfers = [s.record_calls(s.conductor(group).raft, "transfer_leadership") for group in s.followers]
+        s.reconnect()
+        require(s.until(lambda: s.conductor(leader).state_selector.standalone is None, 6.0), "the override has ended")
+        since, number = s.clock.now, s.head(leader)
+        for component in "fallback-el", "builder":
+            s.act("pause", leader, component=component)
+        require(s.until(lambda: s.head(leader) > number + 10, 30.0), "the chain continues")
+        assert [at for calls in transfers for at, *_ in calls if at > since] == []
 
 
 def test_blocks_survive_when_hung_peers_wake():
