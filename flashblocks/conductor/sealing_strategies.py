@@ -146,8 +146,9 @@ class UpstreamStrategy:
     @property
     def is_stream_idle(self) -> bool:
         """Whether the current build has no committed flashblock, as with `noTxPool`, or has no room for more."""
-        block = self._context.raft_status.replicated_state.open_block
-        is_streaming = block is not None and self._fitted_index is not None and block.last_index >= self._fitted_index
+        state = self._context.raft_status.replicated_state
+        first = self._fitted_index if self._epoch == state.epoch else None  # a build of an earlier epoch has ended
+        is_streaming = state.open_block is not None and first is not None and state.open_block.last_index >= first
         return self.withholds_flashblocks or self._is_oversized or not is_streaming
 
     @property
