@@ -34,6 +34,7 @@ NOT_BLOCKING = (
     "no_progress",
     "rollup_boost_partial",
     "disk_slow",
+    "link_slow",
     "starved",
     "edge_unreachable",
 )

@@ -26,6 +26,7 @@ from flashblocks.raft.membership import MemberChange, MemberChangeRejected, Memb
 from flashblocks.raft.probe import identify_member
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.transport import Transport
+from flashblocks.raft.uplink import UplinkStatus
 from flashblocks.replicated_state.commands import (
     ENTRY_SIZE_BYTES_MAX,
     Command,
@@ -50,6 +51,9 @@ TRANSFER_ROUND_TRIPS: Final = 3
 """What a transfer takes besides its timeout: the last commit, the request, the vote and the first heartbeat."""
 TRANSFER_WRITES: Final = 5
 """The journal writes that it awaits: one in progress, two pending proposals, the vote and the successor's entry."""
+LARGE_ENTRY_S: Final = 1.0
+LARGE_ENTRY_PATIENCE: Final = 10
+"""A successor may need that long to send a large entry again, so a slow link gets this many times as long for it."""
 UNKNOWN_REASONS: Final = {syncobj.DISCARDED: "discarded"}
 
 _log = logging.getLogger(__name__)
@@ -301,6 +305,11 @@ class RaftNode:
         return self._running and self._journal is not None and self._journal.is_slow(self.stall_s)
 
     @property
+    def uplink(self) -> UplinkStatus:
+        """What this node knows of its link while it leads."""
+        return UplinkStatus() if self._consensus is None or not self.is_leader else self._consensus.uplink.status
+
+    @property
     def stall_s(self) -> float:
         """How long this process has recently had to wait for a CPU; 0 on a host that keeps up."""
         return 0.0 if self._consensus is None else self._consensus.stalls.stall_s
@@ -349,11 +358,12 @@ class RaftNode:
             self._consensus.wake()
 
     async def transfer_leadership(
-        self, target: str | None, timeout_s: float
+        self, target: str | None, timeout_s: float, *, may_step_down: bool = False
     ) -> LeadershipTransferred | Rejected | UnknownOutcome:
         """Transfer leadership to `target` (None: the most caught-up connected voter) and wait until it has moved.
 
         Pending proposals finish first. New ones are rejected with `transferring`, so that the target can catch up.
+        With `may_step_down`, a leader whose link is too slow for that lets the others elect any successor.
 
         Returns:
             `LeadershipTransferred` on success. `Rejected` (not_leader, unknown_target, not_caught_up) if leadership has
@@ -368,10 +378,23 @@ class RaftNode:
         self._transferring = True
         try:
             assert self._consensus is not None and self._journal is not None
+            if may_step_down:
+                await self._finish_sending(self._consensus)
             network_s = TRANSFER_ROUND_TRIPS * self._consensus.round_trip_s
             return await self._transfer(target, timeout_s + network_s + TRANSFER_WRITES * self._journal.write_time_s)
         finally:
             self._transferring = False
+
+    async def _finish_sending(self, consensus: Consensus) -> None:
+        """Wait until the link is idle. If it is slow, step down instead, but first finish a large entry in flight."""
+        loop = asyncio.get_running_loop()
+        first = self.uplink
+        deadline = loop.time() + (LARGE_ENTRY_PATIENCE * first.sending_s if first.sending_s > LARGE_ENTRY_S else 0.0)
+        while (uplink := self.uplink).is_sending:
+            if uplink.is_slow and (uplink.first_index != first.first_index or loop.time() >= deadline):
+                self._requests.append(Consensus.step_down)
+                consensus.wake()
+            await asyncio.sleep(self._settings.tick_period_s)
 
     async def _transfer(
         self, target: str | None, timeout_s: float

@@ -220,6 +220,10 @@ class Library:
     def step_down(self, term: int) -> None:
         """Become a follower in a higher term that a peer reported (Raft, section 5.1)."""
         self.store_term(term, None)
+        self.become_follower()
+
+    def become_follower(self) -> None:
+        """Become a follower that knows no leader. The term and the vote stay."""
         self.syncobj._SyncObj__setState(FOLLOWER)
         self.leader = None
 

@@ -270,6 +270,11 @@ class Transport:
             if now - link.opened_at > self._settings.handshake_timeout_s:
                 link.close("timed out")
 
+    def close_links(self, reason: str) -> None:
+        """Close the links to all members. They are dialled again as usual."""
+        for link in [*self._links.values()]:
+            link.close(reason)
+
     def _follow_password(self) -> None:
         """Derive new credentials if the password has changed, and close the links that they do not trust."""
         passwords = keys_of(self._settings.password)

@@ -131,6 +131,16 @@ class _GapTracker:
         cut_at = min((at for at in faults if abs(at - estimate) <= CUT_ERROR_S_MAX), default=estimate)
         return max((at for at in self._commits if at <= cut_at), default=max(cut_at, self._first_commit))
 
+    def on_peer_gap(self, gap: Gap) -> None:
+        """Keep a peer's view. A leader behind a slow link closes its connections before its reason can arrive."""
+        self.peer_gap = gap
+        reported = gap.detection
+        is_current = gap.leader == self._leader and reported.at >= self._first_commit
+        if is_current and reported.reason == names.REASON_SLOW_LINK:
+            ended = next((term for term, detection in self._detections.items() if detection is not None), None)
+            if ended is not None:
+                self._detections[ended] = reported
+
     def on_leader_status(self, term: int, detection: Detection | None) -> None:
         if term not in self._detections and len(self._detections) >= TERMS_TRACKED_MAX:
             self._detections.popitem()
@@ -199,8 +209,8 @@ class FailoverTrace:
         return self._gaps.gap
 
     def on_peer_gap(self, gap: Gap) -> None:
-        """Record a peer's view of the failover in progress, which is used if this process started during it."""
-        self._gaps.peer_gap = gap
+        """Record a peer's view of the failover in progress, in case this process has missed its beginning."""
+        self._gaps.on_peer_gap(gap)
 
     def on_leader_status(self, term: int, detection: Detection | None) -> None:
         """Record that the leader of `term` has ended or, with None, that it leads."""

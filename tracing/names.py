@@ -30,6 +30,7 @@ Without it, Jaeger assumes skew everywhere.
 CAUSE = "failover.cause"
 CAUSE_START = "start"
 CAUSE_LEADER_LOST = "leader lost"
+REASON_SLOW_LINK = "slow link"
 FAILED_COMPONENT = "failover.component"
 REASON = "failover.reason"
 PREVIOUS_LEADER = "failover.from"

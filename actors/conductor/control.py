@@ -358,7 +358,9 @@ class ControlLoop:
 
     async def _transfer_leadership(self, request: actions.TransferLeadershipAction, why: LeaderLoss) -> None:
         self._raft.announce(msgspec.structs.replace(why, cut_off_s=self._stream_cut_off_s()))
-        outcome = await self._raft.transfer_leadership(request.target, request.timeout_s)
+        outcome = await self._raft.transfer_leadership(
+            request.target, request.timeout_s, may_step_down=request.may_step_down
+        )
         ok = isinstance(outcome, LeadershipTransferred) or not self._raft.is_leader
         if not ok:
             self._raft.announce(None)

@@ -115,6 +115,7 @@ class PeerPoller:
                 paused=bool(response["paused"]),
                 standalone=bool(response.get("alone", False)),
                 fork_schedule=str(response.get("forks", "")),
+                link_was_slow=bool(response.get("linkWasSlow", False)),
                 received_at=asyncio.get_running_loop().time(),
             )
         except (RpcRejected, RpcNoResponse, KeyError, TypeError, ValueError, msgspec.ValidationError) as error:

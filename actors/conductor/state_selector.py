@@ -64,6 +64,7 @@ class StateSelector:
                     epoch_min=self._epoch_min(),
                 )
             return self._cached_follower_status
+        uplink = raft.uplink
         return RaftStatus(
             replicated_state=self.replicated_state,
             is_raft_leader=is_raft_leader,
@@ -71,6 +72,9 @@ class StateSelector:
             voters=self._voters() if is_raft_leader else (),
             had_applied_log=raft.had_applied_log,
             disk_slow=raft.disk_slow,
+            is_sending=uplink.is_sending or uplink.is_on_time,
+            link_slow=uplink.is_slow,
+            link_was_fast=uplink.was_fast,
             stall_s=raft.stall_s,
             shared_stall_s=raft.shared_stall_s,
             onset_stall_s=raft.onset_stall_s,

@@ -41,7 +41,7 @@ class Bottleneck:
 
     def __init__(self, clock: VirtualClock, mbit: float) -> None:
         self._clock = clock
-        self._bytes_per_s = mbit * BYTES_PER_MBIT
+        self.mbit = mbit
         self._waiting: deque[Backlog] = deque()  # the first is being served
 
     def send(self, backlog: Backlog, message: bytes | None) -> None:
@@ -53,9 +53,10 @@ class Bottleneck:
                 self._start_turn()
 
     def _start_turn(self) -> None:
+        bytes_per_s = self.mbit * BYTES_PER_MBIT
         backlog = self._waiting[0]
-        count = min(len(backlog.messages[0] or b"") - backlog.sent_bytes, int(TURN_S * self._bytes_per_s))
-        self._clock.after(count / self._bytes_per_s, None, self._end_turn, count)
+        count = min(len(backlog.messages[0] or b"") - backlog.sent_bytes, int(TURN_S * bytes_per_s))
+        self._clock.after(count / bytes_per_s, None, self._end_turn, count)
 
     def _end_turn(self, count: int) -> None:
         backlog = self._waiting.popleft()

@@ -161,6 +161,7 @@ class Network:
         """Between two regions."""
         self.bottlenecks: dict[tuple[str, str], Bottleneck] = {}
         """What limits Raft's messages on the path from one host to another. The other paths have no rate."""
+        self._bottlenecks_by_paths: dict[tuple[tuple[str, str], ...], Bottleneck] = {}
         self.connections: dict[Connection, None] = {}
         self._lifelines: dict[str, list[tuple[Process, Callable[[bool], None], list[bool]]]] = {}
         self._serving: dict[Process, dict[_Call, None]] = {}
@@ -171,9 +172,11 @@ class Network:
         return slot
 
     def limit_rate(self, source: str, targets: Iterable[str], mbit: float) -> None:
-        """Let the paths from one host to these others share `mbit` Mbit/s."""
-        bottleneck = Bottleneck(self.clock, mbit)
-        self.bottlenecks |= {(source, target): bottleneck for target in targets}
+        """Let the paths from one host to these others share `mbit` Mbit/s, or change the rate that they share."""
+        paths = tuple((source, target) for target in targets)
+        bottleneck = self._bottlenecks_by_paths.setdefault(paths, Bottleneck(self.clock, mbit))
+        bottleneck.mbit = mbit
+        self.bottlenecks |= dict.fromkeys(paths, bottleneck)
 
     def delay_s(self, source: str, target: str) -> float:
         """Return a random one-way delay between two hosts, in seconds."""

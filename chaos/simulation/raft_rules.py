@@ -67,8 +67,8 @@ class RaftRules:
         raft: Any = conductor.raft
         change_member, transfer_leadership = raft.change_member, raft.transfer_leadership
 
-        async def counted_transfer(*arguments: Any) -> Any:
-            outcome = await transfer_leadership(*arguments)
+        async def counted_transfer(*arguments: Any, **options: Any) -> Any:
+            outcome = await transfer_leadership(*arguments, **options)
             if isinstance(outcome, LeadershipTransferred) and conductor.control.core.control.in_progress is not None:
                 self._check_spin(len(conductor.settings.peer_urls))
             return outcome

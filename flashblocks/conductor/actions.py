@@ -241,6 +241,8 @@ class TransferLeadershipAction(BaseAction, frozen=True):
     timeout_s: float
     before_claim: bool = False
     """Whether the target is a standalone peer, which must lead before this node claims an epoch."""
+    may_step_down: bool = False
+    """Whether to let the others elect any successor if this leader's link is too slow for a transfer."""
 
 
 class CompleteTransferRequestAction(BaseAction, frozen=True):

@@ -31,7 +31,7 @@ from flashblocks.conductor.catch_up import may_be_discarded
 from flashblocks.conductor.context import NEVER, StepContext
 from flashblocks.conductor.control_table import ControlState
 from flashblocks.conductor.epoch_claim import EpochClaimer
-from flashblocks.conductor.faults import FaultTracker
+from flashblocks.conductor.faults import Fault, FaultTracker
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.health import ROLLUP_BOOST_HEALTHY, HealthLimits, Readiness
 from flashblocks.conductor.health_poller import STEADY_TICK_S, TICK_DELAY_S, TICK_S, HealthPoller
@@ -44,6 +44,7 @@ from flashblocks.conductor.override import LeaderOverride
 from flashblocks.conductor.reorgs import ReorgRecovery
 from flashblocks.conductor.sealing import Sealer
 from flashblocks.conductor.sealing_strategies import UpstreamStrategy
+from flashblocks.conductor.slow_links import SlowLinks
 from flashblocks.conductor.successors import PeerReports
 from flashblocks.conductor.transfers import STALLS_MAX, Stay, StayReason, Transfer, TransferPlan, plan_transfer
 from flashblocks.conductor.upstream_health import UpstreamHealth
@@ -52,7 +53,7 @@ from flashblocks.replicated_state import commands
 from flashblocks.story import Story
 
 STORY_OMITS: Final = ("body", "payload")
-"""The fields with the content of blocks. The core reads them only in front of upstream's rollup-boost."""
+"""The fields with the content of blocks. The core reads them only among upstream's programs."""
 
 
 class ConductorCore:
@@ -83,6 +84,7 @@ class ConductorCore:
         self._upstream_health = UpstreamHealth(self.context)
         self.watchdog = ProgressWatchdog(*cadence_s)
         self.history = self.watchdog.history
+        self.slow_links = SlowLinks()
         self.transfer_plan: TransferPlan = Stay(StayReason.NOT_LEADER)
         """The latest decision on leadership. It does not change while the transfer that it began is in progress."""
         self.override = LeaderOverride(self.context)
@@ -345,6 +347,7 @@ class ConductorCore:
             self.context.peers.on_elected(self.context.now, after_outage=after_outage)
             self.history.on_elected(self.context.now, self.context.node)
             self.watchdog.on_elected(self.context.now)
+            self.slow_links.on_elected()
         if self.context.raft_status.overridden:
             # The override takes precedence; an epoch is still claimed, so that a quorum commits the standalone blocks.
             return
@@ -535,13 +538,19 @@ class ConductorCore:
         if not control.leader:
             return Stay(StayReason.NOT_LEADER)
         ranked = ranked_successors(context) if control.faults and raft_status.is_raft_leader else []
+        stall_s = max(raft_status.shared_stall_s, raft_status.onset_stall_s)
+        if context.now >= control.faults.get(Fault.LINK_SLOW, NEVER) + STALLS_MAX * stall_s:
+            self.slow_links.on_slow(context.now)
+        is_upstream = self._has_upstream_boost or self._sync.pushes_are_queued
         return plan_transfer(
             context.now,
             control.faults,
             self.history,
             [each for each in ranked if not context.peers.is_outdated(each.node)],
-            max(raft_status.shared_stall_s, raft_status.onset_stall_s),
+            stall_s,
             is_pinned=control.is_left_to_operator or raft_status.overridden or self.override.holds_control_loop,
+            block_bytes=self.sealer.block_bytes if ranked and is_upstream else 0,
+            slow_links=self.slow_links.shared_with(context, ranked),
         )
 
     @property
@@ -578,7 +587,10 @@ class ConductorCore:
             is_starting=self.control.claimed and not self.control.active,
             awaits_reset=sync.phase is SyncPhase.REWINDING and sync.pushes_are_queued,  # it begins at the next L1 block
         )
-        observed.committed_heads.record(now, self.context.raft_status.replicated_state.head_number)
+        raft_status = self.context.raft_status
+        if raft_status.is_sending:
+            self.watchdog.on_sending(now)
+        observed.committed_heads.record(now, raft_status.replicated_state.head_number)
         observed.diverged_at = sync.rewound_at if observed.op_node_up and sync.rewind_pending else NEVER
         if self._is_on_other_branch():
             observed.diverged_at = min(observed.diverged_at, self._on_committed_chain_at)
@@ -594,6 +606,7 @@ class ConductorCore:
         unfit = (
             self.control.readiness in (Readiness.UNABLE, Readiness.BEHIND)
             or self.context.peers.standalone_node is not None
+            or self.slow_links.was_slow(self.context.now)
         )
         low_priority = unfit and not self.context.raft_status.standalone
         if low_priority != self._low_priority:

@@ -34,6 +34,12 @@ class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Whether this leader had applied its whole log when elected, so that only its own proposals change the state."""
     disk_slow: bool = False
     """Whether this node's disk is slow enough to delay every flashblock."""
+    is_sending: bool = False
+    """Whether an entry is on its way to the quorum: its bytes are arriving, or its size explains the wait."""
+    link_slow: bool = False
+    """Whether this leader's link has fallen behind the slowest supported one."""
+    link_was_fast: bool = False
+    """Whether it has carried a large entry on time during this leadership."""
     stall_s: float = 0.0
     """How long this process has recently had to wait for a CPU; 0 on a host that keeps up."""
     shared_stall_s: float = 0.0

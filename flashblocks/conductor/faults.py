@@ -50,6 +50,7 @@ class Fault(IntEnum):
     EDGE_PARTLY_CUT = auto()
     RECOVER_MODE = auto()
     DISK_SLOW = auto()
+    LINK_SLOW = auto()
     START_FAILED = auto()
     NO_PROGRESS = auto()
     BUILDER_DOWN = auto()
@@ -129,6 +130,7 @@ def _build_table() -> dict[Fault, FaultRow]:
         Fault.EDGE_PARTLY_CUT: (without_builder, certain, runs, Reason.EDGE_UNREACHABLE, CONDUCTOR, UNREACHABLE),
         Fault.RECOVER_MODE: (without_builder, certain, runs, Reason.NONE, "", "op-node in recover mode"),
         Fault.DISK_SLOW: (without_builder, timeout, runs, Reason.DISK_SLOW, CONDUCTOR, "slow disk"),
+        Fault.LINK_SLOW: (behind, timeout, runs, Reason.LINK_SLOW, CONDUCTOR, "slow link"),
         Fault.START_FAILED: (behind, timeout, runs, Reason.NONE, OP_NODE, "sequencer did not start"),
         Fault.NO_PROGRESS: (behind, timeout, runs, Reason.NO_PROGRESS, BUILDER, NO_OUTPUT),
         Fault.BUILDER_DOWN: (without_builder, certain, runs, Reason.ROLLUP_BOOST_PARTIAL, BUILDER, CLOSED),

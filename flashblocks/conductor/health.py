@@ -27,6 +27,7 @@ class UnhealthyReason(Enum):
     WRONG_CLOCK = "sequencer is not healthy: its clock differs from the majority's"
     CLOCKS_DISAGREE = "sequencer is not healthy: the clocks differ, and no majority shows which is wrong"
     DISK_SLOW = "sequencer is not healthy: its disk is slow"
+    LINK_SLOW = "sequencer is not healthy: its network link is slow"
     STARVED = "sequencer is not healthy: it is starved of CPU"
     EDGE_UNREACHABLE = "sequencer is not healthy: the edge cannot reach it"
     ROLLUP_BOOST_DOWN = "cannot connect to rollup boost endpoint"

@@ -155,6 +155,8 @@ def _conductor_faults(context: StepContext, control: ControlState) -> Iterator[F
         yield Fault.STARVED
     if raft.disk_slow:
         yield Fault.DISK_SLOW
+    if raft.link_slow:
+        yield Fault.LINK_SLOW
 
 
 def _op_node_faults(

@@ -225,7 +225,8 @@ class TransferQueue:
                 continue
             if target is None and (ranked := ranked_successors(self._context)):
                 target = ranked[0].node
-            self._slot.send(actions.TransferLeadershipAction(target, TRANSFER_S_MAX))
+            may_step_down = self.current_token == CONTROL_LOOP_TOKEN
+            self._slot.send(actions.TransferLeadershipAction(target, TRANSFER_S_MAX, may_step_down=may_step_down))
         return finished
 
     def complete(self, request: actions.TransferLeadershipAction) -> int:

@@ -180,6 +180,18 @@ class Sealer:
         return block is not None and not self.strategy.can_resume(block)
 
     @property
+    def block_bytes(self) -> int:
+        """The size of the block that is being built or of the head, which is being imported, whichever is larger."""
+        state = self._state
+        head = state.sealed_block(state.head_number)
+        return max(
+            0 if head is None else head.size_bytes,
+            0 if state.open_block is None else sum(len(entry.body) for entry in state.open_block.entries),
+            self.strategy.streamed_bytes,
+            *(len(job.payload.body) for job in self._jobs if job.payload is not None),
+        )
+
+    @property
     def _state(self) -> ReplicatedState:
         return self._context.raft_status.replicated_state
 

@@ -59,6 +59,8 @@ class BuiltInStrategy:
     """Whether a payload need only begin with the committed transactions. The rest becomes a last flashblock."""
     builder_resumes = False
     """Whether the builder continues an open block that the conductor finishes, instead of it being sealed at once."""
+    streamed_bytes = 0
+    """The size of the transactions that were streamed for the next block, whether they are committed or not."""
 
     def __init__(self, router: FlashblockRouter) -> None:
         self._router = router
@@ -150,6 +152,14 @@ class UpstreamStrategy:
         first = self._fitted_index if self._epoch == state.epoch else None  # a build of an earlier epoch has ended
         is_streaming = state.open_block is not None and first is not None and state.open_block.last_index >= first
         return self.withholds_flashblocks or self._is_oversized or not is_streaming
+
+    @property
+    def streamed_bytes(self) -> int:
+        """The size of the streamed block's transactions."""
+        block = self._streamed
+        if block is None or block.base.parent_hash != self._context.raft_status.replicated_state.head_hash:
+            return 0
+        return sum(map(len, block.payload_transactions))
 
     @property
     def _is_oversized(self) -> bool:

@@ -26,6 +26,8 @@ class PeerReport(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the peer built blocks without a quorum that no quorum has committed yet."""
     fork_schedule: str = ""
     """The fork schedule of the peer's op-node (see `format_fork_schedule`); empty if unknown."""
+    link_was_slow: bool = False
+    """Whether the peer's link was slow when it recently led."""
 
 
 class Voter(msgspec.Struct, frozen=True, kw_only=True):
@@ -96,6 +98,8 @@ class PeerReports:
         """A peer that has been leading without a quorum under an operator override, or None."""
         self.edge_cuts: tuple[EdgeCut, ...] = ()
         """The ports on which the edge reaches peers better than this group."""
+        self.slow_links: set[str] = set()
+        """The peers whose last report had `link_was_slow`. A query that fails on a slow link changes nothing."""
         self._reports: dict[str, PeerReport] = {}
         self._majority_fork_schedule = ""
         """The fork schedule reported by a majority of all members; empty if there is no such majority."""
@@ -106,6 +110,7 @@ class PeerReports:
         """Replace the peers' names, and forget the reports of those that left."""
         self._member_count = len(nodes) + 1
         self.unqueried.intersection_update(nodes)
+        self.slow_links.intersection_update(nodes)
         for node in self._queried_at.keys() - nodes:
             self.on_report(node, None)
             del self._queried_at[node]
@@ -128,6 +133,7 @@ class PeerReports:
             self._reports.pop(node, None)
         else:
             self._reports[node] = report
+            (self.slow_links.add if report.link_was_slow else self.slow_links.discard)(node)
         self.standalone_node = min((one.node for one in self._reports.values() if one.standalone), default=None)
         counts = Counter(one.fork_schedule for one in self._reports.values() if one.fork_schedule)
         self._majority_fork_schedule = next(

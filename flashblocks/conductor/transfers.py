@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 from enum import Enum
 from typing import Final
 
 import msgspec
 
-from flashblocks.conductor.faults import FAULT_TABLE, Evidence, Fault, Faults
+from flashblocks.conductor.faults import CONDUCTOR, FAULT_TABLE, Evidence, Fault, Faults
 from flashblocks.conductor.health import Readiness
 from flashblocks.conductor.history import TRIAL_S, LeadershipHistory, Outcome
 from flashblocks.conductor.successors import Successor
 
 STALLS_MAX: Final = 30
 """While all hosts lack CPU time, a timeout counts only once it has lasted for this many of their stalls."""
+LARGE_BLOCK_BYTES: Final = 1024 * 1024
+LARGE_BLOCK_S_PER_BYTE: Final = 2e-6
+"""Upstream's programs pass a block on as JSON several times, and report no progress. This suffices on two cores."""
 TRANSFER_RETRY_S: Final = 1.0
 """The pause after a failed transfer to a peer. A leader cannot commit during a transfer, and so could not recover."""
 
@@ -28,6 +31,7 @@ class StayReason(Enum):
     OPERATOR = "an operator has paused or overridden it"
     NO_BETTER_PEER = "no other group would do better"
     STARVED = "every group lacks CPU time"
+    LARGE_BLOCK = "its programs may be working on a large block"
     PEERS_FAILED = "the healthier groups have just failed to lead"
 
 
@@ -56,6 +60,8 @@ def plan_transfer(
     stall_s: float,
     *,
     is_pinned: bool = False,
+    block_bytes: int = 0,
+    slow_links: Collection[str] = (),
 ) -> TransferPlan:
     """Return what a leader with these faults does.
 
@@ -65,6 +71,8 @@ def plan_transfer(
         peers: The other voters, best first.
         stall_s: How long both this conductor and its peers have recently had to wait for a CPU.
         is_pinned: Whether an operator has taken control of this leader.
+        block_bytes: The size of the block that upstream's programs are sealing or importing.
+        slow_links: The peers whose links are probably no faster than a slow one of this leader.
     """
     serious = [fault for fault in sorted(faults) if FAULT_TABLE[fault].evidence is not Evidence.NONE]
     if not serious:
@@ -72,18 +80,30 @@ def plan_transfer(
     if is_pinned:
         return Stay(StayReason.OPERATOR)
     stay = Stay(StayReason.NO_BETTER_PEER)
+    block_s = block_bytes * LARGE_BLOCK_S_PER_BYTE if block_bytes > LARGE_BLOCK_BYTES else 0.0
     for peer in sorted(peers, key=lambda each: _rank(now, each, history)):
         for fault in serious:
-            if not _is_better(peer.readiness, fault):
+            if not _is_better(peer.readiness, fault) or (fault is Fault.LINK_SLOW and peer.node in slow_links):
                 continue
-            is_certain = FAULT_TABLE[fault].evidence is Evidence.CERTAIN
-            proven_at = -math.inf if is_certain else faults[fault] + STALLS_MAX * stall_s
-            due_at = max(proven_at, _eligible_at(peer, fault, history))
-            if now >= due_at:
+            waits = [
+                *_waits_for_proof(fault, faults[fault], stall_s, block_s),
+                Stay(StayReason.PEERS_FAILED, _eligible_at(peer, fault, history)),
+            ]
+            longest = max(waits, key=lambda each: each.until)
+            if now >= longest.until:
                 return Transfer(peer.node, fault)
-            if due_at < stay.until:
-                stay = Stay(StayReason.STARVED if due_at == proven_at else StayReason.PEERS_FAILED, due_at)
+            if longest.until < stay.until:
+                stay = longest
     return stay
+
+
+def _waits_for_proof(fault: Fault, began_at: float, stall_s: float, block_s: float) -> Iterator[Stay]:
+    """Yield what else could explain a timeout, and until when."""
+    row = FAULT_TABLE[fault]
+    if row.evidence is Evidence.TIMEOUT:
+        yield Stay(StayReason.STARVED, began_at + STALLS_MAX * stall_s)
+        if row.component != CONDUCTOR:
+            yield Stay(StayReason.LARGE_BLOCK, began_at + block_s)
 
 
 def _is_better(readiness: Readiness, fault: Fault) -> bool:

@@ -142,6 +142,11 @@ class ProgressWatchdog:
         if awaits_reset or is_starting:  # this leader could not have begun a block before now
             self._trial_began_at = now
 
+    def on_sending(self, now: float) -> None:
+        """Postpone both deadlines while an entry is on its way. A link that is too slow is a fault of its own."""
+        if self._own_epoch is not None:
+            self._own_epoch.progress_at = self._trial_began_at = now
+
     @property
     def _expects_blocks_only(self) -> bool:
         return self._is_stream_idle or not self._has_builder

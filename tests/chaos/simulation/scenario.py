@@ -219,7 +219,7 @@ class DefaultScenario(Scenario):
     def send(self, account=TEST_ACCOUNTS[-1], nonce=None, **fields):
         """Give the ingress a transaction, and return its hash."""
         nonce = next(self._nonces[account.address]) if nonce is None else nonce
-        fields |= {"to": account.address, "max_fee_per_gas": 10**10, "max_priority_fee_per_gas": 10**6}
+        fields = {"to": account.address, "max_fee_per_gas": 10**10, "max_priority_fee_per_gas": 10**6} | fields
         raw = sign_transaction(account.private_key, chain_id=DEFAULT_CHAIN_ID, nonce=nonce, **fields)
         ingress = self.network.slots[INGRESS]
         with self.clock.as_running_loop():

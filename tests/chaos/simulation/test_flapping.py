@@ -9,6 +9,7 @@ from flashblocks.conductor import faults as fault_table
 from flashblocks.conductor import history, transfers, watchdog
 from flashblocks.conductor.faults import FAULT_TABLE, Fault
 from flashblocks.conductor.history import LeadershipHistory
+from flashblocks.conductor.slow_links import SlowLinks
 from flashblocks.conductor.successors import PeerReports
 from flashblocks.raft.syncobj import SUCCESS
 from tests.chaos.simulation.scenario import DefaultScenario
@@ -103,6 +104,18 @@ def chain_resumes_after_an_outage():
         return elections_in(s, 4.0)
 
 
+def all_links_are_slow():
+    with DefaultScenario() as s:
+        for group in s.groups:
+            s.network.limit_rate(group, s.groups, 0.4)
+
+        def send():
+            s.send(data=bytes(8000), gas_limit=120_000)
+            s.wait(0.2)
+
+        return elections_in(s, 8.0, send)
+
+
 def is_as_good(readiness, fault):
     return readiness.value >= FAULT_TABLE[fault].readiness.value
 
@@ -122,6 +135,7 @@ RULES = {
     "backoff: deadlines": (no_group_can_start, 2, (history, "BACKOFF_MAX", 1)),
     "backoff: failed starts": (no_group_can_start, 2, (LeadershipHistory, "is_halted", False)),
     "shared stall": (all_hosts_are_starved, 0, (transfers, "STALLS_MAX", 0)),
+    "slow peers": (all_links_are_slow, 3, (SlowLinks, "shared_with", lambda *_: ())),
     "trial": (chain_resumes_after_an_outage, 1, (watchdog, "TRIAL_S", 0.0)),
 }
 LIMITS = {scenario: limit for scenario, limit, _ in RULES.values()}
