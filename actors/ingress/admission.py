@@ -19,10 +19,9 @@ from flashblocks.actors.ingress.chain_tracker import ChainTracker
 from flashblocks.actors.ingress.settings import Settings
 from flashblocks.actors.links.jsonrpc.caller import Caller
 from flashblocks.actors.links.platform import Platform
-from flashblocks.admission.backlog import NO_TIP, Candidate
+from flashblocks.admission.backlog import Candidate
 from flashblocks.admission.core import Admission, Admit, Hold, Reject
 from flashblocks.execution.errors import InvalidTransaction
-from flashblocks.execution.pool.best_transactions import effective_tip
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress import validation
 from flashblocks.ingress.outbox import Outbox
@@ -149,12 +148,19 @@ class AdmissionController:
 
         Unless it is known to be executable, it counts as backlog only once a block has used the nonce before it.
         """
-        backlog = self.core.backlog
-        candidate = self._candidate(transaction)
         account = self._chain.cached_account(transaction.sender)
         is_next = account is not None and account.nonce == transaction.nonce
-        is_executable = is_next or backlog.is_executable(transaction.sender, transaction.nonce - 1)
-        backlog.add(self._now(), candidate, backlog.rank(candidate) if is_executable else NO_TIP)
+        self.core.backlog.add(self._now(), Candidate.of(transaction, self._now()), is_next=is_next)
+
+    def on_included(self, hashes: Iterable[bytes]) -> None:
+        """Report the transactions of a flashblock, and its base fee."""
+        self._report_base_fee()
+        self.core.on_included(self._now(), self.nonces_of(hashes))
+
+    def waits_for_overload(self, transaction: Transaction) -> bool:
+        """Return whether the transaction is executable, and the chain is overloaded."""
+        is_executable = self.core.backlog.is_executable(transaction.sender, transaction.nonce)
+        return is_executable and self.core.overload.is_active(self._now())
 
     def nonces_of(self, hashes: Iterable[bytes]) -> list[tuple[bytes, int]]:
         """Return the sender and the nonce of each of these transactions that is in the outbox."""
@@ -210,7 +216,7 @@ class AdmissionController:
             rejection = SENDER_RATE_EXCEEDED
         if rejection is not None:
             return self._record_and_reply(request, rejection)
-        candidate = self._candidate(tx, request.client_ip)
+        candidate = Candidate.of(tx, now, request.client_ip)
         ticket = None if is_retry else _Held(request, parameters, account)
         match self.core.offer(now, candidate, lambda: table.next_nonce(tx.sender, (account or tx).nonce), ticket):
             case Admit(is_bid):
@@ -224,12 +230,9 @@ class AdmissionController:
             case Reject() as rejected:
                 self._record_and_reply(request, _overload_rejection(rejected))
 
-    def _candidate(self, tx: Transaction, client_ip: str = "") -> Candidate:
-        return Candidate(tx.hash, tx.sender, tx.nonce, effective_tip(tx, self._base_fee()), self._now(), client_ip)
-
-    def _base_fee(self) -> int:
-        parameters = self._chain.block_parameters
-        return 0 if parameters is None else parameters.base_fee
+    def _report_base_fee(self) -> None:
+        if (parameters := self._chain.block_parameters) is not None:
+            self.core.on_base_fee(self._now(), parameters.base_fee)
 
     def _throttle_undecoded(self, now: float, client_ip: str, raw: bytes) -> Rejection | None:
         settings = self._settings
@@ -242,7 +245,8 @@ class AdmissionController:
         elif not _is_within_rate(self._per_ip, client_ip, raw, now):
             rejection = IP_RATE_EXCEEDED
         else:
-            rejected = self.core.reject_undecoded(now, client_ip, raw, self._base_fee())
+            self._report_base_fee()
+            rejected = self.core.reject_undecoded(now, client_ip, raw)
             return None if rejected is None else _overload_rejection(rejected)
         self.core.on_rejected_undecoded(now, client_ip, raw)
         return rejection

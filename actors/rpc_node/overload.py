@@ -6,22 +6,28 @@ paid for decoding the transaction and recovering its sender.
 
 import asyncio
 import math
+import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
+from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.actors.rpc_node.send_pacer import SendPacer
-from flashblocks.admission.backlog import NO_TIP, Candidate
+from flashblocks.admission.backlog import Candidate
 from flashblocks.admission.core import Admission, Decision, Hold, Reject
-from flashblocks.execution.pool.best_transactions import effective_tip
+from flashblocks.admission.waiting_list import decode_waiting
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.rpc_node.chain_updates import ChainUpdate, InclusionChanged
 from flashblocks.wire.hexadecimal import WireError, to_int
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
+from flashblocks.wire.jwt import bearer_header
+from flashblocks.wire.keys import Secret
 
 TIP_QUERY_INTERVAL_S = 1.0
 TIP_QUERY_S_MAX = 0.25
+WAITING_QUERY_INTERVAL_S = 0.1  # at least; the next flashblock starts the next query
 
 
 class _Request(NamedTuple):
@@ -36,7 +42,10 @@ _Ticket = tuple[_Request, asyncio.Future[Decision]]
 class OverloadGuard:
     """Paces the arriving transactions, has the core decide on each, and reports what becomes of the admitted ones."""
 
-    def __init__(self, driver: PendingDriver, ingresses: Sequence[RpcClient], now: Callable[[], float]) -> None:
+    def __init__(
+        self, driver: PendingDriver, ingresses: Sequence[RpcClient], secret: Secret | None, now: Callable[[], float]
+    ) -> None:
+        self._secret = secret
         self._driver = driver
         self._ingresses = ingresses
         self._now = now
@@ -45,12 +54,19 @@ class OverloadGuard:
         self._ingress_tip = 0
         self._tip_queried_at = -math.inf
         self._tip_query = asyncio.Lock()
+        self._waiting_cursors: dict[RpcClient, object] = dict.fromkeys(ingresses)  # except during a query
+        self._tasks = Tasks()
         driver.listeners.append(self._on_update)
+
+    async def close(self) -> None:
+        """Cancel the queries in progress."""
+        await self._tasks.close()
 
     async def wait_to_decode(self, raw: bytes, client_ip: str) -> None:
         """Wait for the transaction's batch. Raise RpcError if it can be rejected without decoding it."""
-        await self._pacer.wait(goes_first=self._core.claims_to_outbid(self._now(), raw, self._base_fee()))
-        if (rejected := self._core.reject_undecoded(self._now(), client_ip, raw, self._base_fee())) is not None:
+        await self._pacer.wait(goes_first=self._core.claims_to_outbid(self._now(), raw))
+        self._report_base_fee()
+        if (rejected := self._core.reject_undecoded(self._now(), client_ip, raw)) is not None:
             raise RpcError(LIMIT_EXCEEDED, rejected.cause.value)
 
     async def forward(
@@ -72,13 +88,14 @@ class OverloadGuard:
         try:
             await send(transaction, client_ip)
         except RpcError:
-            self._core.on_removed(transaction.hash)
+            self._core.on_removed(self._now(), transaction.hash)
             raise
         self._core.overload.on_forwarded(self._now(), self._now() - arrived_at)
 
     def on_dropped(self, tx_hash: bytes) -> None:
         """Stop tracking a transaction that an ingress dropped."""
-        self._core.on_removed(tx_hash)
+        self._core.on_removed(self._now(), tx_hash)
+        self._core.elsewhere.remove(self._now(), tx_hash)
 
     async def suggested_tip(self) -> int:
         """Return a tip in wei that outbids the backlog, or 0 if the chain is not overloaded.
@@ -126,16 +143,33 @@ class OverloadGuard:
             account = state.account(tx.sender)
             nonce, balance = (account.nonce, account.balance) if account else (0, 0)
             can_pay = balance >= tx.gas_limit * tx.max_fee_per_gas + tx.value
-        tip = effective_tip(tx, self._base_fee()) if can_pay and tx.nonce >= nonce else NO_TIP
-        candidate = Candidate(tx.hash, tx.sender, tx.nonce, tip, request.arrived_at, request.client_ip)
+        candidate = Candidate.of(tx, request.arrived_at, request.client_ip, can_pay=can_pay and tx.nonce >= nonce)
         return self._core.offer(self._now(), candidate, lambda: nonce, ticket)
 
-    def _base_fee(self) -> int:
-        return (self._driver.pending() or self._driver.chain.head).header.base_fee_per_gas
+    def _report_base_fee(self) -> None:
+        header = (self._driver.pending() or self._driver.chain.head).header
+        self._core.on_base_fee(self._now(), header.base_fee_per_gas)
 
     def _on_update(self, update: ChainUpdate) -> None:
         if isinstance(update, InclusionChanged) and not update.removed:
+            self._report_base_fee()
             self._core.on_included(self._now(), [(tx.sender, tx.nonce) for tx in update.transactions if tx.is_signed])
+        while self._waiting_cursors and self._secret is not None and self._core.overload.is_active(self._now()):
+            self._tasks.spawn(self._query_waiting(*self._waiting_cursors.popitem()), "query waiting transactions")
+
+    async def _query_waiting(self, ingress: RpcClient, cursor: object) -> None:
+        """Learn what has reached an ingress through other rpc-nodes, because its replacement may come to this one."""
+        with suppress(RpcNoResponse, RpcRejected, WireError):  # an ingress of 0.6.0 lacks the method
+            headers = bearer_header(self._secret, time.time())
+            response = await ingress.call("ingress_waitingTransactions", cursor, headers=headers)
+            cursor, candidates = decode_waiting(response, self._now())
+            state = (self._driver.pending() or self._driver.chain.head).state
+            for each in candidates:
+                account = None if state is None else state.stored_account(each.sender)
+                if account is None or account.nonce <= each.nonce:
+                    self._core.on_waiting_elsewhere(self._now(), each)
+        await asyncio.sleep(WAITING_QUERY_INTERVAL_S)
+        self._waiting_cursors[ingress] = cursor
 
 
 async def _query_tip(ingress: RpcClient) -> int:

@@ -103,7 +103,7 @@ class RpcSender:
             log,
             platform,
         )
-        self._overload = OverloadGuard(driver, self._ingresses, platform.monotonic)
+        self._overload = OverloadGuard(driver, self._ingresses, secret, platform.monotonic)
         self._lookup = PoolLookup(sent, self._ingresses, peers, driver.dev_chain_position)
         self._waiters = InclusionWaiters()
         self._forwarding: dict[tuple[bytes, int], _Forwarding] = {}  # by sender and nonce
@@ -125,6 +125,7 @@ class RpcSender:
 
     async def close(self) -> None:
         """Close the connections."""
+        await self._overload.close()
         await self._forwarder.close()
         await asyncio.gather(*(client.close() for client in self._ingresses))
 

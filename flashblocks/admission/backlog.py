@@ -1,32 +1,70 @@
 """The admitted transactions that no flashblock includes yet, and which of them are executable.
 
-Only the executable ones are the backlog. A builder does not say why it leaves a transaction out: the sender may have
-lost its funds, the base fee or the operator's minimum tip may have risen, or a throttle may exclude its size. So a
-transaction counts as executable until the builder has passed it over, or until it has waited for `STALLED_S`.
+Only the executable ones are the backlog. Nonces and fee caps show most of the others. A builder does not say why else
+it leaves a transaction out: the sender may have lost its funds, or a throttle may exclude its size. So a transaction
+also stops counting once the builder has passed it over.
 """
 
-from collections import OrderedDict
+import enum
+import math
+from bisect import bisect_left, bisect_right, insort
+from collections import Counter, OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import accumulate, takewhile
+from typing import NamedTuple
 
 import msgspec
 
-STALLED_S = 10.0
-TRACKED_S_MAX = 60.0  # limits the memory for transactions that are neither included nor reported as dropped
+from flashblocks.execution.primitives.transaction import Transaction
+
+TRACKED_S_MAX = 600.0
+"""For a transaction that is not executable, in case its drop is not reported. An ingress keeps one as long."""
 NO_TIP = -1
 """The tip of a transaction that no builder can take now. It outbids nothing."""
 
 
+class Size(NamedTuple):
+    """What a transaction needs of a flashblock."""
+
+    gas: int
+    data_bytes: int
+
+    def fits_in(self, other: "Size") -> bool:
+        """Return whether this is no larger than `other` in either respect."""
+        return self.gas <= other.gas and self.data_bytes <= other.data_bytes
+
+    def union(self, other: "Size") -> "Size":
+        """Return the smallest size in which both fit."""
+        return Size(max(self.gas, other.gas), max(self.data_bytes, other.data_bytes))
+
+
 class Candidate(msgspec.Struct, frozen=True):
-    """What admission needs to know of a decoded transaction."""
+    """What admission needs to know of a decoded transaction. Fees are in wei per gas."""
 
     hash: bytes
     sender: bytes
     nonce: int
-    tip: int  # effective, in wei per gas; negative if the sender cannot pay it or the base fee
+    tip_cap: int
+    fee_cap: int
+    size: Size
     arrived_at: float
     client: str = ""  # the IP address from which it came
+    can_pay: bool = True
+
+    @classmethod
+    def of(cls, tx: Transaction, arrived_at: float, client: str = "", *, can_pay: bool = True) -> "Candidate":
+        """Describe a transaction."""
+        fees = tx.max_priority_fee_per_gas, tx.max_fee_per_gas
+        return cls(tx.hash, tx.sender, tx.nonce, *fees, Size(tx.gas_limit, len(tx.data)), arrived_at, client, can_pay)
+
+
+class Basis(enum.IntEnum):
+    """Why a transaction was admitted."""
+
+    ROOM = enum.auto()  # also a replacement, and one that fills a gap
+    PLACE = enum.auto()
+    BID = enum.auto()
 
 
 @dataclass(slots=True, eq=False)
@@ -35,26 +73,31 @@ class Entry:
 
     sender: bytes
     nonce: int
-    tips: dict[bytes, int]  # by hash
-    rank: int  # the result of `Backlog.rank` at its admission
-    since: float  # its arrival, or when it became executable
-
-    @property
-    def tip(self) -> int:
-        """The tip of the transaction that a builder would take."""
-        return max(self.tips.values())
+    candidates: dict[bytes, Candidate]  # by hash
+    size: Size  # of the newest of them
+    since: float  # its arrival, or when it last became executable or ceased to be
+    basis: Basis
+    is_next: bool  # whether the sender's earlier nonces are used
+    is_passed_over: bool = False
+    tip: int = NO_TIP  # effective, of the transaction that a builder would take
+    rank: int = NO_TIP  # the lowest tip of it and its sender's earlier ones, which a builder must take first
 
 
 class Backlog:
-    """The waiting transactions. Its length is the number of executable ones.
-
-    Methods that can end the executability of transactions return those.
-    """
+    """The waiting transactions. Its length is the number of executable ones, whose rank is not NO_TIP."""
 
     def __init__(self) -> None:
-        self._by_hash = OrderedDict[bytes, Entry]()
+        self.by_basis = Counter[Basis]()
+        """The number of executable transactions."""
+        self._base_fee = 0
+        self._by_hash: dict[bytes, Entry] = {}
         self._by_sender: dict[bytes, dict[int, Entry]] = {}
         self._executable = OrderedDict[Entry, None]()  # oldest first
+        self._others = OrderedDict[Entry, None]()  # oldest first
+        self._ranks: list[int] = []  # of the executable ones, ascending
+        self._tip_caps: list[tuple[int, int]] = []  # each after its nonce, ascending
+        self._fee_caps: list[tuple[int, int]] = []  # likewise
+        self._by_client = Counter[tuple[str, int]]()  # and nonce
 
     def __len__(self) -> int:
         return len(self._executable)
@@ -70,48 +113,83 @@ class Backlog:
         """Return whether an executable transaction has this sender and nonce."""
         return self.of_sender(sender).get(nonce) in self._executable
 
-    def longest_wait_s(self, now: float) -> float:
-        """Return how long the oldest executable transaction has waited."""
-        return now - next(iter(self._executable)).since if self._executable else 0.0
+    def arrived_since(self, at: float) -> list[Candidate]:
+        """Return the transactions that were added last, back to the first that had arrived before `at`."""
+        newest_first = (self._by_hash[tx_hash].candidates[tx_hash] for tx_hash in reversed(self._by_hash))
+        return list(takewhile(lambda each: each.arrived_at >= at, newest_first))
 
-    def rank(self, candidate: Candidate) -> int:
-        """Return the lowest tip of a transaction and its sender's earlier ones, which a builder must take first."""
-        queue = self.of_sender(candidate.sender)
-        rank = max(candidate.tip, NO_TIP)
-        nonce = candidate.nonce - 1
-        while (earlier := queue.get(nonce)) is not None:
-            if earlier not in self._executable:
-                return NO_TIP
-            if earlier.rank >= rank:
-                break
-            rank = min(rank, earlier.tip)
-            nonce -= 1
-        return rank
+    def has_nonce(self, nonce: int) -> bool:
+        """Return whether any sender has a transaction with this nonce."""
+        return _lowest(self._fee_caps, nonce) < math.inf
 
-    def add(self, now: float, candidate: Candidate, rank: int) -> Entry:
-        """Add a transaction, which is executable unless its `rank` is NO_TIP."""
-        while self._by_hash and (oldest := next(iter(self._by_hash.items())))[1].since < now - TRACKED_S_MAX:
-            self.remove(oldest[0])
-        queue = self._by_sender.setdefault(candidate.sender, {})
-        if candidate.nonce not in queue:
-            queue[candidate.nonce] = Entry(candidate.sender, candidate.nonce, {}, rank, candidate.arrived_at)
-        entry = self._by_hash[candidate.hash] = queue[candidate.nonce]
-        entry.tips[candidate.hash] = candidate.tip
-        if rank != NO_TIP:
-            self._mark_executable(candidate.arrived_at, candidate.sender, candidate.nonce)
-        return entry
+    def has_nonce_from(self, client: str, nonce: int) -> bool:
+        """Return whether a transaction with this nonce came from this client."""
+        return (client, nonce) in self._by_client
 
-    def remove(self, tx_hash: bytes) -> list[Entry]:
+    def has_lower_fees(self, nonce: int, tip_cap: int, fee_cap: int) -> bool:
+        """Return whether both fees exceed the lowest ones with this nonce, as those of a valid replacement do."""
+        return _lowest(self._tip_caps, nonce) < tip_cap and _lowest(self._fee_caps, nonce) < fee_cap
+
+    def count_above(self, rank: int) -> int:
+        """Return the number of executable transactions with a higher rank."""
+        return len(self._ranks) - bisect_right(self._ranks, rank)
+
+    def highest_ranks(self, count: int) -> list[int]:
+        """Return up to `count` ranks, ascending."""
+        return self._ranks[-count:]
+
+    def longest_wait_s(self, now: float, *, rank_above: int = NO_TIP, since_min: float = -math.inf) -> float:
+        """Return the longest wait of the executable transactions, or of those with a higher rank or a later start."""
+        entries = (each for each in self._executable if each.rank > rank_above and each.since >= since_min)
+        return next((now - each.since for each in entries), 0.0)
+
+    def tip(self, tip_cap: int, fee_cap: int) -> int:
+        """Return the effective tip at the current base fee, or NO_TIP."""
+        return max(min(tip_cap, fee_cap - self._base_fee), NO_TIP)
+
+    def rank(self, candidate: Candidate, *, is_next: bool) -> int:
+        """Return the rank that a transaction would have."""
+        return self._rank(candidate.sender, candidate.nonce, self._tip_of(candidate), is_next=is_next)
+
+    def set_base_fee(self, now: float, base_fee: int) -> None:
+        """Rank the transactions by their effective tips at this base fee."""
+        if base_fee == self._base_fee:
+            return
+        highest = max(base_fee, self._base_fee)
+        self._base_fee = base_fee
+        for entry in self._by_hash.values():
+            if any(each.fee_cap - each.tip_cap < highest for each in entry.candidates.values()):
+                self._update(now, entry)
+
+    def add(self, now: float, candidate: Candidate, basis: Basis = Basis.ROOM, *, is_next: bool) -> None:
+        """Add a transaction, unless it is present. `is_next` says whether its sender's earlier nonces are used."""
+        while self._others and (oldest := next(iter(self._others))).since < now - TRACKED_S_MAX:
+            self._delete(oldest)
+        if candidate.hash in self._by_hash:
+            return
+        sender = candidate.sender
+        nonce = candidate.nonce
+        queue = self._by_sender.setdefault(sender, {})
+        if nonce not in queue:
+            queue[nonce] = Entry(sender, nonce, {}, candidate.size, candidate.arrived_at, basis, is_next)
+            self._others[queue[nonce]] = None
+        entry = self._by_hash[candidate.hash] = queue[nonce]
+        entry.candidates[candidate.hash] = candidate
+        entry.size = candidate.size
+        entry.is_next |= is_next
+        entry.is_passed_over = False
+        insort(self._tip_caps, (nonce, candidate.tip_cap))
+        insort(self._fee_caps, (nonce, candidate.fee_cap))
+        self._by_client[candidate.client, nonce] += 1
+        self._update(candidate.arrived_at, entry)
+
+    def remove(self, now: float, tx_hash: bytes) -> None:
         """Remove a transaction that was rejected, replaced or dropped, if it is present."""
-        entry = self._by_hash.pop(tx_hash, None)
-        if entry is None:
-            return []
-        del entry.tips[tx_hash]
-        if entry.tips:
-            return []
-        stalled = self._mark_stalled(entry)
-        self._delete(entry)
-        return stalled
+        if (entry := self._by_hash.get(tx_hash)) is not None:
+            self._forget(entry.candidates.pop(tx_hash))
+            self._update(now, entry)
+            if not entry.candidates:
+                self._delete(entry)
 
     def complete(self, now: float, nonces: Iterable[tuple[bytes, int]]) -> list[Entry]:
         """Remove and return the entries of these senders and nonces, which a block has used."""
@@ -123,46 +201,84 @@ class Backlog:
                 self._delete(entry)
                 completed.append(entry)
         for sender, nonce in next_nonces.items():
-            self._mark_executable(now, sender, nonce)
+            if (entry := self.of_sender(sender).get(nonce)) is not None:
+                entry.is_next = True
+                self._update(now, entry)
         return completed
 
-    def exclude_stalled(self, now: float, included: Sequence[Entry]) -> list[Entry]:
-        """Stop counting the transactions that a flashblock with `included` shows to be stalled.
+    def exclude_passed_over(self, now: float, included: Sequence[Entry], largest: Size) -> None:
+        """Stop counting the transactions that a flashblock with `included` has passed over.
 
-        The builder has passed a transaction over if it has included a newer one, and most of what it has included
-        should have come later. A few prove nothing, because small transactions fill the rest of a flashblock.
+        The builder has passed one over if it has included a newer one, and one that should have come later. Smaller
+        ones also fill the rest of a flashblock, so they prove nothing while transactions as large as it are included.
+        `largest` is the size of those.
         """
         newest = max(entry.since for entry in included)
-        median = sorted(map(_builder_order, included))[(len(included) - 1) // 2]
         advanced = {entry.sender for entry in included}
-        stalled = []
-        for entry in list(takewhile(lambda each: each.since < newest, self._executable)):
-            is_next = entry.sender not in advanced and entry.nonce - 1 not in self._by_sender[entry.sender]
-            if is_next and (_builder_order(entry) < median or entry.since < now - STALLED_S):
-                stalled += self._mark_stalled(entry)
-        return stalled
+        older = takewhile(lambda each: each.since < newest, self._executable)
+        suspects = [entry for entry in older if entry.is_next and entry.sender not in advanced]
+        if not suspects:
+            return
+        ordered = sorted(included, key=_builder_order)
+        orders = list(map(_builder_order, ordered))
+        largest_from = list(accumulate((entry.size for entry in reversed(ordered)), Size.union))[::-1]
+        for entry in suspects:
+            later = bisect_right(orders, _builder_order(entry))
+            if later < len(orders) and (entry.size.fits_in(largest_from[later]) or not entry.size.fits_in(largest)):
+                entry.is_passed_over = True
+                self._update(now, entry)
 
-    def _mark_executable(self, now: float, sender: bytes, nonce: int) -> None:
-        """Count the sender's consecutive transactions from `nonce` on."""
-        queue = self.of_sender(sender)
-        while (entry := queue.get(nonce)) is not None and entry not in self._executable:
-            entry.since = now
-            self._executable[entry] = None
-            nonce += 1
+    def _tip_of(self, candidate: Candidate) -> int:
+        return self.tip(candidate.tip_cap, candidate.fee_cap) if candidate.can_pay else NO_TIP
 
-    def _mark_stalled(self, first: Entry) -> list[Entry]:
-        """Stop counting a transaction and its sender's later ones."""
-        queue = self._by_sender[first.sender]
-        stalled: list[Entry] = []
-        while (entry := queue.get(first.nonce + len(stalled))) is not None and entry in self._executable:
-            del self._executable[entry]
-            stalled.append(entry)
-        return stalled
+    def _rank(self, sender: bytes, nonce: int, tip: int, *, is_next: bool) -> int:
+        if is_next:
+            return tip
+        earlier = self.of_sender(sender).get(nonce - 1)
+        return NO_TIP if earlier is None else min(tip, earlier.rank)
+
+    def _update(self, now: float, first: Entry) -> None:
+        """Rank an entry again, and its sender's later ones as far as that changes them."""
+        first.tip = max(map(self._tip_of, first.candidates.values()), default=NO_TIP)
+        entry: Entry | None = first
+        while entry is not None:
+            tip = NO_TIP if entry.is_passed_over else entry.tip
+            rank = self._rank(entry.sender, entry.nonce, tip, is_next=entry.is_next)
+            if rank == entry.rank:
+                return
+            if NO_TIP in (rank, entry.rank):
+                entry.since = now
+                del self._group(entry.rank)[entry]
+                self._group(rank)[entry] = None
+            self._uncount(entry)
+            entry.rank = rank
+            if rank != NO_TIP:
+                insort(self._ranks, rank)
+                self.by_basis[entry.basis] += 1
+            entry = self._by_sender[entry.sender].get(entry.nonce + 1)
+
+    def _group(self, rank: int) -> OrderedDict[Entry, None]:
+        return self._others if rank == NO_TIP else self._executable
+
+    def _uncount(self, entry: Entry) -> None:
+        if entry.rank != NO_TIP:
+            del self._ranks[bisect_left(self._ranks, entry.rank)]
+            self.by_basis[entry.basis] -= 1
+
+    def _forget(self, candidate: Candidate) -> None:
+        del self._by_hash[candidate.hash]
+        del self._tip_caps[bisect_left(self._tip_caps, (candidate.nonce, candidate.tip_cap))]
+        del self._fee_caps[bisect_left(self._fee_caps, (candidate.nonce, candidate.fee_cap))]
+        key = candidate.client, candidate.nonce
+        self._by_client[key] -= 1
+        if not self._by_client[key]:
+            del self._by_client[key]
 
     def _delete(self, entry: Entry) -> None:
-        self._executable.pop(entry, None)
-        for tx_hash in entry.tips:
-            del self._by_hash[tx_hash]
+        del self._group(entry.rank)[entry]
+        self._uncount(entry)
+        for candidate in entry.candidates.values():
+            self._forget(candidate)
         queue = self._by_sender[entry.sender]
         del queue[entry.nonce]
         if not queue:
@@ -171,3 +287,9 @@ class Backlog:
 
 def _builder_order(entry: Entry) -> tuple[int, float]:
     return -entry.tip, entry.since
+
+
+def _lowest(fees: Sequence[tuple[int, int]], nonce: int) -> float:
+    """Return the lowest fee with this nonce, or infinity."""
+    at = bisect_left(fees, (nonce, 0))
+    return fees[at][1] if at < len(fees) and fees[at][0] == nonce else math.inf

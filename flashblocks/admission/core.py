@@ -4,28 +4,30 @@
 module adds the rules on nonces, because a transaction behind a rejected one could not be included.
 
 Recovering the sender costs more than the rest of a rejection. `reject_undecoded` therefore applies the same rules to
-the client, the nonce and the tip, which are known before decoding. It cannot recognise a replacement, which therefore
-needs room or a place like any other transaction.
+the client, the nonce and the fees, which are known before decoding. What may be a replacement is decoded, and then
+admitted only if it is one.
 """
 
 import enum
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Generic, TypeVar
 
 import msgspec
 
-from flashblocks.admission.backlog import NO_TIP, TRACKED_S_MAX, Backlog, Candidate
+from flashblocks.admission.backlog import NO_TIP, Backlog, Basis, Candidate
 from flashblocks.admission.overload import Overload
 from flashblocks.admission.places import Places
 from flashblocks.admission.rejected_nonces import REJECTION_TTL_S, RecentKeys, RejectedNonces
-from flashblocks.execution.primitives.transaction import peek_nonce_and_tip
+from flashblocks.execution.primitives.transaction import peek_nonce_and_fees
+from flashblocks.wire.keccak import keccak256
 
 HOLD_S = 0.5
 """For a missing nonce to arrive. Concurrent requests arrive out of order, and a sender that resends a rejected nonce
 has later ones in flight. If these were rejected at once, each would open the next gap."""
 HELD_TRANSACTIONS_MAX = 1_024
 AWAITED_PER_GAP_MAX = 64
+AWAITED_S_MAX = 60.0
 
 T = TypeVar("T")
 
@@ -62,32 +64,39 @@ class Admission(Generic[T]):
     """One node's admission. `T` is the caller's ticket for a held transaction.
 
     Times are in seconds, fees are in wei per gas, and `client` is the IP address from which a transaction came. Report
-    the end of every admitted transaction with `on_included` or `on_removed`.
+    the end of every admitted transaction with `on_included` or `on_removed`, and the base fee with `on_base_fee`.
     """
 
     def __init__(self) -> None:
         self.backlog = Backlog()
+        self.elsewhere = Backlog()
+        """What waits at an ingress but came another way. It only serves to recognise replacements and resends."""
         self.overload = Overload(self.backlog)
-        self._places = Places(self.overload)
+        self._places = Places(self.backlog, self.overload)
         self._rejected = RejectedNonces()
         self._not_new = RecentKeys(REJECTION_TTL_S)  # (client, nonce) that a rejected sender may send next
-        self._awaited = RecentKeys(TRACKED_S_MAX)  # missing nonces that admitted transactions wait for
+        self._not_replacing = RecentKeys(REJECTION_TTL_S)  # (client, nonce, fees) that were decoded in vain
+        self._awaited = RecentKeys(AWAITED_S_MAX)  # missing nonces that admitted transactions wait for
         self._held = OrderedDict[tuple[bytes, int], tuple[float, T]]()  # by sender and nonce, with the end of the hold
         self._released = deque[T]()
 
-    def claims_to_outbid(self, now: float, raw: bytes, base_fee: int) -> bool:
+    def claims_to_outbid(self, now: float, raw: bytes) -> bool:
         """Return whether an undecoded transaction would be a bid if its sender could pay, so that it is read first."""
-        peeked = peek_nonce_and_tip(raw, base_fee) if self.overload.is_active(now) else None
-        return peeked is not None and self._is_bid(now, peeked[1])
+        peeked = peek_nonce_and_fees(raw) if self.overload.is_active(now) else None
+        return peeked is not None and self.overload.is_bid(now, self.backlog.tip(*peeked[1:]))
 
-    def reject_undecoded(self, now: float, client: str, raw: bytes, base_fee: int) -> Reject | None:
+    def reject_undecoded(self, now: float, client: str, raw: bytes) -> Reject | None:
         """Return a rejection that needs no decoding, or None if the transaction must be decoded and offered."""
-        if self.overload.has_room(now):
+        if self.overload.has_room(now, NO_TIP):
             return None
-        if (peeked := peek_nonce_and_tip(raw, base_fee)) is not None:
-            nonce, tip = peeked
+        if (peeked := peek_nonce_and_fees(raw)) is not None:
+            nonce, tip_cap, fee_cap = peeked
             may_be_new = not self._not_new.has(now, (client, nonce))
-            if self._awaited.has(now, nonce) or self._has_place(now, tip, is_new_sender=may_be_new):
+            if (
+                self._find_basis(now, self.backlog.tip(tip_cap, fee_cap), is_new_sender=may_be_new) is not None
+                or self._awaited.has(now, nonce)
+                or any(self._may_replace(now, client, raw, peeked, each) for each in (self.backlog, self.elsewhere))
+            ):
                 return None
             self._record_undecoded(now, client, nonce, raw)
         return Reject(Cause.BUSY)
@@ -102,7 +111,7 @@ class Admission(Generic[T]):
         if candidate.hash in self.backlog:
             return Admit()
         if ticket is not None:
-            self.overload.on_arrival(now)
+            self.overload.on_arrival(now, self.backlog.tip(candidate.tip_cap, candidate.fee_cap))
         decision = self._decide(now, candidate, self._first_missing_nonce(candidate, account_nonce))
         key = candidate.sender, candidate.nonce
         may_hold = key not in self._held and len(self._held) < HELD_TRANSACTIONS_MAX
@@ -118,15 +127,24 @@ class Admission(Generic[T]):
         while self._released or (self._held and next(iter(self._held.values()))[0] <= now):
             yield self._released.popleft() if self._released else self._held.popitem(last=False)[1][1]
 
-    def on_included(self, now: float, nonces: Iterable[tuple[bytes, int]]) -> None:
+    def on_base_fee(self, now: float, base_fee: int) -> None:
+        """Record the base fee of the open block."""
+        self.backlog.set_base_fee(now, base_fee)
+
+    def on_included(self, now: float, nonces: Sequence[tuple[bytes, int]]) -> None:
         """Record the sender and the nonce of each transaction in a flashblock."""
+        self.elsewhere.complete(now, nonces)
         if included := self.backlog.complete(now, nonces):
-            self._places.discard(self.backlog.exclude_stalled(now, included))
             self.overload.on_included(now, included)
 
-    def on_removed(self, tx_hash: bytes) -> None:
+    def on_waiting_elsewhere(self, now: float, candidate: Candidate) -> None:
+        """Record a transaction that an ingress has admitted."""
+        if candidate.hash not in self.backlog:
+            self.elsewhere.add(now, msgspec.structs.replace(candidate, can_pay=False), is_next=False)
+
+    def on_removed(self, now: float, tx_hash: bytes) -> None:
         """Record that an admitted transaction was rejected after all, replaced or dropped."""
-        self._places.discard(self.backlog.remove(tx_hash))
+        self.backlog.remove(now, tx_hash)
 
     def on_rejected(self, now: float, client: str, sender: bytes, nonce: int) -> None:
         """Record that a limit rejected a valid transaction, so that those that would wait for it are rejected too."""
@@ -135,7 +153,7 @@ class Admission(Generic[T]):
 
     def on_rejected_undecoded(self, now: float, client: str, raw: bytes) -> None:
         """Like `on_rejected`, for a transaction that was not decoded."""
-        if (peeked := peek_nonce_and_tip(raw, 0)) is not None:
+        if (peeked := peek_nonce_and_fees(raw)) is not None:
             self._record_undecoded(now, client, peeked[0], raw)
 
     def _decide(self, now: float, candidate: Candidate, missing: int) -> Admit | Reject:
@@ -144,22 +162,47 @@ class Admission(Generic[T]):
         waiting = self.backlog.of_sender(sender)
         is_new_sender = not waiting
         is_replacement = nonce in waiting
-        rank = NO_TIP if missing < nonce else self.backlog.rank(candidate)
-        if not self._replaces_or_fills_gap(candidate):
+        is_next = missing >= nonce and nonce - 1 not in waiting
+        rank = self.backlog.rank(candidate, is_next=is_next)
+        basis = self._find_basis(now, rank, is_new_sender=is_new_sender)
+        if missing <= nonce and not self._replaces_or_fills_gap(candidate):  # a used nonce gets the pool's error
             if missing < nonce and self._would_be_stranded(now, candidate, missing):
                 self._rejected.add(now, sender, missing)
                 self._rejected.add(now, sender, nonce)
                 return Reject(Cause.NONCE_GAP)
-            if not self.overload.has_room(now) and not self._has_place(now, rank, is_new_sender=is_new_sender):
+            if basis is None:
+                self._not_replacing.add(now, (candidate.client, nonce, candidate.tip_cap, candidate.fee_cap))
                 self.on_rejected(now, candidate.client, sender, nonce)
                 return Reject(Cause.BUSY)
         for awaited in range(missing, nonce)[:AWAITED_PER_GAP_MAX]:
             self._awaited.add(now, awaited)
-        is_bid = self._is_bid(now, rank)
-        entry = self.backlog.add(now, candidate, rank)
-        if rank != NO_TIP and not is_replacement:
-            self._places.add(now, entry, is_bid=is_bid, is_new_sender=is_new_sender)
-        return Admit(is_bid)
+        self.backlog.add(now, candidate, basis or Basis.ROOM, is_next=is_next)
+        if rank != NO_TIP and not is_replacement and basis is not Basis.BID:
+            self._places.add(now, is_new_sender=is_new_sender)
+        return Admit(is_bid=basis is Basis.BID)
+
+    def _find_basis(self, now: float, rank: int, *, is_new_sender: bool) -> Basis | None:
+        """Return why a transaction may join the backlog, or None if it may not."""
+        if self.overload.is_bid(now, rank):
+            return Basis.BID
+        if self.overload.has_room(now, rank):
+            return Basis.ROOM
+        self.overload.on_no_room(now)
+        has_place = not self.overload.has_excess_bids() and self._places.has_place(now, is_new_sender=is_new_sender)
+        return Basis.PLACE if has_place else None
+
+    def _may_replace(self, now: float, client: str, raw: bytes, peeked: tuple[int, int, int], waiting: Backlog) -> bool:
+        """Return whether an undecoded transaction may be a resend or a replacement of a waiting one.
+
+        One that does not raise both fees looks like any other with its nonce. It is decoded only if the client has that
+        nonce waiting, and until the same fees turn out to be another sender's.
+        """
+        nonce = peeked[0]
+        return waiting.has_nonce(nonce) and (
+            waiting.has_lower_fees(*peeked)
+            or (waiting.has_nonce_from(client, nonce) and not self._not_replacing.has(now, (client, *peeked)))
+            or keccak256(raw) in waiting
+        )
 
     def _first_missing_nonce(self, candidate: Candidate, account_nonce: Callable[[], int]) -> int:
         """Return the first missing nonce before the transaction; at least its own nonce if none is missing."""
@@ -172,16 +215,11 @@ class Admission(Generic[T]):
         return missing
 
     def _replaces_or_fills_gap(self, candidate: Candidate) -> bool:
-        return candidate.nonce <= max(self.backlog.of_sender(candidate.sender), default=-1)
+        newest = max(self.backlog.of_sender(candidate.sender), default=-1)
+        return candidate.nonce <= newest or candidate.nonce in self.elsewhere.of_sender(candidate.sender)
 
     def _would_be_stranded(self, now: float, candidate: Candidate, missing: int) -> bool:
         return self.overload.is_active(now) or self._rejected.has(now, candidate.client, candidate.sender, missing)
-
-    def _has_place(self, now: float, tip: int, *, is_new_sender: bool) -> bool:
-        return tip > self._places.tip_to_outbid(now) or (is_new_sender and self._places.has_place_for_new_sender(now))
-
-    def _is_bid(self, now: float, tip: int) -> bool:
-        return self.overload.is_active(now) and tip > self._places.tip_to_outbid(now) > NO_TIP
 
     def _record_undecoded(self, now: float, client: str, nonce: int, raw: bytes) -> None:
         self._rejected.add_undecoded(now, client, nonce, raw)

@@ -1,18 +1,22 @@
-"""Whether the chain is overloaded, how much it can include, and which tip to suggest meanwhile.
+"""Whether the chain is overloaded and up to which tip, how much it can include, and which tip to suggest meanwhile.
 
 A fixed queue limit cannot suit every machine: a backlog that one clears in a moment takes another a minute. Everything
 is therefore measured, whenever a flashblock includes an admitted transaction. A time without any, as during a failover
 or a halt, is not overload.
+
+An overload reaches up to the *congested tip*. Higher tips are *bids*. They go before the backlog, so they are treated
+as on a quiet chain: if they overload the chain by themselves, by the same rules, the congested tip rises.
 """
 
 import math
 from collections import deque
 from collections.abc import Sequence
+from functools import reduce
 from itertools import pairwise
 from statistics import median_low
 from typing import NamedTuple
 
-from flashblocks.admission.backlog import Backlog, Entry
+from flashblocks.admission.backlog import NO_TIP, Backlog, Basis, Entry, Size
 
 WINDOW_S = 1.0  # over which rates are measured
 BACKLOG_S_MAX = 0.8
@@ -29,6 +33,9 @@ BURST_PER_S_MIN = 300
 """Slower arrivals are not a burst. A slow machine reads one at this rate, however fast it was sent."""
 SLOW_FORWARD_S = 0.2
 OVERDUE_S = 3.0
+"""A longer wait shows that the chain's capacity has fallen."""
+OVERTAKEN_S = 10.0
+"""A longer wait, while newer transactions are included, is due to a low tip and no sign of a fault."""
 RECOVER_AFTER_S = 3.0  # longer than a block, which may be a single flashblock
 TIP_CHANGE_FACTOR_MIN = 2
 """The suggestion follows only larger changes of the included tips, or it would rise whenever wallets pay it."""
@@ -38,6 +45,8 @@ class _Flashblock(NamedTuple):
     at: float
     included: Sequence[Entry]
     longest_wait_s: float
+    largest: Size
+    marginal_tip: int  # of the backlog that it found
 
 
 class Overload:
@@ -46,70 +55,141 @@ class Overload:
     def __init__(self, backlog: Backlog) -> None:
         self.capacity_per_s = 0.0
         """The throughput; during overload its highest value, because admitting less would lower it again."""
+        self.longest_backlog = 0
+        """The most transactions that have waited during this overload, without bids and those with a place."""
         self._backlog = backlog
-        self._active_until = -math.inf
-        self._is_overdue = False
+        self._limited_until = -math.inf
+        self._contested_until = -math.inf
+        self._congested_tip = NO_TIP
+        self._bids_allowed = math.inf  # those that waited when bids first overloaded the chain, or fewer later
+        self._highest_limit = BACKLOG_LIMIT_MIN  # of this overload
         self._tip = 0
-        self._arrivals = deque[float](maxlen=BURST_TRANSACTIONS_MAX)
+        self._overtaken_until = -math.inf  # the start of the newest wait that has ended
+        self._arrivals = deque[float](maxlen=BURST_TRANSACTIONS_MAX)  # above the congested tip
         self._recent = deque[_Flashblock]()  # in the last WINDOW_S
-        self._backlogs = deque[int](maxlen=GROWING_FLASHBLOCKS + 1)  # after the latest flashblocks
+        self._backlogs = deque[int](maxlen=GROWING_FLASHBLOCKS + 1)  # above the congested tip, after each flashblock
         self._sampled_at = -math.inf
 
     def is_active(self, now: float) -> bool:
-        """Return whether the chain is overloaded."""
-        return now < self._active_until
+        """Return whether the chain is overloaded.
 
-    def has_room(self, now: float) -> bool:
-        """Return whether any transaction may join the backlog.
-
-        There is no room while a transaction is overdue, or newer ones with higher tips would overtake it for ever.
+        It is not if nothing joins or leaves the backlog, which may be below a minimum tip that no node knows.
         """
-        return not self.is_active(now) or (len(self._backlog) < self._limit() and not self._is_overdue)
+        return now < min(self._limited_until, self._contested_until)
+
+    def has_room(self, now: float, rank: int) -> bool:
+        """Return whether the transactions that would go before one of this rank leave room for it."""
+        if now >= self._limited_until:
+            return True
+        return not self.has_excess_bids() and self._backlog.count_above(rank - 1) < self._limit()
+
+    def is_bid(self, now: float, rank: int) -> bool:
+        """Return whether a transaction of this rank outbids an overload.
+
+        A crowd that keeps raising its tips always does, and would fill the pools. So each excess bid raises the price.
+        """
+        if now >= self._limited_until:
+            return False
+        price = self._congested_tip
+        if self.has_excess_bids():
+            excess = self._backlog.by_basis[Basis.BID] - int(self._bids_allowed)
+            price = max(price, self._marginal_tip()) * excess // self._highest_limit
+        return rank > price
+
+    def has_excess_bids(self) -> bool:
+        """Return whether bids have overloaded the chain, and a further backlog of them has built up since."""
+        return self._backlog.by_basis[Basis.BID] >= self._bids_allowed + self._highest_limit
 
     def suggested_tip(self, now: float) -> int:
         """Return a tip in wei that outbids the backlog, or 0 if the chain is not overloaded."""
         return self._tip if self.is_active(now) else 0
 
-    def on_arrival(self, now: float) -> None:
+    def longest_wait_s(self, now: float) -> float:
+        """Return the longest wait of an executable transaction, except of those that were overtaken for long."""
+        return self._backlog.longest_wait_s(now, since_min=min(self._overtaken_until, now - OVERTAKEN_S))
+
+    def on_arrival(self, now: float, tip: int) -> None:
         """Record that a transaction has arrived."""
-        self._arrivals.append(now)
+        if tip > self._floor(now):
+            self._arrivals.append(now)
+
+    def on_no_room(self, now: float) -> None:
+        """Record that a transaction has found no room."""
+        self._contested_until = now + RECOVER_AFTER_S
 
     def on_forwarded(self, now: float, took_s: float) -> None:
         """Record how long a transaction took to reach a pool. A saturated node sees flashblocks too late, if at all."""
-        if took_s > SLOW_FORWARD_S and len(self._backlog) > max(BURST_TRANSACTIONS_MAX, self._limit()):
-            self._active_until = now + RECOVER_AFTER_S
+        count_max = max(BURST_TRANSACTIONS_MAX, self._limit())
+        if took_s > SLOW_FORWARD_S and len(self._backlog) > count_max:
+            if self._backlog.count_above(self._floor(now)) > count_max:
+                self._congest(now, self._marginal_tip())
+            self._limited_until = now + RECOVER_AFTER_S
 
     def on_included(self, now: float, included: Sequence[Entry]) -> None:
         """Measure the chain after a flashblock with these transactions, which the backlog no longer has."""
-        was_active = self.is_active(now)
+        backlog = self._backlog
+        was_limited = now < self._limited_until
+        floor = self._floor(now)
+        self._record(now, included)
+        backlog.exclude_passed_over(now, included, reduce(Size.union, (each.largest for each in self._recent)))
+        is_overdue = max(each.longest_wait_s for each in self._recent) > OVERDUE_S
+        self._update_capacity(keeps_highest=was_limited and not is_overdue)
+        self._highest_limit = max(self._limit(), self._highest_limit if was_limited else 0)
+        count = backlog.count_above(floor)
         if now >= self._sampled_at + FLASHBLOCK_S_MIN:
             self._sampled_at = now
-            self._backlogs.append(len(self._backlog))
-        self._recent.append(_Flashblock(now, included, now - min(entry.since for entry in included)))
+            self._backlogs.append(count)
+        bids = backlog.by_basis[Basis.BID] + sum(entry.basis is Basis.BID for entry in included)
+        if count > self._limit() and not self._is_burst(now) and (self._is_growing() or self._is_standing(now, floor)):
+            self._congest(now, self._marginal_tip())
+        elif was_limited and bids >= self._bids_allowed + self._highest_limit:
+            self._congest(now, self._recent[-1].marginal_tip)
+        elif was_limited and len(backlog) + len(included) >= self._limit():
+            self._limited_until = now + RECOVER_AFTER_S
+            self._congested_tip = min(floor, max(each.marginal_tip for each in self._recent))
+            if min(entry.rank for entry in included) <= floor:
+                self._contested_until = self._limited_until
+        else:
+            return
+        self.longest_backlog = max(self.longest_backlog, backlog.by_basis[Basis.ROOM])
+        self._update_tip()
+
+    def _record(self, now: float, included: Sequence[Entry]) -> None:
+        starts = [entry.since for entry in included]
+        self._overtaken_until = max(self._overtaken_until, *starts)
+        largest = reduce(Size.union, {entry.size for entry in included})
+        self._recent.append(_Flashblock(now, included, now - min(starts), largest, self._marginal_tip(included)))
         while self._recent[0].at <= now - WINDOW_S:
             self._recent.popleft()
-        longest_wait_s = max(each.longest_wait_s for each in self._recent)
-        self._is_overdue = max(longest_wait_s, self._backlog.longest_wait_s(now)) > OVERDUE_S
-        self._update_capacity(keeps_highest=was_active and not self._is_overdue)
-        if was_active:
-            is_overloaded = self._is_overdue or len(self._backlog) + len(included) >= self._limit()
-        else:
-            is_long = len(self._backlog) > self._limit()
-            is_overloaded = is_long and not self._is_burst(now) and (self._is_growing() or self._is_standing())
-            self._tip = 0
-        if is_overloaded:
-            self._active_until = now + RECOVER_AFTER_S
-            self._update_tip()
 
-    def _limit(self) -> float:
-        return max(BACKLOG_S_MAX * self.capacity_per_s, BACKLOG_LIMIT_MIN)
+    def _floor(self, now: float) -> int:
+        """Return the congested tip, or NO_TIP if there is none."""
+        return self._congested_tip if now < self._limited_until else NO_TIP
+
+    def _congest(self, now: float, tip: int) -> None:
+        """Begin an overload that reaches up to `tip`, or extend the current one to it."""
+        if now < self._limited_until:
+            self._bids_allowed = min(self._bids_allowed, self._backlog.by_basis[Basis.BID])
+        else:
+            self._bids_allowed = math.inf
+            self.longest_backlog = self._tip = 0
+        self._congested_tip = tip
+        self._limited_until = self._contested_until = now + RECOVER_AFTER_S
+
+    def _limit(self) -> int:
+        return max(int(BACKLOG_S_MAX * self.capacity_per_s), BACKLOG_LIMIT_MIN)
+
+    def _marginal_tip(self, included: Sequence[Entry] = ()) -> int:
+        """Return the lowest rank that is within the limit, among the backlog and `included`."""
+        ranks = self._backlog.highest_ranks(self._limit()) + [max(entry.rank, 0) for entry in included]
+        return sorted(ranks)[-self._limit() :][0]
 
     def _is_growing(self) -> bool:
         return sum(before < after for before, after in pairwise(self._backlogs)) == GROWING_FLASHBLOCKS
 
-    def _is_standing(self) -> bool:
-        waits_s = (each.at - entry.since for each in self._recent for entry in each.included)
-        return len(self._backlog) > STEADY_BACKLOG_MAX and median_low(waits_s) > BACKLOG_S_MAX
+    def _is_standing(self, now: float, floor: int) -> bool:
+        is_long = self._backlog.count_above(floor) > STEADY_BACKLOG_MAX
+        return is_long and self._backlog.longest_wait_s(now, rank_above=floor) > BACKLOG_S_MAX
 
     def _is_burst(self, now: float) -> bool:
         """Return whether transactions arrive fast, but have not done so for more than a burst."""

@@ -10,7 +10,7 @@ told and when a transaction is removed. Its parts keep the state:
 - `RecentlySealed`: what to enqueue again after a rewind.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import takewhile
 from typing import TypeVar
 
@@ -268,13 +268,16 @@ class Outbox:
         """Forward the batches that are due. Call this at `queues.next_flush_at`."""
         return self.queues.flush(now)
 
-    def tick(self, now: float) -> list[Action]:
-        """Expire old transactions, resend unincluded ones, and retry targets that did not respond."""
+    def tick(self, now: float, waits_for_overload: Callable[[Transaction], bool] = lambda _: False) -> list[Action]:
+        """Expire old transactions, resend unincluded ones, and retry targets that did not respond.
+
+        A transaction does not expire while it `waits_for_overload`.
+        """
         actions: list[Action] = []
         old = now - min(self._resend_after_s, self._lifetime_s)
         resend_until = now - self._resend_after_s - self.router.extra_delay_s
         for entry in list(takewhile(lambda each: each.arrived_at <= old, self.table)):
-            if entry.arrived_at <= now - self._lifetime_s:
+            if entry.arrived_at <= now - self._lifetime_s and not waits_for_overload(entry.transaction):
                 actions.append(self._remove(entry, "expired", f"not included within {self._lifetime_s:.0f} s"))
             elif entry.included_in is None and entry.forwarded_at <= resend_until:
                 entry.forwarded_at = now

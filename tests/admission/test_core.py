@@ -1,6 +1,6 @@
 """The core's decisions and bookkeeping, one step at a time."""
 
-from flashblocks.admission.backlog import TRACKED_S_MAX, Candidate
+from flashblocks.admission.backlog import TRACKED_S_MAX, Candidate, Size
 from flashblocks.admission.core import HOLD_S, Admission, Admit, Cause, Decision, Hold, Reject
 
 CLIENT = "192.0.2.1"
@@ -8,7 +8,7 @@ SENDER = b"sender"
 
 
 def offer(core: Admission[int], nonce: int, tip: int = 1, now: float = 0.0, *, is_retry: bool = False) -> Decision:
-    candidate = Candidate(bytes([nonce, tip]), SENDER, nonce, tip, now, CLIENT)
+    candidate = Candidate(bytes([nonce, tip]), SENDER, nonce, tip, 10, Size(21_000, 0), now, CLIENT)
     return core.offer(now, candidate, lambda: 0, None if is_retry else nonce)
 
 
@@ -18,7 +18,7 @@ def test_backlog_counts_a_transaction_only_while_no_gap_precedes_it() -> None:
     assert len(core.backlog) == 1
     offer(core, 1)
     assert len(core.backlog) == 4
-    core.on_removed(bytes([1, 1]))
+    core.on_removed(0.0, bytes([1, 1]))
     assert len(core.backlog) == 1
     core.on_included(0.2, [(SENDER, 0), (SENDER, 1)])  # the second was sent through another node
     assert len(core.backlog) == 2
@@ -29,9 +29,9 @@ def test_nonce_stays_in_the_backlog_whichever_of_its_transactions_is_removed() -
         core = Admission[int]()
         for nonce, tip in ((0, 1), (1, 1), (0, 2)):
             offer(core, nonce, tip)
-        core.on_removed(bytes([0, removed_tip]))
+        core.on_removed(0.0, bytes([0, removed_tip]))
         assert (len(core.backlog), core.backlog.of_sender(SENDER)[0].tip) == (2, other_tip)
-        core.on_removed(bytes([0, other_tip]))
+        core.on_removed(0.0, bytes([0, other_tip]))
         assert len(core.backlog) == 0
 
 

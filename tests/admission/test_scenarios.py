@@ -4,32 +4,32 @@ import math
 from collections.abc import Callable
 from functools import partial
 from itertools import count, cycle
+from random import Random
 
 import pytest
 
-from flashblocks.admission import backlog, core, overload, places, rejected_nonces
-from flashblocks.admission.backlog import NO_TIP, Backlog
+from flashblocks.admission import core, overload, places
+from flashblocks.admission.backlog import NO_TIP, Backlog, Entry, Size
 from flashblocks.admission.core import Admission, Cause
 from flashblocks.admission.overload import Overload
 from flashblocks.admission.places import Places
 from flashblocks.admission.rejected_nonces import RejectedNonces
 from tests.admission.queue_model import (
+    FEE_CAP,
+    GAS,
+    KNOWN,
     NO_FUNDS,
     TIP,
+    UNDERPRICED,
     Model,
     Send,
-    decode_unsigned,
     included_per_s,
     rejected_share,
     since,
     wait_s,
 )
 
-
-@pytest.fixture(autouse=True)
-def unsigned_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Read the sender from the model's transactions, which are too many to sign."""
-    monkeypatch.setattr(rejected_nonces, "decode_transaction", decode_unsigned)
+pytestmark = pytest.mark.usefixtures("unsigned_transactions")
 
 
 def throttled_chain(seconds: float) -> tuple[Model, list[Send]]:
@@ -124,6 +124,7 @@ def rising_load_on_a_slow_machine() -> None:
 def beside_stalled(make: Callable[[Model], Callable[[], Send]]) -> None:
     """A stream of transactions that no builder takes does not make a chain that keeps up reject the others."""
     model = Model(1_000, latency_s=0.35)
+    model.data_bytes_max = 1_000
     model.load(60, 1, 6, make(model))
     sends = model.load(80, 0, 8, model.users())
     model.run(7)
@@ -137,17 +138,83 @@ def gaps() -> None:
 
 
 def too_large_for_the_throttle() -> None:
-    """The same holds if the sender loses its funds, or the base fee exceeds the fee cap."""
-    beside_stalled(lambda model: model.users(fits=False))
+    beside_stalled(lambda model: model.users(data_bytes=2_000))
+
+
+def funds_are_lost() -> None:
+    beside_stalled(lambda model: model.users(keeps_funds=False))
+
+
+def few_pay_less_than_the_stalled() -> None:
+    """One later transaction shows that the builder has passed them over."""
+    model = Model(1_000)
+    model.load(1_000, 0, 0.4, model.users(lambda: 2 * TIP, keeps_funds=False))
+    model.load(100, 0, 5, model.users(lambda: 4 * TIP))
+    sends = model.load(60, 3, 5, model.wallets(10))
+    model.run(6)
+    assert rejected_share(sends) == 0
+
+
+def base_fee_overtakes_a_backlog() -> None:
+    """The backlog counts again when the base fee has fallen."""
+    model = Model(100)
+    model.change(0.3, base_fee=3 * TIP)
+    model.change(7, base_fee=0)
+    queued = model.load(5_000, 0, 0.15, model.users(lambda: 2 * TIP, fee_cap=2 * TIP))
+    sends = model.load(80, 1, 6.5, model.wallets(10))
+    model.run(6.9)
+    assert not model.ingress.core.overload.is_active(model.now)
+    model.run(9)
+    assert model.ingress.core.overload.is_active(model.now)
+    model.run(16)
+    assert rejected_share(queued + sends) == 0
+    assert wait_s(queued) < math.inf
+
+
+def gaps_are_filled_after_the_base_fee_has_risen() -> None:
+    model = Model(1_000)
+    model.change(0.5, base_fee=3 * TIP)
+    senders = [model.new_sender() for _ in range(20)]
+    gapped = (Send(sender, nonce, TIP // 2, fee_cap=TIP) for sender in senders for nonce in range(1, 21))
+    model.load(4_000, 0, 0.1, gapped.__next__)
+    model.load(10, 1, 3, map(Send, senders).__next__)
+    sends = model.load(80, 0, 7, model.users())
+    model.run(7)
+    assert model.suggested_tip() == TIP
+    model.run(8)
+    assert rejected_share(sends) == 0
+
+
+def base_fee_lowers_the_effective_tips() -> None:
+    model = Model(100)
+    model.change(0.3, base_fee=9 * TIP)
+    model.load(5_000, 0, 0.15, model.wallets(10, tip=5 * TIP, fee_cap=10 * TIP))
+    sends = model.load(80, 1, 5, model.wallets(10, tip=2 * TIP))
+    model.run(6)
+    assert_go_first(sends)
+
+
+def heavy_sender() -> None:
+    """Higher tips are treated as on a quiet chain, also a burst of them."""
+    model = Model(1_500)
+    heavy = model.load(1_000, 0, 0.2, model.wallets(1, tip=TIP // 1_000, gas=285 * GAS))
+    heavy += model.load(30, 1, 4, model.users(lambda: TIP // 1_000, gas=285 * GAS))
+    sends = model.load(300, 4.5, 7, model.users())
+    batch = model.load(5_000, 4, 4.1, model.wallets(1))
+    model.run(4)
+    assert model.ingress.core.overload.is_active(model.now)
+    model.run(8)
+    assert rejected_share(sends + batch) == 0
+    assert wait_s(sends + batch) < 1.0
 
 
 def minimum_tip_is_raised() -> None:
     """The transactions that it leaves waiting do not prolong an overload."""
     model, _ = throttled_chain(3)
-    model.change(3, tip_min=2 * TIP, capacity_per_s=200)
-    sends = model.load(60, 3, 20, model.users(lambda: 2 * TIP))
-    model.run(21)
-    assert rejected_share(since(sends, 15)) == 0
+    model.change(2.7, tip_min=2 * TIP, capacity_per_s=200)
+    sends = model.load(60, 3, 7.5, model.users(lambda: 2 * TIP))
+    model.run(8)
+    assert rejected_share(sends) == 0
     assert model.suggested_tip() == TIP
 
 
@@ -217,6 +284,30 @@ def tightening_throttle() -> None:
     assert wait_s(since(sends, 27)) < 2.5
 
 
+def small_transactions_fill_the_rest() -> None:
+    """That does not hide a backlog of large ones."""
+    model = Model(120)
+    model.load(50, 0, 10, model.wallets(20, tip=2 * TIP, gas=5 * GAS))
+    model.load(20, 0, 10, model.users())
+    model.run(10)
+    assert model.pooled_max < 200
+
+
+def beside_higher_tips(make: Callable[[Model], Callable[[], Send]]) -> None:
+    """Higher tips use the whole capacity. The low ones wait, are limited, and are included afterwards."""
+    model = Model(40)
+    low = model.load(60, 0, 20, make(model))
+    high = model.load(40, 2, 20, model.users(lambda: 2 * TIP))
+    model.run(32)
+    assert_go_first(high)
+    assert model.pooled_max < 400
+    assert wait_s(low) < math.inf
+
+
+def low_tips_wait() -> None:
+    beside_higher_tips(Model.users)
+
+
 def several_rpc_nodes() -> None:
     """Only the ingress sees the whole backlog."""
     model = Model(40, rpc_nodes=3)
@@ -246,6 +337,22 @@ def flooding_sender() -> None:
     model.run(7)
     assert rejected_share(others) == 0
     assert rejected_share(flood) > 0.5
+
+
+def sender_floods_a_chain_of_few_transactions() -> None:
+    model = Model(15)
+    model.load(60, 0, 30, model.wallets(1))
+    others = model.load(3, 0, 30, model.users())
+    model.run(31)
+    assert rejected_share(others) == 0
+
+
+def senders_wait_behind_a_burst() -> None:
+    model = Model(40)
+    model.load(5_000, 0, 0.2, model.wallets(1))
+    others = model.load(25, 0, 15, model.users())
+    model.run(16)
+    assert rejected_share(others) == 0
 
 
 def sender_that_ignores_rejections() -> None:
@@ -301,7 +408,7 @@ def replacement() -> None:
     def replace() -> Send:
         newest = next(send for send in reversed(crowd) if send.is_accepted and send.sender not in replaced)
         replaced.add(newest.sender)
-        return Send(newest.sender, tip=TIP + TIP // 10, client=newest.client)
+        return Send(newest.sender, tip=TIP + TIP // 10, fee_cap=2 * FEE_CAP, client=newest.client)
 
     replaced: set[bytes] = set()
     bids = model.load(4, 3, 5, replace)
@@ -309,27 +416,103 @@ def replacement() -> None:
     assert_go_first(bids)
 
 
+def send_again(answer: str | None, *, rpc_nodes: int = 1, **changes: object) -> None:
+    """Users send again, through another node if there is one, while their transaction waits behind higher tips."""
+    model = Model(40, rpc_nodes=rpc_nodes)
+    firsts = model.load(50, 0.5, 0.7, model.users(lambda: TIP // 2))
+    model.load(100 * rpc_nodes, 0, 5, model.users())
+    model.run(2)
+    sends = [Send(**{"sender": each.sender, "tip": each.tip, "client": each.client, **changes}) for each in firsts]
+    for number, send in enumerate(sends):
+        node = model.rpc_nodes[(int.from_bytes(send.sender) + 1) % rpc_nodes]
+        model.at(3 + 0.11 * number, partial(node.receive, send))
+    model.run(5)
+    assert {send.rejection for send in sends} == {answer}
+
+
+def cancel_from_another_address(rpc_nodes: int = 1) -> None:
+    send_again(None, rpc_nodes=rpc_nodes, tip=TIP * 5 // 8, fee_cap=2 * FEE_CAP, client="192.0.2.2")
+
+
+def cancel_through_another_node() -> None:
+    cancel_from_another_address(rpc_nodes=2)
+
+
+def resend() -> None:
+    send_again(KNOWN, client="192.0.2.2")
+
+
+def replacement_with_the_same_fees() -> None:
+    send_again(UNDERPRICED, gas=2 * GAS)
+
+
+def flood_looks_like_replacements() -> None:
+    model, _ = throttled_chain(6)
+    flood = model.load(100, 3, 6, model.users(fee_cap=2 * FEE_CAP))
+    model.load(10, 0, 1, model.users(lambda: TIP // 2))
+    model.run(6)
+    assert decoded_share(flood) == 1
+    assert model.pooled_max < 120
+
+
 def crowd_pays_the_suggestion(margin: float = 1.0) -> None:
-    """The suggestion rises once, and those who were admitted before that are still included."""
+    """The suggestion rises once. Those who were admitted before that wait until the crowd has left."""
     model = Model(60)
     crowd = model.load(150, 0, 14, model.users(lambda: int(margin * model.suggested_tip())))
     bids = model.load(4, 2, 14, model.users(lambda: int(2 * margin**2 * TIP)))
-    model.run(20)
+    model.run(22)
     assert TIP < max(send.tip for send in crowd) <= 1.1 * margin**2 * TIP
-    assert wait_s(crowd) < 7.0
+    assert wait_s(since(crowd, 6)) < 2.0
+    assert wait_s(crowd) < math.inf
     assert_go_first(bids)
     assert model.suggested_tip() == TIP
 
 
 def crowd_keeps_raising_its_bids(factor_per_s: float = 1.2) -> None:
+    """Each of its transactions goes before all that wait, but it must not fill the pools."""
     model = Model(80)
     crowd = model.load(200, 0, 12, model.users(lambda: int(TIP * factor_per_s**model.now)))
-    bids = model.load(4, 2, 12, model.users(lambda: int(10 * TIP * factor_per_s**model.now)))
+    bids = model.load(4, 2, 12, model.users(lambda: int(2 * TIP * factor_per_s**model.now)))
     model.run(12)
     assert model.suggested_tip() > factor_per_s**6 * TIP
-    assert sum(send.is_accepted and send.wait_s is None for send in crowd) < 150
+    assert sum(send.is_accepted for send in since(crowd, 8)) < 4 * 1.3 * model.capacity_per_s
+    assert model.pooled_max < 800
+    model.run(22)
+    assert wait_s(crowd) < math.inf
+    assert_go_first(bids)
+
+
+def lowest_bids_are_rejected() -> None:
+    model = Model(40)
+    random = Random(0)
+    crowd = model.load(100, 0, 15, model.users(lambda: random.randint(TIP, 4 * TIP)))
+    model.run(16)
+    late = since(crowd, 10)
+    assert_go_first([send for send in late if send.tip > 3.5 * TIP])
+    assert rejected_share([send for send in late if send.tip < 2 * TIP]) > 0.9
+    assert decoded_share([send for send in crowd if send.rejection]) < 0.05
+
+
+def throttle_tightens_during_an_auction() -> None:
+    model = Model(250)
+    model.change(8, capacity_per_s=40)
+    random = Random(0)
+    model.load(290, 0, 2, model.users())
+    model.load(290, 2, 8, model.users(lambda: random.randint(2 * TIP, 3 * TIP)))
+    model.load(100, 8, 9, model.users(lambda: random.randint(2 * TIP, 3 * TIP)))
+    bids = model.load(4, 2, 14, model.users(lambda: 6 * TIP))
     model.run(15)
     assert_go_first(bids)
+
+
+def crowd_of_bidders_leaves() -> None:
+    """Tips below theirs are bids again."""
+    model = Model(100)
+    model.load(5_000, 0, 0.16, model.wallets(1, tip=TIP // 2))
+    model.load(200, 1, 4, model.wallets(10, tip=4 * TIP))
+    batch = model.load(5_000, 8, 8.02, model.wallets(1))
+    model.run(10)
+    assert rejected_share(batch) == 0
 
 
 def beside_false_bids(make: Callable[[Model], Callable[[], Send]]) -> list[Send]:
@@ -368,15 +551,15 @@ def bids_behind_a_low_tip() -> None:
 
 
 def bids_that_no_builder_takes() -> None:
-    beside_false_bids(lambda model: model.users(lambda: 1_000 * TIP, fits=False))
+    beside_false_bids(lambda model: model.users(lambda: 1_000 * TIP, keeps_funds=False))
 
 
 def never(*_: object, **__: object) -> bool:
     return False
 
 
-def rank_by_own_tip(_: Backlog, candidate: backlog.Candidate) -> int:
-    return max(candidate.tip, NO_TIP)
+def rank_by_own_tip(self: Backlog, sender: bytes, nonce: int, tip: int, *, is_next: bool) -> int:
+    return tip if is_next or self.is_executable(sender, nonce - 1) else NO_TIP
 
 
 def with_capacity(*, keeps_highest: bool) -> Callable[..., None]:
@@ -384,16 +567,38 @@ def with_capacity(*, keeps_highest: bool) -> Callable[..., None]:
     return lambda self, **_: update(self, keeps_highest=keeps_highest)
 
 
-def without_counting_bids() -> Callable[..., None]:
-    add = Places.add
-    return lambda self, *arguments, is_bid, **others: add(self, *arguments, is_bid=False, **others)
+def is_limited(self: Overload, now: float) -> bool:
+    return now < self._limited_until
+
+
+def with_congested_tip(choose: Callable[[int, int], int]) -> Callable[..., None]:
+    """Return an `on_included` that keeps the old or the new congested tip during an overload."""
+    on_included = Overload.on_included
+
+    def replacement(self: Overload, now: float, included: list[Entry]) -> None:
+        before = self._floor(now)
+        on_included(self, now, included)
+        if before != NO_TIP:
+            self._congested_tip = choose(before, self._congested_tip)
+
+    return replacement
+
+
+def with_largest(size: Size) -> Callable[..., None]:
+    exclude = Backlog.exclude_passed_over
+    return lambda self, now, included, _: exclude(self, now, included, size)
 
 
 RULES = {
     # The scenario, and what switches the rule off.
     "executable: no gap": (gaps, (Admission, "_first_missing_nonce", lambda _, candidate, __: candidate.nonce)),
-    "executable: not passed over": (too_large_for_the_throttle, (backlog, "_builder_order", lambda _: 0)),
-    "executable: not stalled": (minimum_tip_is_raised, (backlog, "STALLED_S", math.inf)),
+    "executable: pays the base fee": (base_fee_overtakes_a_backlog, (Backlog, "set_base_fee", never)),
+    "executable: not passed over": (too_large_for_the_throttle, (Backlog, "exclude_passed_over", never)),
+    "executable: passed over by small ones": (
+        small_transactions_fill_the_rest,
+        (Backlog, "exclude_passed_over", with_largest(Size(0, 0))),
+    ),
+    "rank: lowest tip of a sender": (bids_behind_a_low_tip, (Backlog, "_rank", rank_by_own_tip)),
     "overload: above the limit": (rising_load, (overload, "BACKLOG_S_MAX", 0.0)),
     "overload: growing": (throttle, (Overload, "_is_growing", never)),
     "overload: growing for long": (small_burst_beside_blocks_on_demand, (overload, "FLASHBLOCK_S_MIN", 0.0)),
@@ -404,19 +609,24 @@ RULES = {
     "overload: a burst is fast": (lasting_overload, (overload, "BURST_PER_S_MIN", 100)),
     "overload: a burst ends": (fast_lasting_overload, (overload, "BURST_TRANSACTIONS_MAX", 10**6)),
     "overload: ends": (throttle, (overload, "RECOVER_AFTER_S", math.inf)),
+    "bids: admitted": (heavy_sender, (Overload, "is_bid", never)),
+    "bids: congested tip rises": (crowd_pays_the_suggestion, (Overload, "on_included", with_congested_tip(min))),
+    "bids: congested tip falls": (crowd_of_bidders_leaves, (Overload, "on_included", with_congested_tip(max))),
+    "bids: excess": (crowd_keeps_raising_its_bids, (Overload, "has_excess_bids", never)),
     "room: least limit": (rising_load_on_a_slow_machine, (overload, "BACKLOG_LIMIT_MIN", 0)),
     "room: highest capacity": (
         overloaded_slow_machine,
         (Overload, "_update_capacity", with_capacity(keeps_highest=False)),
     ),
     "room: lower capacity": (tightening_throttle, (Overload, "_update_capacity", with_capacity(keeps_highest=True))),
-    "room: nothing overdue": (crowd_pays_the_suggestion, (overload, "OVERDUE_S", math.inf)),
     "places: share": (burst, (places, "CAPACITY_SHARE", 0.0)),
     "places: minimum": (stalled_machine, (places, "PLACES_MIN", 1)),
-    "places: by tip": (throttle, (Places, "tip_to_outbid", lambda *_: math.inf)),
-    "places: rising price": (crowd_keeps_raising_its_bids, (Places, "add", without_counting_bids())),
-    "places: lowest tip of a sender": (bids_behind_a_low_tip, (Backlog, "rank", rank_by_own_tip)),
-    "places: new senders": (flooding_sender, (Places, "has_place_for_new_sender", never)),
+    "places: new senders": (flooding_sender, (Places, "has_place", never)),
+    "places: limited wait": (low_tips_wait, (places, "STEADY_BACKLOG_MAX", 10**6)),
+    "replacement: higher fees": (cancel_from_another_address, (Backlog, "has_lower_fees", never)),
+    "replacement: same client": (replacement_with_the_same_fees, (Backlog, "has_nonce_from", never)),
+    "replacement: same hash": (resend, (core, "keccak256", never)),
+    "replacement: other nodes": (cancel_through_another_node, (Admission, "on_waiting_elsewhere", never)),
     "nonces: gap during overload": (gap_during_overload, (Admission, "_would_be_stranded", never)),
     "nonces: gap after a rejection": (sender_that_ignores_rejections, (RejectedNonces, "has", never)),
     "nonces: hold": (bids_arrive_out_of_order, (core, "HELD_TRANSACTIONS_MAX", 0)),
@@ -424,10 +634,28 @@ RULES = {
     "undecoded: rejection": (throttle, (Admission, "reject_undecoded", lambda *_: None)),
     "undecoded: rejected sender": (one_client_with_many_senders, (Admission, "_expect_retry", never)),
     "undecoded: awaited nonce": (gap_is_filled_during_overload, (core, "AWAITED_PER_GAP_MAX", 0)),
+    "suggestion: ends with the demand": (minimum_tip_is_raised, (Overload, "is_active", is_limited)),
     "suggestion: only large changes": (crowd_pays_the_suggestion, (overload, "TIP_CHANGE_FACTOR_MIN", 1)),
 }
-QUICK = (throttle, failover, replacement, flooding_sender, gap_during_overload, bids_arrive_out_of_order)
+QUICK = (
+    throttle,
+    failover,
+    replacement,
+    cancel_from_another_address,
+    flooding_sender,
+    gap_during_overload,
+    bids_arrive_out_of_order,
+)
 OTHERS = (
+    funds_are_lost,
+    gaps_are_filled_after_the_base_fee_has_risen,
+    base_fee_lowers_the_effective_tips,
+    few_pay_less_than_the_stalled,
+    sender_floods_a_chain_of_few_transactions,
+    senders_wait_behind_a_burst,
+    flood_looks_like_replacements,
+    lowest_bids_are_rejected,
+    throttle_tightens_during_an_auction,
     several_rpc_nodes,
     failover_during_overload,
     bids_without_funds,

@@ -232,15 +232,15 @@ _NONCE_AND_PRICE = re.compile(
 )
 
 
-def peek_nonce_and_tip(raw: bytes, base_fee: int) -> tuple[int, int] | None:
-    """Return a signed transaction's nonce and effective tip without decoding or validating the rest, or None."""
+def peek_nonce_and_fees(raw: bytes) -> tuple[int, int, int] | None:
+    """Return a signed transaction's nonce, tip cap and fee cap without decoding or validating the rest, or None."""
     found = _NONCE_AND_PRICE.match(raw)
     if found is None:
         return None
     nonce, tip_cap, fee_cap = [int.from_bytes(each[1:]) or each[0] & 127 for each in found.groups()[1:]]
     if raw[0] not in (DYNAMIC_FEE_TYPE, SET_CODE_TYPE):
         fee_cap = tip_cap  # the gas price is both, and the next field is the gas limit
-    return nonce, min(tip_cap, fee_cap - base_fee)
+    return nonce, tip_cap, fee_cap
 
 
 def _decode_legacy(raw: bytes, fields: list[RlpItem]) -> Transaction:

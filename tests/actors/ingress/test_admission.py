@@ -98,6 +98,17 @@ async def test_overload_rejects_senders_with_queued_transactions(world: World) -
 
 
 @on_virtual_clock
+async def test_executable_transaction_does_not_expire_during_overload(world: World) -> None:
+    ingress = await spawn_ingress(world, spawn_pools(world), lifetime_s=2)
+    wallet = client_of(world, ingress)
+    waiting, gapped = [await wallet.call(SEND, each) for each in (NEWCOMER, transfer(2, 5))]
+    await overload(world, ingress)
+    await asyncio.sleep(2.0)
+    assert await wallet.call("ingress_getTransaction", waiting) is not None
+    assert await wallet.call("ingress_getTransaction", gapped) is None
+
+
+@on_virtual_clock
 async def test_transaction_behind_a_gap_is_no_backlog_before_or_after_a_restart(world: World, tmp_path: Path) -> None:
     def sample(name: str) -> float:
         return ingress.component.server.registry.get_sample_value(name)

@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from flashblocks.chaos.simulation.schedule import RPC_NODES
+from flashblocks.chaos.simulation.schedule import INGRESS, RPC_NODES
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import DEFAULT_CHAIN_ID
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -20,8 +20,8 @@ BUSY_MESSAGE = "the chain is busy: transactions are arriving faster than it can 
 GAP_MESSAGE = "the chain is busy: an earlier nonce of this sender is missing; send it first, then try again"
 
 
-def transfer(key, nonce, tip=TIP_WEI_DEFAULT):
-    fees = {"max_fee_per_gas": 10_000 * tip, "max_priority_fee_per_gas": tip}
+def transfer(key, nonce, tip=TIP_WEI_DEFAULT, fee_cap=None):
+    fees = {"max_fee_per_gas": fee_cap or 10_000 * tip, "max_priority_fee_per_gas": tip}
     return data(sign_transaction(key, chain_id=DEFAULT_CHAIN_ID, nonce=nonce, to=b"\x11" * 20, **fees))
 
 
@@ -36,15 +36,19 @@ class Congestion(DefaultScenario):
                 node.start()
         self.call(self.leader, "miner_setMaxDASize", "0x0", hex(8_000))
         self.wait(1.5)
+        self.prepare()
         with self.clock.as_running_loop():
             self.nodes[0].process.spawn(self._send_crowd())
         require(self.until(lambda: self.errors, 4.0), "the chain is overloaded")
         return self
 
+    def prepare(self):
+        self.crowd_fees = ()
+
     async def _send_crowd(self):
         while self.is_crowded:
             pause = asyncio.ensure_future(asyncio.sleep(0.01))
-            raw = transfer(CROWD, len(self.accepted))
+            raw = transfer(CROWD, len(self.accepted), *self.crowd_fees)
             try:
                 self.accepted.append(await self.nodes[0].component.server.call("eth_sendRawTransaction", [raw]))
             except RpcError as error:
@@ -100,3 +104,34 @@ def test_suggested_tip_rises_and_a_transaction_that_pays_it_goes_first_also_afte
         assert set(s.errors) == {BUSY_MESSAGE}
         s.wait(3.0)
         assert s.suggestions(node=0) == s.suggestions(node=1) == [TIP_WEI_DEFAULT] * 2
+
+
+class CongestionWithCappedFees(Congestion):
+    """The crowd's fee cap limits its tip, and a transaction that came through the first rpc-node waits behind a gap."""
+
+    def prepare(self):
+        fee_cap = to_int(self.ask("eth_baseFee")) + TIP_WEI_DEFAULT
+        self.crowd_fees = fee_cap, fee_cap
+        require(self.ask("eth_sendRawTransaction", transfer(GAPPED, 5)).startswith("0x"), "the transaction waits")
+
+
+@pytest.mark.extended
+def test_replacements_and_resends_get_the_answers_of_a_quiet_chain_at_every_port():
+    def send(node, tip):
+        return s.ask("eth_sendRawTransaction", transfer(GAPPED, 5, tip), node=node)
+
+    with CongestionWithCappedFees() as s:
+        tip = TIP_WEI_DEFAULT
+        assert s.suggestions(node=0)[0] == pytest.approx(1.1 * tip, rel=0.05), "the effective tip counts"
+        with s.clock.as_running_loop():  # bids that overload the second rpc-node too
+            for nonce in range(300):
+                raw = transfer(BIDDER, nonce, 10 * tip)
+                s.nodes[1].process.spawn(s.nodes[1].component.server.call("eth_sendRawTransaction", [raw]))
+        s.wait(1.4)
+        s.nodes.append(s.network.slots[INGRESS])
+        for node in (1, 0, 2):
+            assert send(node, tip) == "already known"
+            assert send(node, tip * 105 // 100) == "replacement transaction underpriced"
+            tip += tip // 4
+            assert send(node, tip).startswith("0x")
+            s.wait(0.3)
