@@ -100,19 +100,6 @@ def endpoints(ray_address: str) -> Iterator[dict[str, Any]]:
     run_cli("down", "--name", NAME)
 
 
-def test_up_keeps_the_blocks_of_an_override(ray_address: str, tmp_path: Path) -> None:
-    """This test comes first, because the cluster of the others uses the same ports."""
-    up = ("up", "--address", ray_address, "--name", NAME, "--data-dir", str(tmp_path), "--detach", "--json")
-    try:
-        with leading_alone(orjson.loads(run_cli(*up, "--groups", "2", "--proxies", "1").stdout)) as transfer:
-            run_cli("down", "--name", NAME)
-        done = run_cli(*up)
-        assert "under a leader override; the quorum now commits them" in " ".join(done.stderr.split())
-        assert_chain_continues(orjson.loads(done.stdout), transfer)
-    finally:
-        run_cli("down", "--name", NAME)
-
-
 def test_cluster_runs_and_reports_its_endpoints(endpoints: dict[str, Any]) -> None:
     assert [host["address"] for host in endpoints["hosts"]] == [SEQUENCER, EDGE]  # one group does not need the spare
     conductor = endpoints["groups"][0]["actors"]["conductor"]
@@ -204,3 +191,16 @@ def test_down_stops_actors_and_leaves_ray_running(endpoints: dict[str, Any], ray
         watchdog = WatchdogFiles(node).read_status()
         assert watchdog is not None
         assert watchdog[1], f"Ray does not run on {node}"
+
+
+def test_up_keeps_the_blocks_of_an_override(ray_address: str, tmp_path: Path) -> None:
+    run_cli("ray", "stop", "--node-address", SEQUENCER)  # groups on two of these hosts would share loopback ports
+    up = ("up", "--address", ray_address, "--name", NAME, "--data-dir", str(tmp_path), "--detach", "--json")
+    try:
+        with leading_alone(orjson.loads(run_cli(*up, "--groups", "2", "--proxies", "1").stdout)) as transfer:
+            run_cli("down", "--name", NAME)
+        done = run_cli(*up)
+        assert "under a leader override; the quorum now commits them" in " ".join(done.stderr.split())
+        assert_chain_continues(orjson.loads(done.stdout), transfer)
+    finally:
+        run_cli("down", "--name", NAME)
