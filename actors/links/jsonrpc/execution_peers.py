@@ -22,6 +22,7 @@ TRIES_MAX = 4
 NO_DATA_CODES = (SERVER_ERROR, -32001)
 """The codes with which geth and reth reject a valid read of a block or a state that they lack."""
 NOT_FOUND = "not found"
+RAW_BLOCK_METHODS = ("debug_getRawBlock", "debug_getRawHeader")
 
 BatchResponse = tuple[Any, dict[str, Any] | None]
 
@@ -125,6 +126,7 @@ class ExecutionPeers:
                 self.deprioritize(url)
                 last = error
                 continue
+            responses = list(map(_reject_missing_block, calls, responses))
             if all(response is not None and response[1] is None for response in responses):
                 for each in lagging:
                     self.deprioritize(each)
@@ -162,6 +164,14 @@ class ExecutionPeers:
     async def close(self) -> None:
         """Close all connections."""
         await asyncio.gather(*(client.close() for client in self._clients.values()))
+
+
+def _reject_missing_block(call: tuple[str, Sequence[Any]], response: BatchResponse | None) -> BatchResponse | None:
+    """Turn the empty result with which op-geth reports a missing block into the error of the other clients."""
+    method, params = call
+    if method in RAW_BLOCK_METHODS and response == ("0x", None):
+        return None, {"code": SERVER_ERROR, "message": f"block {params[0]} {NOT_FOUND}"}
+    return response
 
 
 def expect_object(value: Any, what: str) -> dict[str, Any]:

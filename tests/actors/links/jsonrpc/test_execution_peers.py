@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 import structlog
+from structlog.testing import capture_logs
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers, call_batch
@@ -121,7 +122,7 @@ def genesis_block() -> Any:
     return block
 
 
-async def fetch_with_response(answer: Any) -> Any:
+async def fetch_with_response(answer: Any, other_urls: tuple[str, ...] = (f"http://{CLOSED_ADDRESS}",)) -> Any:
     async def raw_block(number: str) -> Any:
         assert number == "0x7"
         if isinstance(answer, RpcError):
@@ -130,7 +131,7 @@ async def fetch_with_response(answer: Any) -> Any:
 
     server = RpcServer("127.0.0.1", 0, {"debug_getRawBlock": raw_block}, name="el", log=structlog.get_logger())
     await server.start()
-    backfill = PayloadBackfill([f"http://{CLOSED_ADDRESS}", server.url], structlog.get_logger())
+    backfill = PayloadBackfill([*other_urls, server.url], structlog.get_logger())
     try:
         return await backfill.fetch(7)
     finally:
@@ -154,6 +155,14 @@ async def test_backfill_converts_raw_block_to_payload() -> None:
 @pytest.mark.parametrize("answer", [None, "0x", "0xc0", "0x1234", "rubbish", RpcError(-32000, "not found")])
 async def test_backfill_returns_none_for_unusable_response(answer: Any) -> None:
     assert await fetch_with_response(answer) is None
+
+
+async def test_backfill_says_that_op_geth_lacks_a_block() -> None:
+    with capture_logs() as logs:
+        await fetch_with_response("0x", other_urls=())
+    assert [each["error"] for each in logs if each["event"] == "block backfill failed"] == [
+        "block 0x7 not found (-32000)"
+    ]
 
 
 async def test_batch_is_sent_with_json_content_type() -> None:
