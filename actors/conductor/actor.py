@@ -37,6 +37,7 @@ from flashblocks.actors.conductor.peers import QUERY_S_MAX as PEER_S_MAX
 from flashblocks.actors.conductor.peers import PeerPoller
 from flashblocks.actors.conductor.problems import (
     RefusedCallers,
+    describe_adoption,
     describe_cut,
     describe_group,
     describe_open_block,
@@ -493,7 +494,8 @@ class Conductor:
         block = describe_open_block(
             self.control.core, self.settings.block_time_s, is_dev_chain=self.settings.rewindable
         )
-        return [*configuration, *self._refused_callers.problems(), *voters, *reset, *block, *group]
+        adoption = describe_adoption(self.control.core, self.control.adoption_failure)
+        return [*configuration, *self._refused_callers.problems(), *voters, *reset, *adoption, *block, *group]
 
     def check(self) -> None:
         """Assert the invariants that hold between events."""

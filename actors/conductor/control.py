@@ -24,7 +24,7 @@ from flashblocks.actors.conductor.state_selector import StateSelector
 from flashblocks.actors.conductor.stream import StreamOutput
 from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.links.jsonrpc.caller import CALLER
-from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
+from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
 from flashblocks.conductor import actions, events
 from flashblocks.conductor.catch_up import envelope_of
@@ -87,6 +87,8 @@ class ControlLoop:
             follows_reorgs=settings.reorg_recovery_enabled,
         )
         self._head_arrival = HeadArrival() if settings.rewindable else None
+        self.adoption_failure = ""
+        """Why the op-node's blocks were not adopted; empty once its head is committed."""
         self.tasks = Tasks()
         self.override_executor = OverrideExecutor(state_selector, self.dispatch, trace, log)
         self._outages = OutageDetector()
@@ -114,7 +116,7 @@ class ControlLoop:
         self._commits: dict[int, asyncio.Future[str | None]] = {}  # the error, by token
         self._operator_requests: dict[int, asyncio.Future[actions.CompleteOperatorRequestAction]] = {}  # by token
         self._stop_task: asyncio.Task[None] | None = None
-        self._rewind_task: asyncio.Task[None] | None = None
+        self._engine_move_task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._ticker: asyncio.TimerHandle | None = None  # set while `run_ticker` runs
         self._tick_at = NEVER
@@ -183,6 +185,12 @@ class ControlLoop:
                 "health", sickness=control.health.unhealthy_reason.name, readiness=control.health.readiness.name
             )
         self._health = control.health
+        if (
+            self.adoption_failure
+            and (head := self.core.op_node_head)
+            and self._raft.replicated_state.is_canonical(*head)
+        ):
+            self.adoption_failure = ""
         is_silent = Fault.OP_NODE_SILENT in control.faults
         self._raft.set_group_head(None if is_silent else self.core.op_node_head)
 
@@ -249,7 +257,9 @@ class ControlLoop:
             case actions.BackfillOpNodeAction():
                 self.tasks.spawn(self._backfill_op_node(action), "backfill op-node")
             case actions.RewindOpNodeAction():
-                self._rewind_task = self.tasks.spawn(self._rewind_op_node(action), "rewind op-node")
+                self._engine_move_task = self.tasks.spawn(self._rewind_op_node(action), "rewind op-node")
+            case actions.AlignEngineAction():
+                self._engine_move_task = self.tasks.spawn(self._align_engine(action), "align engine")
             case actions.FindCommonAncestorAction():
                 self.tasks.spawn(self._find_common_ancestor(action), "find common ancestor")
             case actions.FindRewindTargetAction():
@@ -286,6 +296,7 @@ class ControlLoop:
             case actions.RecordAdoptionAction(number, last, error):
                 text = "failed to adopt a block ahead of the committed head"
                 self._log.error(text, block=number, last=last, outcome=error)
+                self.adoption_failure = f"at block {number}, {error}"
 
     def _schedule_tick(self, at_s: float) -> None:
         if self._timer is not None:
@@ -315,8 +326,8 @@ class ControlLoop:
         if isinstance(change, ChainRewound) and not replayed:
             fields = {"above": change.number, "by": change.node, "epoch": change.epoch, "reason": change.reason}
             self._log.error("REWIND: committed; all later blocks are dropped", **fields)
-            if self._rewind_task is not None and self._op_node.is_upstream:
-                self._rewind_task.cancel()  # the core abandons it, and it would keep moving the client to its target
+            if self._engine_move_task is not None and self._op_node.is_upstream:
+                self._engine_move_task.cancel()  # the core abandons it, and it would keep moving the client
         decided = self.dispatch(events.StateChangedEvent(change, replayed))
         if isinstance(change, EpochClaimed) and change.epoch == self.core.epoch:
             republished = sum(isinstance(action, actions.PublishAction) for action in decided)
@@ -482,6 +493,10 @@ class ControlLoop:
             events.RewindOpNodeResultEvent(request, outcome is RewindOutcome.DONE, outcome is RewindOutcome.TIMED_OUT)
         )
 
+    async def _align_engine(self, request: actions.AlignEngineAction) -> None:
+        ok = await self._op_node_repair.align(request.number, request.block_hash)
+        self.dispatch(events.AlignEngineResultEvent(request, ok))
+
     async def read_block(self, number: int) -> Envelope | None:
         """Return a committed block from the replicated state, or else the execution client's block of that number."""
         block = self._state_selector.replicated_state.sealed_block(number)
@@ -497,25 +512,33 @@ class ControlLoop:
     async def _find_common_ancestor(self, request: actions.FindCommonAncestorAction) -> None:
         self._log.error("op-node's safe chain conflicts with the committed chain", block=request.number)
         state = self._state_selector.replicated_state
+        failure = "they branch off below the oldest block that a rewind can reach"
+        tip = request.safe_head
         for number in range(request.number - 1, -1, -1):
             committed_hash = state.hash_at(number)
             if committed_hash is None:
                 break
-            try:
-                local_hash = await self._op_node_repair.execution_hash_at(number)
-            except (RpcNoResponse, WireError):
-                break
+            local_hash = await self._op_node_repair.ancestor_hash(tip, number)
             if local_hash is None:
+                failure = f"the execution client does not return op-node's block {number}"
                 break
             if committed_hash == local_hash:
                 if not await self._rewind_check.may_follow_reorg(number, committed_hash):
+                    failure = self._rewind_check.refusal
                     break
+                self.adoption_failure = ""
                 self.dispatch(events.CommonAncestorResultEvent(request, number, committed_hash))
                 return
+            tip = number, local_hash
+        self.adoption_failure = failure
         self.dispatch(events.CommonAncestorResultEvent(request))
 
     async def _fetch_block(self, request: actions.FetchBlockAction) -> None:
-        envelope = await self._own_blocks.fetch(request.number)
+        if request.head is None:
+            envelope = await self._own_blocks.fetch(request.number)
+        else:
+            block_hash = await self._op_node_repair.ancestor_hash(request.head, request.number)
+            envelope = None if block_hash is None else await self._own_blocks.fetch(block_hash)
         self.dispatch(events.BlockFetchedEvent(request, None if envelope is None else envelope_to_bytes(envelope)))
 
     # Rollup-boost

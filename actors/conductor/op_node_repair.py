@@ -22,7 +22,7 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.wire.assembly import attributes_from_flashblock
 from flashblocks.wire.engine import Envelope, ForkchoiceState, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock
-from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
+from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int, to_object
 
 BACKFILL_BATCH_BLOCKS: Final = 256
 STALL_S_MAX: Final = 15.0
@@ -115,9 +115,12 @@ class OpNodeRepair:
                 "execution client peers, or use this project's rollup-boost"
             )
             return True
-        if status.head_hash != self._reset_from_hash and await self._op_node.reset(status.head_hash):
-            self._reset_from_hash = status.head_hash
+        await self._reset_once(status.head_hash)
         return True
+
+    async def _reset_once(self, head_hash: bytes) -> None:
+        if head_hash != self._reset_from_hash and await self._op_node.reset(head_hash):
+            self._reset_from_hash = head_hash
 
     async def _read_committed(self, below_number: int, read_block: BlockReader, number: int) -> Envelope | None:
         return await (self._blocks.fetch(number) if number < below_number else read_block(number))
@@ -144,6 +147,8 @@ class OpNodeRepair:
                 return None
         try:
             if await self.execution_hash_at(number) != block_hash:
+                if self._op_node.is_upstream:  # it does not notice that its client has moved
+                    await self._reset_once(block_hash)
                 return None  # the execution client is already moving to another chain
             for target in rewind_targets(number, state):
                 if await self.execution_hash_at(target[0]) == target[1]:
@@ -151,6 +156,44 @@ class OpNodeRepair:
                     return target
         except (RpcNoResponse, WireError) as error:
             self._log.info("failed to compare the op-node's chain with the committed chain", error=str(error))
+        return None
+
+    async def align(self, number: int, block_hash: bytes) -> bool:
+        """Move the execution client to the op-node's head if it has left that block. Return whether it has the block.
+
+        op-geth deletes blocks in a rewind. The op-node is then reset, so that it derives or receives them again.
+        """
+        try:
+            for attempt in range(MOVE_ATTEMPTS_MAX):  # see `_move_head`
+                if await self.execution_hash_at(number) == block_hash:
+                    self._reset_from_hash = b""
+                    return True
+                status = await self._op_node.status()
+                if status is None or status.head_hash != block_hash:
+                    return False
+                if not attempt:
+                    self._log.warning("execution client has left op-node's head; moving it back", block=number)
+                await self._engine.set_head(ForkchoiceState(block_hash, ZERO_HASH, ZERO_HASH))
+                await asyncio.sleep(MOVE_RETRY_S * attempt)
+        except CALL_ERRORS as error:
+            self._log.info("failed to find op-node's head in the execution client", block=number, error=str(error))
+            if isinstance(error, EngineRejected) and error.syncing:
+                await self._reset_once(block_hash)
+        return False
+
+    async def ancestor_hash(self, head: tuple[int, bytes] | None, number: int) -> bytes | None:
+        """Return the hash of block `number` on the branch of `head`, or None if the execution client cannot tell.
+
+        The client's canonical chain may be another branch. Without a `head`, that chain decides.
+        """
+        with contextlib.suppress(*CALL_ERRORS):
+            while head is None or head[0] > number:
+                canonical = await self.execution_hash_at(number)
+                if head is None or await self.execution_hash_at(head[0]) == head[1]:
+                    return canonical
+                block = to_object(await self._execution.call("eth_getBlockByHash", data(head[1]), False), "block")
+                head = head[0] - 1, to_bytes(block.get("parentHash"), 32, "parentHash")
+            return head[1]
         return None
 
     async def execution_hash_at(self, number: int) -> bytes | None:
@@ -216,6 +259,17 @@ class OpNodeRepair:
         )
         await self._switch_to(sibling)
         await self._move_head(block_hash)
+        await self._lower_safe_head(number, block_hash)
+
+    async def _lower_safe_head(self, number: int, block_hash: bytes) -> None:
+        """Make the head the safe block if a later one has that label, which op-geth keeps in a reorg.
+
+        An op-node that finds the safe block above the head in its reset marks the head as finalized.
+        """
+        with contextlib.suppress(RpcRejected):  # no block has the label
+            safe = await self._execution.call("eth_getBlockByNumber", "safe", False)
+            if isinstance(safe, dict) and to_int(safe.get("number")) > number:
+                await self._engine.set_head(ForkchoiceState(block_hash, block_hash, ZERO_HASH))
 
     async def _first_new_block(self, first: int, read_block: BlockReader) -> Envelope:
         """Return the oldest committed block, from `first` on, that is not on the execution client's chain."""
@@ -262,8 +316,11 @@ class OpNodeRepair:
             if status.head_hash != before.head_hash:
                 return True
             with contextlib.suppress(*CALL_ERRORS):  # a forkchoice update of the op-node may have undone the rewind
-                if not await self._is_head(block_hash):
-                    await self._lower_execution_head(number, block_hash, read_block)
+                if await self._is_head(block_hash):
+                    continue
+                if status.safe_number > number:  # it may have derived a discarded block again
+                    return False
+                await self._lower_execution_head(number, block_hash, read_block)
 
     async def _execution_head_number(self) -> int:
         return to_int(await self._execution.call("eth_blockNumber"))

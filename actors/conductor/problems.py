@@ -46,7 +46,7 @@ def describe_group(core: ConductorCore, unhealthy_s: float, repair_failure: str,
         builder: The problem of the builder, or None if it is not watched.
     """
     reason = core.control.health.unhealthy_reason if unhealthy_s >= LASTING_S else UnhealthyReason.NONE
-    if reason is UnhealthyReason.LAGGING:
+    if reason is UnhealthyReason.LAGGING or (reason is not UnhealthyReason.NONE and _has_derived_other_blocks(core)):
         yield _describe_lag(core, repair_failure)
     if builder:
         yield builder
@@ -69,6 +69,15 @@ def describe_group(core: ConductorCore, unhealthy_s: float, repair_failure: str,
         if strategy.execution_mode in ("", "enabled"):
             cause = "it prefers the fallback EL's blocks, as it does in dry_run or with --block-selection-policy"
         yield f"only sealed blocks are published from rollup-boost, because {cause}"
+
+
+def describe_adoption(core: ConductorCore, failure: str) -> Iterator[str]:
+    """Yield a sentence if this leader has failed to adopt the blocks that only its op-node has."""
+    if failure and core.control.leader and core.op_node_head is not None:
+        yield (
+            f"this leader cannot adopt op-node's blocks up to {core.op_node_head[0]}: {failure}; check that every "
+            "execution client runs and has debug in --http.api, or transfer leadership"
+        )
 
 
 def describe_open_block(core: ConductorCore, block_time_s: float, *, is_dev_chain: bool) -> Iterator[str]:
@@ -157,7 +166,9 @@ def _describe_lag(core: ConductorCore, repair_failure: str) -> str:
     number, block_hash = core.op_node_head or (core.observed.head_number, b"")
     if core.observed.op_node_resetting:
         cause = "it is in a reset"
-    elif core.derived_head is not None and _is_uncommitted(state, *core.derived_head):
+    elif _has_derived_other_blocks(core) and core.follows_reorgs:
+        cause = "it has derived other blocks from L1, which the leader has not adopted; see the leader's problems"
+    elif _has_derived_other_blocks(core):
         cause = "it has derived other blocks from L1; start all conductors with --reorg-recovery-enabled to adopt them"
     elif _is_uncommitted(state, number, block_hash):
         cause = "that block is not on the committed chain"
@@ -165,6 +176,11 @@ def _describe_lag(core: ConductorCore, repair_failure: str) -> str:
         cause = "it is catching up"
     text = f"op-node is at block {number}, and the committed head is {state.head_number}: {cause}"
     return f"{text}; {repair_failure}" if repair_failure else text
+
+
+def _has_derived_other_blocks(core: ConductorCore) -> bool:
+    derived = core.derived_head
+    return derived is not None and _is_uncommitted(core.context.raft_status.replicated_state, *derived)
 
 
 def _is_uncommitted(state: ReplicatedState, number: int, block_hash: bytes) -> bool:

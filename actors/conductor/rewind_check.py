@@ -38,6 +38,7 @@ class RewindCheck:
 
     Attributes:
         peers: The other conductors by name. Their owner replaces and closes them.
+        refusal: Why `may_follow_reorg` last returned False.
     """
 
     def __init__(
@@ -52,6 +53,7 @@ class RewindCheck:
         rewindable: bool,
     ) -> None:
         self.peers = peers
+        self.refusal = ""
         self._node = node
         self._state_selector = state_selector
         self._execution = execution
@@ -65,6 +67,7 @@ class RewindCheck:
             await self.check(number, block_hash, is_reorg=True)
         except RpcError as error:
             self._log.error("not following the reorg", error=str(error))
+            self.refusal = error.message
             return False
         return True
 

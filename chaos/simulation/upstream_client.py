@@ -20,17 +20,18 @@ from flashblocks.actors.fallback_el.actor import FallbackEl, Settings
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.platform import Platform
 from flashblocks.tracing.logs import Logger
-from flashblocks.wire.engine import UNKNOWN_PAYLOAD, VALID, ForkchoiceState
+from flashblocks.wire.engine import SYNCING, UNKNOWN_PAYLOAD, VALID, ForkchoiceState
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.frames import FlashblockFrame, Frame
-from flashblocks.wire.hexadecimal import to_bytes, to_int
+from flashblocks.wire.hexadecimal import data, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 FORKCHOICE: Final = "engine_forkchoiceUpdatedV3"
 NEW_PAYLOAD: Final = "engine_newPayloadV4"
 GET_PAYLOAD_METHODS: Final = ("engine_getPayloadV4", "engine_getPayloadV5")
 ZERO_HASH: Final = bytes(32)
+HASH_CHARACTERS: Final = len("0x") + 64
 REMOVAL_S: Final = 0.015
 """How long op-reth takes to remove reorganised blocks from its disk, where it has all but the newest."""
 RESOLVE_S: Final = 0.001
@@ -105,15 +106,62 @@ class _EnginePort:
         self._update_forkchoice = client.engine_server.methods[FORKCHOICE]
         self._on_disk_until: dict[bytes, float] = {}
         self._resolving: set[str] = set()
+        self._imported: dict[bytes, int] = {}  # the numbers of the blocks of every branch
+        self._deleted: set[bytes] = set()  # by op-geth's `debug_setHead`
+        self._safe_hash = ZERO_HASH
 
     def install(self) -> None:
         server: Any = self._client.engine_server
         methods = {**server.methods, FORKCHOICE: self._forkchoice_updated, "debug_setHead": self._set_head}
+        wrappers: dict[str, Any] = {
+            NEW_PAYLOAD: self._new_payload,
+            "eth_getBlockByHash": self._block_by_hash,
+            "debug_getRawBlock": self._raw_block,
+        }
+        methods |= {name: partial(each, methods[name]) for name, each in wrappers.items()}
+        by_number, by_hash = methods["eth_getBlockByNumber"], methods["eth_getBlockByHash"]
+        methods["eth_getBlockByNumber"] = partial(self._block_by_number, by_number, by_hash)
         if self._is_reth:
             del methods["eth_getBalance"], methods["eth_getTransactionCount"]
             methods |= {name: partial(self._get_payload, methods[name]) for name in GET_PAYLOAD_METHODS}
         server.methods = {name: each for name, each in methods.items() if name.partition("_")[0] in self._namespaces}
         server.refuses_posts_with = HTTPStatus.UNSUPPORTED_MEDIA_TYPE if self._is_reth else HTTPStatus.NOT_FOUND
+
+    def _is_canonical(self, block_hash: bytes) -> bool:
+        chain = self._client.live.chain
+        number = chain.number_of(block_hash)
+        return number is not None and chain.canonical_hash(number) == block_hash
+
+    def _is_deleted(self, block_hash: bytes) -> bool:
+        return block_hash in self._deleted and not self._is_canonical(block_hash)
+
+    def _serves(self, block_hash: bytes) -> bool:
+        """Return whether a read may find the block. op-reth keeps the other branches only for the Engine API."""
+        return self._is_canonical(block_hash) if self._is_reth else not self._is_deleted(block_hash)
+
+    async def _block_by_hash(self, method: Method, block_hash: str, full: bool = False) -> Any:
+        return await method(block_hash, full) if self._serves(to_bytes(block_hash)) else None
+
+    async def _block_by_number(self, method: Method, by_hash: Method, name: Any, full: bool = False) -> Any:
+        """Keep the safe label on its block, even if a reorg removes that block."""
+        if name == "safe" and self._safe_hash != ZERO_HASH:
+            return await by_hash(data(self._safe_hash), full)
+        return await method(name, full)
+
+    async def _raw_block(self, method: Method, name: str) -> Any:
+        if len(name) == HASH_CHARACTERS:
+            if not self._serves(to_bytes(name)):
+                raise RpcError(SERVER_ERROR, f"block {name} not found")
+        elif not self._is_reth and name.startswith("0x") and to_int(name) > self._client.live.chain.head.number:
+            return "0x"
+        return await method(name)
+
+    async def _new_payload(self, method: Method, payload: Any, *others: Any) -> Any:
+        if self._is_deleted(to_bytes(payload["parentHash"])):
+            return {"status": SYNCING}
+        self._imported[block_hash := to_bytes(payload["blockHash"])] = to_int(payload["blockNumber"])
+        self._deleted.discard(block_hash)
+        return await method(payload, *others)
 
     async def _move_head(self, block_hash: bytes, attributes: Any = None) -> Any:
         return await self._update_forkchoice(forkchoice(block_hash).to_json(), attributes)
@@ -121,6 +169,10 @@ class _EnginePort:
     async def _forkchoice_updated(self, state: Any, attributes: Any = None) -> Any:
         """Build on an ancestor of the head if asked to, but never make it the head."""
         wanted = to_bytes(state["headBlockHash"])
+        if self._is_deleted(wanted):
+            return {"payloadStatus": {"status": SYNCING}, "payloadId": None}
+        if (safe_hash := to_bytes(state["safeBlockHash"])) != ZERO_HASH:
+            self._safe_hash = safe_hash
         chain = self._client.live.chain
         head = chain.head
         now = asyncio.get_running_loop().time
@@ -156,6 +208,7 @@ class _EnginePort:
         block_hash = chain.canonical_hash(to_int(number))
         if block_hash is None or block_hash == chain.head.hash:
             raise RpcError(SERVER_ERROR, "not allowed to rewind to a future block")
+        self._deleted |= {each for each, height in self._imported.items() if height > to_int(number)}
         await self._move_head(block_hash)
 
 

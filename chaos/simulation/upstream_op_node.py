@@ -1,7 +1,7 @@
 """A stand-in for upstream's op-node with p2p and `--syncmode=consensus-layer`, and an L1 that reorganises.
 
 It has upstream's defaults, and `tests/upstream/test_contract.py` compares it with the real program. It derives only the
-blocks that a test puts on L1, and finalizes none. It stands for v1.16.11, or for v1.19.1 without `has_req_resp`.
+blocks that a test puts on L1, and L1 finalizes none. It stands for v1.16.11, or for v1.19.1 without `has_req_resp`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.origin import select_origin
 from flashblocks.op_node.references import BlockId, L2BlockRef, block_ref_from_json, block_ref_from_payload
 from flashblocks.op_node.rollup import RollupConfig
-from flashblocks.wire.engine import Envelope
+from flashblocks.wire.engine import Envelope, ForkchoiceState
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
@@ -131,6 +131,7 @@ class UpstreamOpNode:
         self._tasks = Tasks()
         self._l1_head = l1.head(self._now())
         self._safe: L2BlockRef | None = None
+        self._finalized: L2BlockRef | None = None
         self._sealed_hash = b""
         self._payload_id: bytes | None = None
         self._must_reset = True
@@ -176,7 +177,8 @@ class UpstreamOpNode:
             return dict.fromkeys(("unsafe_l2", "safe_l2", "finalized_l2"), ZERO_REFERENCE)
         genesis = self._config.genesis.to_json()
         safe = genesis if self._safe is None else self._safe.to_json()
-        return {"unsafe_l2": self.head.to_json(), "safe_l2": safe, "finalized_l2": genesis}
+        finalized = genesis if self._finalized is None else self._finalized.to_json()
+        return {"unsafe_l2": self.head.to_json(), "safe_l2": safe, "finalized_l2": finalized}
 
     async def _output_at_block(self, number: str) -> None:
         if to_int(number) > self._config.genesis_number:  # not finalized
@@ -288,6 +290,8 @@ class UpstreamOpNode:
         await asyncio.sleep(self._reset_s)
         self._l1_head = self._l1.head(self._now())  # derivation starts anew, so earlier reorgs cause no second reset
         head = await self._read_block("latest")
+        if await self._is_below_safe_block(head):  # op-node assumes that an operator has rewound the engine
+            self._finalized = head
         while not self._is_canonical(head.l1_origin):
             head = await self._read_block(quantity(head.number - 1))
         await self._engine.set_head(forkchoice(head.hash))
@@ -295,6 +299,11 @@ class UpstreamOpNode:
         self._must_reset = False
         reset.ended_at = asyncio.get_running_loop().time()
         self._next_action_at = self._now() + self._config.block_time_s
+
+    async def _is_below_safe_block(self, head: L2BlockRef) -> bool:
+        with suppress(EngineRejected):  # no block has the label
+            return head.number < (await self._read_block("safe")).number
+        return False
 
     async def _read_block(self, name: str) -> L2BlockRef:
         block = await self._engine.block(name)
@@ -317,13 +326,19 @@ class UpstreamOpNode:
             self._set_head(block_ref_from_payload(envelope.payload))
 
     async def _derive(self) -> None:
-        """Make the blocks on L1 safe. One that the engine's chain lacks replaces the unsafe blocks."""
+        """Make the blocks on L1 safe. One that differs from the engine's block replaces the unsafe blocks."""
         for envelope in self._l1.batches if isinstance(self._l1, ReorganisingL1) else ():
             block = block_ref_from_payload(envelope.payload)
-            if self._safe is None or self._safe.number < block.number:
-                if block.number > self._known_head.number or await self._read_block(quantity(block.number)) != block:
-                    await self._insert(envelope)
-                self._safe = block
+            if self._safe is not None and self._safe.number >= block.number:
+                continue
+            is_new = block.number > self._known_head.number
+            if not is_new and await self._engine.block(quantity(block.number)) is None:
+                await self._reset()
+                return
+            if is_new or await self._read_block(quantity(block.number)) != block:
+                await self._insert(envelope)
+            await self._engine.set_head(ForkchoiceState(self._known_head.hash, block.hash, ZERO_HASH))
+            self._safe = block
 
     async def _import_queue(self) -> None:
         """Import what extends the head, whatever its L1 origin. Other blocks up to the next height are dropped."""

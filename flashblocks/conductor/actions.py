@@ -163,10 +163,18 @@ class RewindOpNodeAction(BaseAction, frozen=True):
     block_hash: bytes
 
 
-class FindCommonAncestorAction(BaseAction, frozen=True):
-    """Find the newest block below `number` that the op-node's chain and the committed chain share."""
+class AlignEngineAction(BaseAction, frozen=True):
+    """Make sure that this block, the op-node's head, is on the canonical chain of its execution client."""
 
     number: int
+    block_hash: bytes
+
+
+class FindCommonAncestorAction(BaseAction, frozen=True):
+    """Find the newest block below `number` that is committed, and an ancestor of the op-node's `safe_head`."""
+
+    number: int
+    safe_head: tuple[int, bytes] | None = None
 
 
 class FindRewindTargetAction(BaseAction, frozen=True):
@@ -188,9 +196,10 @@ class AdoptBlocksAction(BaseAction, frozen=True):
 
 
 class FetchBlockAction(BaseAction, frozen=True):
-    """Fetch a block from the local execution client."""
+    """Fetch a block from the local execution client: `head` or its ancestor, or without one the canonical block."""
 
     number: int
+    head: tuple[int, bytes] | None = None
 
 
 class RecordAdoptionAction(BaseAction, frozen=True):
@@ -300,6 +309,7 @@ Action = (
     | PushBlockAction
     | BackfillOpNodeAction
     | RewindOpNodeAction
+    | AlignEngineAction
     | FindCommonAncestorAction
     | FindRewindTargetAction
     | AdoptBlocksAction

@@ -138,7 +138,9 @@ class BlockAdopter:
                 self._number += 1
                 self._commands.extend(self._standalone_commands())
                 if not self._commands and self._number <= self._request.number:
-                    self._fetch.send(FetchBlockAction(self._number))
+                    # The standalone head may not have reached the execution client yet.
+                    head = (self._request.number, self._request.block_hash) if self._standalone is None else None
+                    self._fetch.send(FetchBlockAction(self._number, head))
 
     def _standalone_commands(self) -> list[Command]:
         """Return the commands that commit the next block, or none if the standalone state does not have it."""

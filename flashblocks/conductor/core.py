@@ -95,6 +95,7 @@ class ConductorCore:
         self._sync = OpNodeSync(self.context, self.control)
         self.sealer = Sealer(self.context, self._upstream_health, self.router, self._sync, cadence_s[1])
         self._operations = OperationRunner(self.context, self.control, self._sync, self.sealer)
+        self.follows_reorgs = follows_reorgs
         self._reorgs = ReorgRecovery(self.context, enabled=follows_reorgs)
         self._orphaned_origins = OrphanedOriginRecovery(self.context)
         # The replicated state holds the newest of these flashblocks anyway.
@@ -232,6 +233,7 @@ class ConductorCore:
                 | events.BackfillFinishedEvent()
                 | events.RewindTargetResultEvent()
                 | events.RewindOpNodeResultEvent()
+                | events.AlignEngineResultEvent()
                 | events.AdoptBlocksResultEvent()
             ):
                 self._on_op_node_result(event, now)
@@ -427,6 +429,8 @@ class ConductorCore:
                 self._on_sync_result(self._sync.on_push_result(event))
             case events.BackfillFinishedEvent():
                 self._on_sync_result(self._sync.on_backfill_finished(event))
+            case events.AlignEngineResultEvent():
+                self._on_sync_result(self._sync.on_align_result(event))
             case events.RewindTargetResultEvent():
                 self._on_sync_result(self._sync.on_rewind_target(event))
             case events.RewindOpNodeResultEvent():

@@ -176,6 +176,13 @@ class BackfillFinishedEvent(BaseEvent, frozen=True):
     request: actions.BackfillOpNodeAction
 
 
+class AlignEngineResultEvent(BaseEvent, frozen=True):
+    """Whether the op-node's head is now on the canonical chain of its execution client."""
+
+    request: actions.AlignEngineAction
+    ok: bool
+
+
 class RewindOpNodeResultEvent(BaseEvent, frozen=True):
     """The result of rewinding the op-node.
 
@@ -431,6 +438,7 @@ Event = (
     | PushBlockResultEvent
     | BackfillFinishedEvent
     | RewindOpNodeResultEvent
+    | AlignEngineResultEvent
     | CommonAncestorResultEvent
     | RewindTargetResultEvent
     | AdoptBlocksResultEvent

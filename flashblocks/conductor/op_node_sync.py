@@ -10,9 +10,14 @@ request that this head calls for, and queries again:
             QUERYING -> BACKFILLING -> QUERYING     the op-node does not import the pushed blocks
             QUERYING -> REWINDING   -> QUERYING     the op-node is on a chain that was rewound
             QUERYING -> SEARCHING   -> REWINDING    the op-node is stuck on a branch that no rewind lists
+            QUERYING -> ALIGNING    -> QUERYING     the engine may be on another branch than upstream's op-node
             QUERYING -> ADOPTING    -> QUERYING     the op-node has blocks that the quorum lacks
     IDLE -> FAST_PUSHING -> IDLE                    the head is already known, so both queries are skipped
     IDLE -> REWINDING -> IDLE                       the op-node is sequencing a development chain that was reverted
+
+The conductor's forkchoice updates race with those of upstream's op-node, which derives blocks from L1 at any time. That
+op-node does not notice if its engine is moved, and repeats no update. So a pass compares the two after each rewind, and
+for as long as a derived block is not committed. At other times, the next block brings the engine back.
 """
 
 from __future__ import annotations
@@ -23,6 +28,7 @@ from typing import Final
 
 from flashblocks.conductor.actions import (
     AdoptBlocksAction,
+    AlignEngineAction,
     BackfillOpNodeAction,
     FindRewindTargetAction,
     PushBlockAction,
@@ -42,6 +48,7 @@ from flashblocks.conductor.context import RequestSlot, StepContext
 from flashblocks.conductor.control_table import ControlState
 from flashblocks.conductor.events import (
     AdoptBlocksResultEvent,
+    AlignEngineResultEvent,
     BackfillFinishedEvent,
     OpNodeStatus,
     OpNodeStatusEvent,
@@ -50,7 +57,7 @@ from flashblocks.conductor.events import (
     RewindTargetResultEvent,
 )
 from flashblocks.conductor.lag import FOLLOWER_BATCH_INTERVAL_S
-from flashblocks.conductor.reorgs import FORCED_REORG_REASON, has_derived_discarded_block
+from flashblocks.conductor.reorgs import FORCED_REORG_REASON, has_derived_discarded_block, has_derived_uncommitted_block
 from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.wire.engine import ENGINE_SYNC_GAP_BLOCKS
 
@@ -73,6 +80,7 @@ SyncRequest = (
     | BackfillOpNodeAction
     | FindRewindTargetAction
     | RewindOpNodeAction
+    | AlignEngineAction
     | AdoptBlocksAction
 )
 
@@ -89,6 +97,7 @@ class SyncPhase(Enum):
     BACKFILLING = auto()
     SEARCHING = auto()
     REWINDING = auto()
+    ALIGNING = auto()
     ADOPTING = auto()
 
 
@@ -177,6 +186,7 @@ class _PassProgress:
     failed_rewinds: int = 0
     offered_head: bool = False
     has_queried: bool = False
+    has_aligned: bool = False
     backfilled_hash: bytes = b""
     """The op-node's head before the last backfill."""
 
@@ -221,6 +231,10 @@ class OpNodeSync:
         self._search_timer = _StallTimer()
         self._cached_head: tuple[int, bytes] | None = None
         """The last known head of a non-sequencing op-node, which saves a status query."""
+        self._status: OpNodeStatus | None = None
+        """The last status that had a head."""
+        self._is_aligned = True
+        """Whether the engine has been found on the op-node's branch since the last rewind."""
         self.pushes_are_queued = False
         """Whether the op-node accepts a block before it has imported it, so that only its status shows its head."""
         self.adopter = BlockAdopter(context)
@@ -229,6 +243,15 @@ class OpNodeSync:
     @property
     def _state(self) -> ReplicatedState:
         return self._context.raft_status.replicated_state
+
+    @property
+    def is_on_other_branch(self) -> bool:
+        """Whether upstream's op-node has left the committed chain, so that its engine must not be moved there."""
+        status, state = self._status, self._state
+        if status is None or not status.is_upstream:
+            return False
+        is_replaced = state.hash_at(status.head_number) not in (None, status.head_hash)
+        return is_replaced or has_derived_uncommitted_block(status, state)
 
     # Starting a pass
 
@@ -249,6 +272,7 @@ class OpNodeSync:
     def on_chain_rewound(self) -> None:
         """Abandon the current pass after a chain rewind, so that the op-node is rewound immediately."""
         self.rewind_pending = True
+        self._is_aligned = False
         self.rewound_at = self._context.now
         self.phase = SyncPhase.IDLE
         self._slot.abandon()
@@ -303,6 +327,7 @@ class OpNodeSync:
         """
         status = event.status
         if status is not None:
+            self._status = status
             self.pushes_are_queued = status.is_upstream
         if not self._slot.complete(event.request):
             self._on_polled_status(status)
@@ -310,16 +335,18 @@ class OpNodeSync:
         if status is None:
             return self._fail()
         self._cache_head(status)
+        if self._must_align(status) and not self._progress.has_aligned:
+            self._progress.has_aligned = True
+            return self._enter(SyncPhase.ALIGNING, AlignEngineAction(status.head_number, status.head_hash))
         follows_l1 = bool(self._state.rewinds) and self._state.rewinds[-1].reason == FORCED_REORG_REASON
-        is_derived = has_derived_discarded_block(status, self._state)
-        if is_derived and not follows_l1:
+        if has_derived_discarded_block(status, self._state) and not follows_l1:
             return self._fail()  # only `ReorgRecovery` can end this conflict
         # Upstream's op-node drops its build only in a reset, which would hide the derived blocks from the adoption.
         must_drop_build = self.rewind_pending and status.active and not (follows_l1 and status.is_upstream)
         if self._has_left_chain(status) or must_drop_build:
             return self._rewind(status)
         self.rewind_pending = False
-        if not is_derived and self._is_stuck_on_other_branch(status):
+        if self._is_stuck_on_other_branch(status):
             self._search_timer.restart(self._context.now)
             return self._enter(SyncPhase.SEARCHING, FindRewindTargetAction(status.head_number, status.head_hash))
         if 0 < self._schedule.required_number <= status.head_number <= self._state.head_number:
@@ -347,7 +374,7 @@ class OpNodeSync:
         if self.phase is SyncPhase.IDLE:  # otherwise the pass may have moved the head since
             self._cache_head(status)
         is_behind = status.head_number < self._state.head_number
-        if is_behind or self._may_be_discarded(status) or self._is_on_sibling(status):
+        if is_behind or self._may_be_discarded(status) or self._is_on_sibling(status) or self._must_align(status):
             self.request_pass()
 
     def _cache_head(self, status: OpNodeStatus) -> None:
@@ -356,6 +383,20 @@ class OpNodeSync:
     def _query(self) -> SyncResult:
         self._progress.has_queried = True
         return self._enter(SyncPhase.QUERYING, QueryOpNodeAction(self._control.operation_count))
+
+    # Aligning the engine
+
+    def _must_align(self, status: OpNodeStatus) -> bool:
+        state = self._state
+        is_unchecked = not self._is_aligned and state.is_canonical(status.head_number, status.head_hash)
+        return (status.is_upstream and is_unchecked) or has_derived_uncommitted_block(status, state)
+
+    def on_align_result(self, event: AlignEngineResultEvent) -> SyncResult:
+        """Go on with the pass. If the engine is still on another branch, the next pass tries again."""
+        if not self._slot.complete(event.request):
+            return SyncResult.UNDECIDED
+        self._is_aligned = event.ok
+        return self._query()
 
     # Pushing and backfilling
 
@@ -440,7 +481,7 @@ class OpNodeSync:
 
     def _has_left_chain(self, status: OpNodeStatus) -> bool:
         is_discarded = status.head_hash in self._state.rewound_hashes or self._is_on_sibling(status)
-        return is_discarded and not has_derived_discarded_block(status, self._state)
+        return is_discarded and not has_derived_uncommitted_block(status, self._state)
 
     def _is_on_sibling(self, status: OpNodeStatus) -> bool:
         """Return whether the head is a sibling of a rewind's target, as after a repair that was interrupted."""
@@ -457,7 +498,8 @@ class OpNodeSync:
         state = self._state
         if not state.rewinds or state.rewinds[-1].reason == FORCED_REORG_REASON:
             return False
-        return state.rewinds[-1].number == state.head_number < status.head_number
+        is_above = state.rewinds[-1].number == state.head_number < status.head_number
+        return is_above and not has_derived_uncommitted_block(status, state)
 
     def _may_be_discarded(self, status: OpNodeStatus) -> bool:
         return not self._is_own_work(status) and may_be_discarded(status.head_number, status.head_hash, self._state)
@@ -468,18 +510,17 @@ class OpNodeSync:
     def _keeps_replaced_head(self, status: OpNodeStatus) -> bool:
         """Return whether the quorum has sealed another block in place of upstream's unsafe head, as after an override.
 
-        Upstream's op-node drops the pushed blocks that do not extend its head. A safe block is for `ReorgRecovery`.
+        Upstream's op-node drops the pushed blocks that do not extend its head.
         """
-        state = self._state
-        is_replaced = state.hash_at(status.head_number) not in (None, status.head_hash)
-        is_derived = state.hash_at(status.safe_number) not in (None, status.safe_hash)
-        return status.is_upstream and is_replaced and not is_derived and not self._is_own_work(status)
+        is_replaced = self._state.hash_at(status.head_number) not in (None, status.head_hash)
+        return status.is_upstream and is_replaced and not self._is_own_work(status)
 
     def _is_stuck_on_other_branch(self, status: OpNodeStatus) -> bool:
         now = self._context.now
         self._search_timer.observe(now, status.head_hash)
         is_on_other_branch = self._may_be_discarded(status) or self._keeps_replaced_head(status)
-        return is_on_other_branch and self._search_timer.has_expired(now)
+        is_derived = has_derived_uncommitted_block(status, self._state)  # that is for `ReorgRecovery`
+        return is_on_other_branch and not is_derived and self._search_timer.has_expired(now)
 
     def on_rewind_target(self, event: RewindTargetResultEvent) -> SyncResult:
         """Rewind the op-node to the committed ancestor that was found, unless a leader can adopt what follows it."""

@@ -28,7 +28,18 @@ def has_derived_discarded_block(status: OpNodeStatus, state: ReplicatedState) ->
     is_discarded = status.safe_hash in state.rewound_hashes and not state.is_canonical(
         status.safe_number, status.safe_hash
     )
-    return status.is_upstream and is_discarded and state.rewinds[-1].reason != ORPHANED_ORIGIN_REASON
+    if not (status.is_upstream and is_discarded):
+        return False
+    last = state.rewinds[-1]
+    return last.reason != ORPHANED_ORIGIN_REASON or status.safe_number <= last.number
+
+
+def has_derived_uncommitted_block(status: OpNodeStatus, state: ReplicatedState) -> bool:
+    """Return whether upstream's op-node has derived a block that is not committed. No rewind makes it leave that."""
+    if status.safe_hash in state.rewound_hashes:
+        return has_derived_discarded_block(status, state)
+    is_other = state.hash_at(status.safe_number) not in (None, status.safe_hash)
+    return status.is_upstream and bool(status.safe_hash) and (is_other or status.safe_number > state.head_number)
 
 
 class ReorgRecovery:
@@ -54,7 +65,8 @@ class ReorgRecovery:
         if not (self._enabled and contradicts) or is_yet_to_rewind:
             return
         if not self._slot.in_flight and epoch is not None:
-            self._slot.send(FindCommonAncestorAction(min(status.safe_number, state.head_number + 1)))
+            safe_head = status.safe_number, status.safe_hash
+            self._slot.send(FindCommonAncestorAction(min(status.safe_number, state.head_number + 1), safe_head))
 
     def on_common_ancestor(self, event: CommonAncestorResultEvent, epoch: int | None) -> None:
         """Propose a rewind to the common ancestor of the two chains."""

@@ -355,6 +355,9 @@ class Sealer:
         if block is None:
             self._end(job, None)
             return
+        if self._sync.is_on_other_branch:  # a build begins with a forkchoice update to the committed head
+            self._end(job, ENGINE_BEHIND)
+            return
         is_first_try = no_tx_pool and not job.no_tx_pool and not self.progress.has_build_failed
         unpublished = self.strategy.fitting_transactions() if is_first_try else ()
         job.phase = Phase.BUILDING

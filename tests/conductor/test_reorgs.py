@@ -1,11 +1,15 @@
 """Tests of reorg recovery: a reorg forced by derivation is followed only if the operator enabled it."""
 
+from typing import Any
+
 import msgspec
 import pytest
 
 from flashblocks.conductor.actions import (
+    AlignEngineAction,
     FetchBlockAction,
     FindCommonAncestorAction,
+    FindRewindTargetAction,
     ProposeAction,
     QueryOpNodeAction,
     RewindOpNodeAction,
@@ -13,6 +17,7 @@ from flashblocks.conductor.actions import (
 )
 from flashblocks.conductor.core import ConductorCore
 from flashblocks.conductor.events import (
+    AlignEngineResultEvent,
     BlockFetchedEvent,
     CommonAncestorResultEvent,
     LeadershipChangedEvent,
@@ -22,9 +27,11 @@ from flashblocks.conductor.events import (
     RaftStatus,
     RewindOpNodeResultEvent,
     StateChangedEvent,
+    TickEvent,
 )
 from flashblocks.conductor.health import HealthLimits
-from flashblocks.conductor.reorgs import FORCED_REORG_REASON
+from flashblocks.conductor.op_node_sync import STALL_S_MAX
+from flashblocks.conductor.reorgs import FORCED_REORG_REASON, ORPHANED_ORIGIN_REASON
 from flashblocks.replicated_state.commands import Accepted, Rewind
 from flashblocks.replicated_state.standalone import StandaloneChain
 from flashblocks.wire.engine import envelope_to_bytes
@@ -167,6 +174,13 @@ def test_one_search_runs_at_a_time_and_only_a_leader_rewinds_to_its_result(obsta
     assert (ProposeAction in harness.action_types()) is (obstacle is None)
 
 
+def report_and_align(harness: CoreHarness, query: QueryOpNodeAction, **status: Any) -> None:
+    """Report the status of upstream's op-node, whose engine is on its branch."""
+    harness.report_op_node_status(query, **status)
+    harness.dispatch(AlignEngineResultEvent(harness.last_action(AlignEngineAction), ok=True))
+    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), **status)
+
+
 def test_recovery_ends_once_the_op_node_is_in_sync_so_that_the_next_reorg_is_noticed() -> None:
     harness = CoreHarness(blocks=5, follows_reorgs=True)
     harness.become_leader()
@@ -175,7 +189,7 @@ def test_recovery_ends_once_the_op_node_is_in_sync_so_that_the_next_reorg_is_not
     ahead = {"head": (4, DERIVED_HASH), "safe_number": 4, "safe_hash": DERIVED_HASH, "active": True}
     harness.poll_op_node(**ahead)
     assert FindCommonAncestorAction not in harness.action_types()
-    harness.report_op_node_status(query, active=True, is_upstream=True)
+    report_and_align(harness, query, active=True, is_upstream=True)
     assert SendToRollupBoostAction(LeadershipFrame(5, True)) in harness.actions
     harness.poll_op_node(**ahead)
     assert FindCommonAncestorAction in harness.action_types()
@@ -200,5 +214,30 @@ def test_discarded_blocks_that_l1_would_restore_are_adopted_again() -> None:
     harness.poll_op_node(**derived)
     assert FindCommonAncestorAction in harness.action_types()
     rewind(harness, 0, FORCED_REORG_REASON)
-    harness.report_op_node_status(harness.last_action(QueryOpNodeAction), **derived)
-    assert FetchBlockAction(4) in harness.actions
+    report_and_align(harness, harness.last_action(QueryOpNodeAction), **derived)
+    assert FetchBlockAction(4, head) in harness.actions
+
+
+def test_discarded_block_below_the_target_of_a_later_l1_reorg_is_adopted() -> None:
+    harness = CoreHarness(blocks=5, follows_reorgs=True)
+    harness.become_leader()
+    number, block_hash = head = harness.chain.state_machine.head
+    rewind(harness, 1)
+    harness.chain.epoch = harness.chain.state_machine.state.epoch
+    for _ in range(3):
+        harness.chain.add_fallback_block()
+    rewind(harness, 1, ORPHANED_ORIGIN_REASON)
+    harness.poll_op_node(head, safe_number=number, safe_hash=block_hash, is_upstream=True)
+    assert FindCommonAncestorAction(number, head) in harness.actions
+
+
+def test_op_node_that_has_derived_another_block_is_not_rewound_because_of_an_earlier_rewind() -> None:
+    harness = CoreHarness(blocks=5)
+    rewind(harness, 2)
+    query = harness.last_action(QueryOpNodeAction)
+    derived = {"head": (4, DERIVED_HASH), "safe_number": 4, "safe_hash": DERIVED_HASH, "is_upstream": True}
+    report_and_align(harness, query, **derived)
+    harness.now += STALL_S_MAX
+    harness.dispatch(TickEvent())
+    report_and_align(harness, harness.last_action(QueryOpNodeAction), **derived)
+    assert not {FindRewindTargetAction, RewindOpNodeAction} & set(harness.action_types())

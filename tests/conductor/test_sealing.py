@@ -454,6 +454,21 @@ def test_new_upstream_leader_syncs_an_engine_that_lacks_the_parent_and_builds_ag
     assert StartBuildAction in harness.action_types()
 
 
+@pytest.mark.parametrize(
+    "status",
+    [{"head": (1, b"\x66" * 32)}, {"head": (2, b"\x66" * 32), "safe_number": 2, "safe_hash": b"\x66" * 32}],
+    ids=["replaced", "derived"],
+)
+def test_engine_is_not_moved_to_the_committed_head_while_upstreams_op_node_is_on_another_branch(status):
+    harness = Harness(is_upstream=True, leads=False)
+    harness.chain.add_flashblocks(1)
+    harness.poll_op_node(is_upstream=True, **status)
+    harness.elect()
+    harness.commit_claim()
+    assert harness.core.control.in_progress.operation is Operation.START
+    assert StartBuildAction not in harness.action_types()
+
+
 def test_late_result_for_the_open_block_does_not_end_the_transfer_that_replaced_the_start():
     harness = Harness(is_upstream=True, leads=False)
     harness.chain.add_flashblocks(1)

@@ -49,9 +49,15 @@ def create_client(rpc_client, owner, url, **options):
     return client
 
 
+async def pass_on(group, method, params, send):
+    return await send()
+
+
 class DoubleStack(Stack):
     def __init__(self, world, directory, options):
         super().__init__(world.platform, directory, options)
+        self.intercept = pass_on
+        """Makes each single call of a conductor, so that a test can delay it."""
         self._world = world
         self._l1 = ReorganisingL1(int(world.time()), L1_BLOCK_TIME_S)
         self.create_chain(int(world.time()), self._l1.first_block.id)
@@ -86,6 +92,14 @@ class DoubleStack(Stack):
     def resets_requested(self, owner):
         return self._world.network.slots[f"{owner}/op-node"].component.resets_requested
 
+    def _create_conductor_client(self, rpc_client, owner, url, **options):
+        client = create_client(rpc_client, owner, url, **options)
+        call = client.call
+        client.call = lambda method, *params, **more: self.intercept(
+            owner, method, params, partial(call, method, *params, **more)
+        )
+        return client
+
     def _create(self, name, process, disk):
         network = self._world.network
         platform = create_platform(network, process, [self.now() - self._world.clock.now])
@@ -94,7 +108,9 @@ class DoubleStack(Stack):
             case "conductor":
                 settings = conductor.Settings(**self.conductor_settings(owner))
                 log = structlog.get_logger().bind(conductor=owner)
-                platform = replace(platform, rpc_client=partial(create_client, platform.rpc_client, owner))
+                platform = replace(
+                    platform, rpc_client=partial(self._create_conductor_client, platform.rpc_client, owner)
+                )
                 create_raft = partial(SimulatedRaftNode, network, process)
                 return disk.open(process, partial(CheckedConductor, settings, log, platform, create_raft))
             case "builder" if self.options.builder == "op-rbuilder":

@@ -196,9 +196,14 @@ async def test_client_moves_its_head_back_only_for_set_head_or_another_branch(st
 
     is_reth = stack.options.client == "op-reth"  # which may accept the update, and not move until it is repeated
     assert await (stack.until(is_back, "the client is back at the target") if is_reth else is_back())
+    on_other_branch = await stack.call(BOOST, "eth_getBlockByHash", data(sibling.payload.block_hash), False)
+    assert (on_other_branch is None) == is_reth
     await stack.call(BOOST, "debug_setHead", quantity(number - 2))
     lowest = number - 1 if is_reth else number - 2
     assert await client_head(stack) == lowest
+    assert await stack.call(BOOST, "eth_getBlockByHash", data(sibling.payload.block_hash), False) is None
+    if not is_reth:
+        assert await stack.call(BOOST, "debug_getRawBlock", quantity(number)) == "0x"
 
     assert (await stack.head("a"))["number"] == number, "the op-node does not notice"
     await stack.call(OP_NODE, "admin_resetDerivationPipeline")

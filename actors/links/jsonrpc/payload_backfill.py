@@ -9,7 +9,7 @@ from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.engine import Envelope
-from flashblocks.wire.hexadecimal import WireError
+from flashblocks.wire.hexadecimal import WireError, data
 from flashblocks.wire.keys import Secret
 
 
@@ -26,8 +26,8 @@ class PayloadBackfill:
         """Replace the execution clients."""
         await self._peers.set_urls(urls)
 
-    async def fetch(self, number: int) -> Envelope | None:
-        """Return the payload of block `number`, or None if no peer can currently provide it."""
+    async def fetch(self, name: int | bytes) -> Envelope | None:
+        """Return the payload of the block with this number or hash, or None if no peer can currently provide it."""
         # Imported lazily: a conductor backfills only in disaster recovery, and should not load the execution code
         # before then.
         from flashblocks.actors.links.jsonrpc.block_fetcher import BlockFetcher
@@ -35,9 +35,11 @@ class PayloadBackfill:
         from flashblocks.execution.errors import InvalidBlock, InvalidEncoding
 
         try:
-            return envelope_from_block(await BlockFetcher(self._peers).block(number))
+            return envelope_from_block(await BlockFetcher(self._peers).block(name))
         except (RpcRejected, RpcNoResponse, WireError, InvalidEncoding, InvalidBlock) as error:
-            self._log.info("block backfill failed", block=number, error=str(error))
+            self._log.info(
+                "block backfill failed", block=name if isinstance(name, int) else data(name), error=str(error)
+            )
             return None
 
     async def close(self) -> None:

@@ -89,7 +89,8 @@ async def test_reorg_is_followed_from_the_newest_common_block_once_that_is_known
     rewinds = await subscribe(world, group, RewindFrame)
 
     async def get_block(tag, full):
-        return second if tag == "0x2" else await group.boost.get_block(tag, full)
+        derived = {"0x2": second, "0x3": other}
+        return derived[tag] if tag in derived else await group.boost.get_block(tag, full)
 
     group.boost.server.methods["eth_getBlockByNumber"] = get_block
     report_safe_head(group, 3, OTHER_HASH)
