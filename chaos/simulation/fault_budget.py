@@ -4,8 +4,8 @@ The simulator restricts its faults only in these ways, of which `override.py` ap
 
 - Lost journals or wrong clocks are never a majority of the voters, whichever membership changes take effect. Two of
   four clocks are never wrong. A conductor with a new disk is configured with all its peers.
-- An overridden group has all that was committed and the newest claim, its conductor is not killed, its clock is not far
-  ahead, and the returning quorum can reach it. No member changes and no invalid block is sealed meanwhile.
+- An overridden group has all that was committed, its conductor is not killed, its clock is not far ahead, and the
+  returning quorum can reach it. No member changes and no invalid block is sealed meanwhile.
 """
 
 from __future__ import annotations

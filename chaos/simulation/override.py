@@ -17,7 +17,6 @@ from flashblocks.chaos.simulation.host_faults import Undo, clock_error
 from flashblocks.chaos.simulation.network import ComponentSlot, Network
 from flashblocks.chaos.simulation.operations import RETRY_S, Operator, wait_while
 from flashblocks.chaos.simulation.schedule import FaultPlan
-from flashblocks.replicated_state.commands import Command
 
 NETWORK_OUTAGE_SHARE: Final = 0.5
 OVERRIDE_ATTEMPTS_MAX: Final = 20
@@ -54,7 +53,6 @@ class OverrideRunbook:
         self._standalone = ""
         self._is_quorum_returning = False
         self._newest = (0, 0, -1)  # the highest position that any conductor has had
-        self._proposed_epoch = 0  # the highest one that any conductor has proposed, committed or not
 
     @property
     def is_running(self) -> bool:
@@ -62,18 +60,12 @@ class OverrideRunbook:
         return bool(self._standalone)
 
     def watch(self, conductor: Any) -> None:
-        """Follow what a new conductor process commits, and the epochs that it proposes."""
-        propose = conductor.raft.propose
+        """Follow what a new conductor process commits."""
 
         def record(*_: object) -> None:
             self._newest = max(self._newest, _position(conductor))
 
-        def record_and_propose(command: Command, timeout_s: float) -> Any:
-            self._proposed_epoch = max(self._proposed_epoch, command.epoch)
-            return propose(command, timeout_s)
-
         conductor.raft.observe(record, record)
-        conductor.raft.propose = record_and_propose
 
     def allows(self, plan: FaultPlan) -> bool:
         """Return whether a fault, which may be an override itself, can begin now."""
@@ -121,8 +113,6 @@ class OverrideRunbook:
             await asyncio.sleep(RETRY_S)
             if _position(conductor) < self._newest:  # it would replace published flashblocks
                 break
-            if await _lacks_epoch(conductor, self._proposed_epoch):  # the returning quorum may commit it, and outvote
-                break
             await operator.call(plan.group, "conductor_overrideLeader", True)
             if conductor.state_selector.override_active:
                 await asyncio.sleep(plan.lasts_s)
@@ -143,13 +133,6 @@ class OverrideRunbook:
 def _position(conductor: Conductor) -> tuple[int, int, int]:
     state = conductor.raft.replicated_state
     return state.epoch, state.head_number, -1 if state.open_block is None else state.open_block.last_index
-
-
-async def _lacks_epoch(conductor: Conductor, epoch: int) -> bool:
-    if epoch <= conductor.raft.replicated_state.epoch:
-        return False
-    state, commands = await conductor.raft.state_and_unapplied_commands()
-    return all(each.epoch < epoch for each in (state, *commands))
 
 
 def _hits_conductor(plan: FaultPlan, group: str) -> bool:

@@ -8,7 +8,6 @@ from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.network import LINK_SILENCE_S
 from flashblocks.chaos.simulation.schedule import FaultPlan
-from flashblocks.replicated_state.commands import Claim
 from tests.chaos.simulation.scenario import Scenario
 
 pytestmark = pytest.mark.extended
@@ -80,20 +79,4 @@ def test_pause_does_not_end_while_the_runbook_of_an_override_needs_it():
         assert s.status(other)["paused"]
         assert s.until(lambda: not s.cluster.injector.in_progress, 10.0)
         assert not s.status(other)["paused"]
-        assert s.finish() == {}
-
-
-@pytest.mark.parametrize("has_the_claim", [False, True])
-def test_override_begins_only_in_a_group_that_has_the_newest_claim(has_the_claim):
-    with Scenario() as s:
-        leader = s.leader
-        standalone = leader if has_the_claim else s.followers[0]
-        raft = s.conductor(leader).raft
-        s.isolate(*s.groups)
-        with s.clock.as_running_loop():
-            s.operator.start(raft.propose(Claim(raft.replicated_state.epoch + 1, leader), 1.0), lambda: None)
-        s.wait(0.02)
-        inject(s, faults.OVERRIDE, standalone, lasts_s=1.0, draw=0.9)
-        assert s.until(lambda: s.conductor(standalone).state_selector.override_active, 3.0) is has_the_claim
-        s.reconnect()
         assert s.finish() == {}

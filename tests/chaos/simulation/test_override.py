@@ -333,6 +333,33 @@ def test_quorum_does_not_claim_the_epoch_that_only_the_standalone_group_knows():
         assert state_of(s, others[0]).epoch > state_of(s, leader).epoch
 
 
+UNSEEN_CLAIM = pytest.mark.xfail(
+    strict=True,
+    raises=AssertionError,
+    reason="once committed, the claim and the flashblocks behind it look like those of a quorum that published them",
+)
+
+
+@pytest.mark.parametrize("chosen", [pytest.param("old leader", marks=UNSEEN_CLAIM), "last elected"])
+def test_claim_in_which_nothing_was_published_discards_no_block(chosen):
+    """The network fails in two steps: the leader is cut off, and the rest just after they have elected another."""
+    with DefaultScenario() as s:
+        old, others, is_elected = s.leader, s.followers, s.has_new_leader()
+        epoch, deadline = state_of(s, old).epoch, s.clock.now + 2.0
+        s.isolate(old)
+        while not is_elected() and s.clock.now < deadline:
+            s.wait(0.0001)
+        (elected,) = (group for group in others if s.conductor(group).raft.is_leader)
+        standalone = old if chosen == "old leader" else elected
+        cut_all_links(s, [group for group in s.groups if group != standalone])
+        require(all(state_of(s, group).epoch == epoch for group in s.groups), "no status shows the claim")
+        lead_alone(s, standalone, 4.0)
+        head = state_of(s, standalone).head
+        s.reconnect()
+        require(s.until(lambda: s.conductor(standalone).state_selector.standalone is None, 6.0), "the override ends")
+        assert state_of(s, standalone).is_canonical(*head)
+
+
 def override_the_leader_of_dead_peers(s):
     leader, others = s.leader, s.followers
     s.act("kill", *others)
