@@ -157,10 +157,10 @@ def assert_leads_throughout_the_adoption(s, group, seconds):
 
 @pytest.mark.parametrize(
     ("groups", "mbit", "streamed_blocks"),
-    [(5, 30, 1), *(pytest.param(*each, marks=pytest.mark.release) for each in [(3, 4, 16), (3, 2, 0)])],
+    [(5, 15, 1), *(pytest.param(*each, marks=pytest.mark.release) for each in [(5, 30, 1), (3, 4, 16), (3, 2, 0)])],
 )
 def test_leader_behind_a_narrow_uplink_stays_while_it_commits_large_blocks(groups, mbit, streamed_blocks, monkeypatch):
-    """The other groups have fast links and are not paused, so each could take over."""
+    """The other groups have fast links and are not paused, so each could take over once the chain has stalled."""
     monkeypatch.setattr("flashblocks.conductor.adoption.ADOPTED_WITH_FLASHBLOCKS_MAX", streamed_blocks)
     with DefaultScenario(groups) as s:
         leader = s.leader
