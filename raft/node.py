@@ -26,7 +26,7 @@ from flashblocks.raft.membership import MemberChange, MemberChangeRejected, Memb
 from flashblocks.raft.probe import identify_member
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.raft.transport import Transport
-from flashblocks.raft.uplink import UplinkStatus
+from flashblocks.raft.uplink import Uplink, UplinkStatus
 from flashblocks.replicated_state.commands import (
     ENTRY_SIZE_BYTES_MAX,
     Command,
@@ -308,6 +308,11 @@ class RaftNode:
     def uplink(self) -> UplinkStatus:
         """What this node knows of its link while it leads."""
         return UplinkStatus() if self._consensus is None or not self.is_leader else self._consensus.uplink.status
+
+    def reset_uplink(self) -> None:
+        """Judge the link only by the entries from now on. The change is visible at once."""
+        if self._consensus is not None:
+            self._consensus.uplink = Uplink()
 
     @property
     def stall_s(self) -> float:

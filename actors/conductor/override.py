@@ -75,6 +75,7 @@ class OverrideExecutor:
         selector.override_active = action.transition is OverrideTransition.STARTED
         if action.transition in (OverrideTransition.REJOINED, OverrideTransition.OUTVOTED):
             selector.standalone = None
+            self._raft.reset_uplink()  # the adopted blocks were sent at once, and not at the chain's rate
         self._report(action, standalone)
         if selector.override_active:
             self._trace.on_override_started()

@@ -66,6 +66,9 @@ class OverrideHarness(CoreHarness):
             else:
                 self._requests.append(action)
 
+    def reset_uplink(self):
+        """Do nothing, because this Raft has no link."""
+
     def notify(self, change, replayed):
         self.dispatch(events.StateChangedEvent(change, replayed))
 
