@@ -87,19 +87,24 @@ class ClientSync:
 
     async def poll_heads(self) -> None:
         """Ask the next few clients for their heads. They rotate, so that none is trusted alone."""
-        tags = ["latest", "safe", "finalized"]
+        tags = ["safe", "finalized"]
         await asyncio.gather(*(self._poll_client(url, tags) for url in self._peers.round_robin()[:CONFIRMING_CLIENTS]))
 
     async def _poll_client(self, url: str, tags: list[str]) -> None:
-        calls = [("eth_getBlockByNumber", (tag, False)) for tag in tags]
+        if (found := await self._read_head_and_blocks(url, tags)) is not None:
+            self._on_heads(ClientHeads(url, found[0], *found[1]))
+
+    async def _read_head_and_blocks(self, url: str, names: list[str]) -> tuple[BlockRef, list[BlockRef | None]] | None:
+        """Return a client's head and its blocks with these tags or numbers, or None if it does not respond."""
+        calls = [("eth_getBlockByNumber", (name, False)) for name in ("latest", *names)]
         try:
             latest, *others = map(_parse_block_ref, await call_batch(self._peers.client(url), calls))
         except (RpcNoResponse, RpcRejected):
             latest = None
         if latest is None:
             self._peers.deprioritize(url)
-        else:
-            self._on_heads(ClientHeads(url, latest, *others))
+            return None
+        return latest, others
 
     async def infer_rewind(self) -> None:
         """Release the protected blocks if most clients have left them, and still have the newest one.
@@ -130,16 +135,9 @@ class ClientSync:
         chains: dict[str, ClientChain] = {}
 
         async def read_chain(url: str) -> None:
-            names = "latest", *map(quantity, protected.heights_to_compare(url, committed))
-            calls = [("eth_getBlockByNumber", (name, False)) for name in names]
-            try:
-                head, *others = map(_parse_block_ref, await call_batch(self._peers.client(url), calls))
-            except (RpcNoResponse, RpcRejected):
-                head = None
-            if head is None:
-                self._peers.deprioritize(url)
-            else:
-                chains[url] = ClientChain(head, *others)
+            names = list(map(quantity, protected.heights_to_compare(url, committed)))
+            if (found := await self._read_head_and_blocks(url, names)) is not None:
+                chains[url] = ClientChain(found[0], *found[1])
 
         await asyncio.gather(*map(read_chain, self._peers.urls))
         before = protected.number
