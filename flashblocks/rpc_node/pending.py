@@ -283,6 +283,8 @@ class PendingStateMachine:
             return []
         if ours is None:
             return []  # older than the remembered blocks: the client is lagging, which does not dispute the head
+        if self._tracker.has_passed(now, block.number):
+            return []  # the client may have stopped on blocks that a leader override has replaced
         if len(self._disputes) >= MAX_DISPUTES:
             self._disputes.clear()
         sources = self._disputes.setdefault((block.number, block.hash), set())

@@ -95,6 +95,12 @@ class LineageTracker:
             self._restart_detector.clear()
         return self.lineage is not before
 
+    def has_passed(self, now: float, number: int) -> bool:
+        """Return whether the stream has recently announced a head above this height."""
+        head = self.lineage.head
+        is_recent = self._head_at is not None and now - self._head_at <= HEAD_SILENCE_S
+        return head is not None and is_recent and number < head.number
+
     def trusts_client(self, now: float, client: str, number: int) -> bool:
         """Record the height of a client's head, and return whether to follow that head although it was not announced.
 

@@ -75,7 +75,10 @@ def test_edge_follows_the_override_and_then_the_quorum(groups, cut_s, failure, c
         override(s, stale)
         assert s.until(lambda: follows(s, node, stale), 20.0)
         assert_sender_is_served(s)
-        s.wait(1.0)
+        chain = node.component.driver.chain
+        followed = chain.head
+        has_gone_back = s.until(lambda: chain.canonical_hash(followed.number) != followed.hash, 8.0)
+        assert not has_gone_back, "clients that still have the replaced blocks do not bring them back"
         restart_rpc_node(s)  # it must not protect the override's blocks in place of the replaced ones
         assert s.until(lambda: follows(s, node, stale), 10.0)
         s.reconnect()
