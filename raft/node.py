@@ -310,7 +310,7 @@ class RaftNode:
         return UplinkStatus() if self._consensus is None or not self.is_leader else self._consensus.uplink.status
 
     def reset_uplink(self) -> None:
-        """Judge the link only by the entries from now on. The change is visible at once."""
+        """Measure the link only by the entries from now on. The change is visible at once."""
         if self._consensus is not None:
             self._consensus.uplink = Uplink()
 

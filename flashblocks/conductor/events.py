@@ -39,7 +39,7 @@ class RaftStatus(msgspec.Struct, frozen=True, kw_only=True):
     link_slow: bool = False
     """Whether this leader's link has fallen behind the slowest supported one."""
     link_was_fast: bool = False
-    """Whether it has carried a large entry on time during this leadership."""
+    """Whether it has carried an entry like the late ones on time during this leadership."""
     stall_s: float = 0.0
     """How long this process has recently had to wait for a CPU; 0 on a host that keeps up."""
     shared_stall_s: float = 0.0

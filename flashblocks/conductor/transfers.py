@@ -16,7 +16,8 @@ from flashblocks.conductor.successors import Successor
 
 STALLS_MAX: Final = 30
 """While all hosts lack CPU time, a timeout counts only once it has lasted for this many of their stalls."""
-LARGE_BLOCK_BYTES: Final = 1024 * 1024
+LARGE_BLOCK_BYTES: Final = 1536 * 1024
+"""A block full of transfers has 1.3 MB with its receipts, and is not large."""
 LARGE_BLOCK_S_PER_BYTE: Final = 2e-6
 """Upstream's programs pass a block on as JSON several times, and report no progress. This suffices on two cores."""
 TRANSFER_RETRY_S: Final = 1.0

@@ -41,8 +41,8 @@ class Chain(DefaultScenario):
 
         return self.time_until(send_and_check, seconds)
 
-    def load(self, seconds):
-        self.load_until(lambda: False, seconds)
+    def load(self, seconds, size=BUSY_BYTES):
+        self.load_until(lambda: False, seconds, size)
 
     def limit(self, mbit, *groups):
         for group in groups:
@@ -178,11 +178,12 @@ def test_leadership_passes_a_second_slow_group():
 
 
 @release
-def test_each_leader_gives_way_when_its_link_becomes_slow_although_earlier_ones_did():
+@pytest.mark.parametrize(("mbit", "size"), [(1, BUSY_BYTES), (0.05, 3000)])
+def test_each_leader_gives_way_when_its_link_becomes_slow_although_earlier_ones_did(mbit, size):
     with Chain(3) as s:
         for _ in range(4):
-            s.load(3.0)
-            assert s.time_to_give_way(1, s.leader) < 2
+            s.load(3.0, size)
+            assert s.time_to_give_way(mbit, s.leader, size=size) < 2
             s.limit(FAST_MBIT, *s.groups)
 
 
@@ -192,6 +193,22 @@ def test_followers_slow_link_moves_no_leadership():
         epoch = s.newest_state.epoch
         s.network.limit_rate(s.leader, s.followers[:1], 0.5)
         s.load(3.0)
+        assert s.newest_state.epoch == epoch
+
+
+@release
+def test_leader_stays_while_its_quorum_waits_for_a_follower_that_catches_up():
+    with Chain(3) as s:
+        behind, lost = s.followers
+        epoch = s.newest_state.epoch
+        s.act("kill", behind)
+        s.load(6.0)
+        s.network.limit_rate(s.leader, [behind], 9)  # three times the chain's rate
+        s.act("start", behind)
+        s.load(1.0)
+        s.act("kill", lost)
+        s.load(8.0)
+        assert s.until(s.has_streamed_all, 10.0)
         assert s.newest_state.epoch == epoch
 
 
