@@ -64,7 +64,7 @@ class Basis(enum.IntEnum):
 
     ROOM = enum.auto()  # also a replacement, and one that fills a gap
     PLACE = enum.auto()
-    BID = enum.auto()
+    BID = enum.auto()  # also one that finds room during an auction
 
 
 @dataclass(slots=True, eq=False)
@@ -87,14 +87,13 @@ class Backlog:
     """The waiting transactions. Its length is the number of executable ones, whose rank is not NO_TIP."""
 
     def __init__(self) -> None:
-        self.by_basis = Counter[Basis]()
-        """The number of executable transactions."""
         self._base_fee = 0
         self._by_hash: dict[bytes, Entry] = {}
         self._by_sender: dict[bytes, dict[int, Entry]] = {}
         self._executable = OrderedDict[Entry, None]()  # oldest first
         self._others = OrderedDict[Entry, None]()  # oldest first
         self._ranks: list[int] = []  # of the executable ones, ascending
+        self._ranks_by_basis: dict[Basis, list[int]] = {basis: [] for basis in Basis}  # likewise
         self._tip_caps: list[tuple[int, int]] = []  # each after its nonce, ascending
         self._fee_caps: list[tuple[int, int]] = []  # likewise
         self._by_client = Counter[tuple[str, int]]()  # and nonce
@@ -133,6 +132,11 @@ class Backlog:
     def count_above(self, rank: int) -> int:
         """Return the number of executable transactions with a higher rank."""
         return len(self._ranks) - bisect_right(self._ranks, rank)
+
+    def count(self, basis: Basis, rank_min: int = NO_TIP) -> int:
+        """Return the number of executable transactions with this basis and at least this rank."""
+        ranks = self._ranks_by_basis[basis]
+        return len(ranks) - bisect_left(ranks, rank_min)
 
     def highest_ranks(self, count: int) -> list[int]:
         """Return up to `count` ranks, ascending."""
@@ -254,7 +258,7 @@ class Backlog:
             entry.rank = rank
             if rank != NO_TIP:
                 insort(self._ranks, rank)
-                self.by_basis[entry.basis] += 1
+                insort(self._ranks_by_basis[entry.basis], rank)
             entry = self._by_sender[entry.sender].get(entry.nonce + 1)
 
     def _group(self, rank: int) -> OrderedDict[Entry, None]:
@@ -262,8 +266,8 @@ class Backlog:
 
     def _uncount(self, entry: Entry) -> None:
         if entry.rank != NO_TIP:
-            del self._ranks[bisect_left(self._ranks, entry.rank)]
-            self.by_basis[entry.basis] -= 1
+            for ranks in (self._ranks, self._ranks_by_basis[entry.basis]):
+                del ranks[bisect_left(ranks, entry.rank)]
 
     def _forget(self, candidate: Candidate) -> None:
         del self._by_hash[candidate.hash]

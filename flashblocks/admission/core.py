@@ -9,6 +9,7 @@ admitted only if it is one.
 """
 
 import enum
+import math
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import Generic, TypeVar
@@ -28,6 +29,8 @@ has later ones in flight. If these were rejected at once, each would open the ne
 HELD_TRANSACTIONS_MAX = 1_024
 AWAITED_PER_GAP_MAX = 64
 AWAITED_S_MAX = 60.0
+DECODED_IN_VAIN_PER_S_MAX = 100
+"""One cheap transaction that waits makes a whole crowd with its nonce look like replacements."""
 
 T = TypeVar("T")
 
@@ -76,6 +79,7 @@ class Admission(Generic[T]):
         self._rejected = RejectedNonces()
         self._not_new = RecentKeys(REJECTION_TTL_S)  # (client, nonce) that a rejected sender may send next
         self._not_replacing = RecentKeys(REJECTION_TTL_S)  # (client, nonce, fees) that were decoded in vain
+        self._decoded_in_vain = deque([-math.inf] * DECODED_IN_VAIN_PER_S_MAX, DECODED_IN_VAIN_PER_S_MAX)  # when
         self._awaited = RecentKeys(AWAITED_S_MAX)  # missing nonces that admitted transactions wait for
         self._held = OrderedDict[tuple[bytes, int], tuple[float, T]]()  # by sender and nonce, with the end of the hold
         self._released = deque[T]()
@@ -171,12 +175,14 @@ class Admission(Generic[T]):
                 self._rejected.add(now, sender, nonce)
                 return Reject(Cause.NONCE_GAP)
             if basis is None:
+                self._decoded_in_vain.append(now)
                 self._not_replacing.add(now, (candidate.client, nonce, candidate.tip_cap, candidate.fee_cap))
                 self.on_rejected(now, candidate.client, sender, nonce)
                 return Reject(Cause.BUSY)
         for awaited in range(missing, nonce)[:AWAITED_PER_GAP_MAX]:
             self._awaited.add(now, awaited)
-        self.backlog.add(now, candidate, basis or Basis.ROOM, is_next=is_next)
+        counts_as_bid = basis is Basis.ROOM and self.overload.is_auction(now)  # the next bids may leave it waiting
+        self.backlog.add(now, candidate, Basis.BID if counts_as_bid else basis or Basis.ROOM, is_next=is_next)
         if rank != NO_TIP and not is_replacement and basis is not Basis.BID:
             self._places.add(now, is_new_sender=is_new_sender)
         return Admit(is_bid=basis is Basis.BID)
@@ -188,19 +194,19 @@ class Admission(Generic[T]):
         if self.overload.has_room(now, rank):
             return Basis.ROOM
         self.overload.on_no_room(now)
-        has_place = not self.overload.has_excess_bids() and self._places.has_place(now, is_new_sender=is_new_sender)
-        return Basis.PLACE if has_place else None
+        return Basis.PLACE if self._places.has_place(now, rank, is_new_sender=is_new_sender) else None
 
     def _may_replace(self, now: float, client: str, raw: bytes, peeked: tuple[int, int, int], waiting: Backlog) -> bool:
         """Return whether an undecoded transaction may be a resend or a replacement of a waiting one.
 
-        One that does not raise both fees looks like any other with its nonce. It is decoded only if the client has that
-        nonce waiting, and until the same fees turn out to be another sender's.
+        One that raises both fees is decoded if the client has that nonce waiting, or while few are decoded in vain. Any
+        other is decoded only if the client has that nonce waiting, and until its fees turn out to be another sender's.
         """
         nonce = peeked[0]
+        is_from_client = waiting.has_nonce_from(client, nonce)
         return waiting.has_nonce(nonce) and (
-            waiting.has_lower_fees(*peeked)
-            or (waiting.has_nonce_from(client, nonce) and not self._not_replacing.has(now, (client, *peeked)))
+            ((is_from_client or self._decoded_in_vain[0] <= now - 1.0) and waiting.has_lower_fees(*peeked))
+            or (is_from_client and not self._not_replacing.has(now, (client, *peeked)))
             or keccak256(raw) in waiting
         )
 

@@ -92,13 +92,21 @@ class Overload:
             return False
         price = self._congested_tip
         if self.has_excess_bids():
-            excess = self._backlog.by_basis[Basis.BID] - int(self._bids_allowed)
+            excess = self._backlog.count(Basis.BID) - int(self._bids_allowed)
             price = max(price, self._marginal_tip()) * excess // self._highest_limit
         return rank > price
 
+    def is_marginal(self, rank: int) -> bool:
+        """Return whether the higher ranks alone would leave room for this one."""
+        return self._backlog.count_above(rank) < self._limit()
+
+    def is_auction(self, now: float) -> bool:
+        """Return whether bids have overloaded the chain during this overload."""
+        return now < self._limited_until and self._bids_allowed < math.inf
+
     def has_excess_bids(self) -> bool:
         """Return whether bids have overloaded the chain, and a further backlog of them has built up since."""
-        return self._backlog.by_basis[Basis.BID] >= self._bids_allowed + self._highest_limit
+        return self._backlog.count(Basis.BID) >= self._bids_allowed + self._highest_limit
 
     def suggested_tip(self, now: float) -> int:
         """Return a tip in wei that outbids the backlog, or 0 if the chain is not overloaded."""
@@ -139,7 +147,7 @@ class Overload:
         if now >= self._sampled_at + FLASHBLOCK_S_MIN:
             self._sampled_at = now
             self._backlogs.append(count)
-        bids = backlog.by_basis[Basis.BID] + sum(entry.basis is Basis.BID for entry in included)
+        bids = backlog.count(Basis.BID) + sum(entry.basis is Basis.BID for entry in included)
         if count > self._limit() and not self._is_burst(now) and (self._is_growing() or self._is_standing(now, floor)):
             self._congest(now, self._marginal_tip())
         elif was_limited and bids >= self._bids_allowed + self._highest_limit:
@@ -151,7 +159,7 @@ class Overload:
                 self._contested_until = self._limited_until
         else:
             return
-        self.longest_backlog = max(self.longest_backlog, backlog.by_basis[Basis.ROOM])
+        self.longest_backlog = max(self.longest_backlog, backlog.count(Basis.ROOM))
         self._update_tip()
 
     def _record(self, now: float, included: Sequence[Entry]) -> None:
@@ -169,7 +177,7 @@ class Overload:
     def _congest(self, now: float, tip: int) -> None:
         """Begin an overload that reaches up to `tip`, or extend the current one to it."""
         if now < self._limited_until:
-            self._bids_allowed = min(self._bids_allowed, self._backlog.by_basis[Basis.BID])
+            self._bids_allowed = min(self._bids_allowed, self._backlog.count(Basis.BID))
         else:
             self._bids_allowed = math.inf
             self.longest_backlog = self._tip = 0

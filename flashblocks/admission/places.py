@@ -20,16 +20,21 @@ class Places:
         self._all = deque[float]()
         self._of_new_senders = deque[float]()
 
-    def has_place(self, now: float, *, is_new_sender: bool) -> bool:
+    def has_place(self, now: float, rank: int, *, is_new_sender: bool) -> bool:
         """Return whether a place is free. Senders with nothing waiting compete only with each other.
 
         Higher tips may keep those with a place waiting for any time, so their number has a limit too. It suffices for
-        the time that the backlog needs, and half of it is kept for new senders.
+        the time that the backlog needs, and half of it is kept for new senders. Those of them that would get room next
+        are not refused for lower tips or excess bids, up to twice that limit.
         """
         self._expire(now)
         count = max(int(CAPACITY_SHARE * self._overload.capacity_per_s * WINDOW_S), PLACES_MIN)
-        waiting = self._backlog.by_basis[Basis.PLACE]
+        waiting = self._backlog.count(Basis.PLACE)
         waiting_max = max(self._overload.longest_backlog, STEADY_BACKLOG_MAX)
+        if is_new_sender and self._overload.is_marginal(rank):
+            waiting = max(self._backlog.count(Basis.PLACE, rank), waiting - waiting_max)
+        elif self._overload.has_excess_bids():
+            return False
         if is_new_sender:
             return len(self._of_new_senders) < count and waiting < waiting_max
         return len(self._all) < count and waiting < waiting_max // 2

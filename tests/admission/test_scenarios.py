@@ -347,6 +347,27 @@ def sender_floods_a_chain_of_few_transactions() -> None:
     assert rejected_share(others) == 0
 
 
+def lower_tips_wait_with_a_place() -> None:
+    """They leave the places of those who pay the flood's tip."""
+    model = Model(200)
+    model.load(40, 0, 25, model.wallets(1, tip=2 * TIP, gas=20 * GAS))
+    model.load(20, 0, 25, model.users())
+    others = model.load(10, 0, 25, model.users(lambda: 2 * TIP))
+    model.run(26)
+    assert rejected_share(others) == 0
+
+
+def base_fee_falls_during_a_flood() -> None:
+    """Each fall raises the effective tip of a fixed gas price, and so turns the flood into bids."""
+    model = Model(200, rpc_nodes=0)
+    for block in range(8):
+        model.change(2 * block + 0.1, base_fee=(100 - block) * TIP)
+    model.load(600, 0, 16, model.wallets(1, tip=200 * TIP, fee_cap=200 * TIP))
+    others = model.load(20, 0, 16, model.users(lambda: 200 * TIP, fee_cap=200 * TIP))
+    model.run(17)
+    assert rejected_share(others) == 0
+
+
 def senders_wait_behind_a_burst() -> None:
     model = Model(40)
     model.load(5_000, 0, 0.2, model.wallets(1))
@@ -455,6 +476,29 @@ def flood_looks_like_replacements() -> None:
     assert model.pooled_max < 120
 
 
+def cancel_beside_a_flood(*, shares_address: bool = False) -> list[Send]:
+    """Return the flood's rejected sends, each of which raises both fees of a waiting transaction with its nonce."""
+    model = Model(40)
+    firsts = model.load(50, 0.5, 0.7, model.users(lambda: TIP // 2, fee_cap=FEE_CAP // 2))
+    model.load(100, 0, 2, model.users())
+    make = (lambda: Send(model.new_sender(), client=firsts[0].client)) if shares_address else model.users()
+    flood = model.load(500, 2, 5, make)
+    model.run(2)
+    cancels = (Send(each.sender, tip=TIP * 5 // 8, client=each.client) for each in firsts)
+    sent = model.load(7, 3, 4.4, cancels.__next__)
+    model.run(5)
+    assert rejected_share(sent) == 0
+    return [send for send in flood if send.rejection]
+
+
+def large_flood_looks_like_replacements() -> None:
+    assert decoded_share(cancel_beside_a_flood()) < 0.3
+
+
+def cancel_from_the_address_of_a_flood() -> None:
+    cancel_beside_a_flood(shares_address=True)
+
+
 def crowd_pays_the_suggestion(margin: float = 1.0) -> None:
     """The suggestion rises once. Those who were admitted before that wait until the crowd has left."""
     model = Model(60)
@@ -479,6 +523,16 @@ def crowd_keeps_raising_its_bids(factor_per_s: float = 1.2) -> None:
     assert model.pooled_max < 800
     model.run(22)
     assert wait_s(crowd) < math.inf
+    assert_go_first(bids)
+
+
+def crowd_raises_its_tip_in_steps(seconds: int = 90) -> None:
+    """Each step leaves the transactions that had found room waiting, but they must not fill the pools."""
+    model = Model(50, rpc_nodes=0)
+    model.load(100, 0, seconds, model.users(lambda: int(TIP * 1.1 ** (model.now // 10))))
+    bids = model.load(1, 0, seconds, model.users(lambda: 1_000 * TIP))
+    model.run(seconds + 1)
+    assert model.pooled_max < 450
     assert_go_first(bids)
 
 
@@ -613,6 +667,7 @@ RULES = {
     "bids: congested tip rises": (crowd_pays_the_suggestion, (Overload, "on_included", with_congested_tip(min))),
     "bids: congested tip falls": (crowd_of_bidders_leaves, (Overload, "on_included", with_congested_tip(max))),
     "bids: excess": (crowd_keeps_raising_its_bids, (Overload, "has_excess_bids", never)),
+    "bids: excess includes the outbid": (crowd_raises_its_tip_in_steps, (Overload, "is_auction", never)),
     "room: least limit": (rising_load_on_a_slow_machine, (overload, "BACKLOG_LIMIT_MIN", 0)),
     "room: highest capacity": (
         overloaded_slow_machine,
@@ -623,6 +678,7 @@ RULES = {
     "places: minimum": (stalled_machine, (places, "PLACES_MIN", 1)),
     "places: new senders": (flooding_sender, (Places, "has_place", never)),
     "places: limited wait": (low_tips_wait, (places, "STEADY_BACKLOG_MAX", 10**6)),
+    "places: kept at the margin": (lower_tips_wait_with_a_place, (Overload, "is_marginal", never)),
     "replacement: higher fees": (cancel_from_another_address, (Backlog, "has_lower_fees", never)),
     "replacement: same client": (replacement_with_the_same_fees, (Backlog, "has_nonce_from", never)),
     "replacement: same hash": (resend, (core, "keccak256", never)),
@@ -633,6 +689,7 @@ RULES = {
     "nonces: filling a gap": (gap_is_filled_during_overload, (Admission, "_replaces_or_fills_gap", never)),
     "undecoded: rejection": (throttle, (Admission, "reject_undecoded", lambda *_: None)),
     "undecoded: rejected sender": (one_client_with_many_senders, (Admission, "_expect_retry", never)),
+    "undecoded: few in vain": (large_flood_looks_like_replacements, (core, "DECODED_IN_VAIN_PER_S_MAX", 10**4)),
     "undecoded: awaited nonce": (gap_is_filled_during_overload, (core, "AWAITED_PER_GAP_MAX", 0)),
     "suggestion: ends with the demand": (minimum_tip_is_raised, (Overload, "is_active", is_limited)),
     "suggestion: only large changes": (crowd_pays_the_suggestion, (overload, "TIP_CHANGE_FACTOR_MIN", 1)),
@@ -653,7 +710,9 @@ OTHERS = (
     few_pay_less_than_the_stalled,
     sender_floods_a_chain_of_few_transactions,
     senders_wait_behind_a_burst,
+    base_fee_falls_during_a_flood,
     flood_looks_like_replacements,
+    cancel_from_the_address_of_a_flood,
     lowest_bids_are_rejected,
     throttle_tightens_during_an_auction,
     several_rpc_nodes,
@@ -690,6 +749,7 @@ def test_scenario_fails_without_its_rule(rule: str, monkeypatch: pytest.MonkeyPa
         *(partial(lasting_overload, 300, 800, wallets, 25) for wallets in (1, 10, 100)),
         *(partial(lasting_overload, *rates, seconds=25) for rates in ((200, 400), (300, 320), (200, 1_000))),
         partial(crowd_pays_the_suggestion, margin=1.5),
+        partial(crowd_raises_its_tip_in_steps, seconds=180),
         *(partial(crowd_keeps_raising_its_bids, factor) for factor in (1.01, 2.0)),
     ],
     ids=lambda each: f"{each.func.__name__}{each.args}",
