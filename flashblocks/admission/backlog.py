@@ -138,6 +138,10 @@ class Backlog:
         ranks = self._ranks_by_basis[basis]
         return len(ranks) - bisect_left(ranks, rank_min)
 
+    def data_bytes(self) -> int:
+        """Return the total data of the executable transactions."""
+        return sum(entry.size.data_bytes for entry in self._executable)
+
     def highest_ranks(self, count: int) -> list[int]:
         """Return up to `count` ranks, ascending."""
         return self._ranks[-count:]

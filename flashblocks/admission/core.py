@@ -97,7 +97,8 @@ class Admission(Generic[T]):
             nonce, tip_cap, fee_cap = peeked
             may_be_new = not self._not_new.has(now, (client, nonce))
             if (
-                self._find_basis(now, self.backlog.tip(tip_cap, fee_cap), is_new_sender=may_be_new) is not None
+                self._find_basis(now, self.backlog.tip(tip_cap, fee_cap), len(raw), is_new_sender=may_be_new)
+                is not None
                 or self._awaited.has(now, nonce)
                 or any(self._may_replace(now, client, raw, peeked, each) for each in (self.backlog, self.elsewhere))
             ):
@@ -168,7 +169,7 @@ class Admission(Generic[T]):
         is_replacement = nonce in waiting
         is_next = missing >= nonce and nonce - 1 not in waiting
         rank = self.backlog.rank(candidate, is_next=is_next)
-        basis = self._find_basis(now, rank, is_new_sender=is_new_sender)
+        basis = self._find_basis(now, rank, candidate.size.data_bytes, is_new_sender=is_new_sender)
         if missing <= nonce and not self._replaces_or_fills_gap(candidate):  # a used nonce gets the pool's error
             if missing < nonce and self._would_be_stranded(now, candidate, missing):
                 self._rejected.add(now, sender, missing)
@@ -187,14 +188,14 @@ class Admission(Generic[T]):
             self._places.add(now, is_new_sender=is_new_sender)
         return Admit(is_bid=basis is Basis.BID)
 
-    def _find_basis(self, now: float, rank: int, *, is_new_sender: bool) -> Basis | None:
+    def _find_basis(self, now: float, rank: int, data_bytes: int, *, is_new_sender: bool) -> Basis | None:
         """Return why a transaction may join the backlog, or None if it may not."""
         if self.overload.is_bid(now, rank):
             return Basis.BID
         if self.overload.has_room(now, rank):
             return Basis.ROOM
         self.overload.on_no_room(now)
-        return Basis.PLACE if self._places.has_place(now, rank, is_new_sender=is_new_sender) else None
+        return Basis.PLACE if self._places.has_place(now, rank, data_bytes, is_new_sender=is_new_sender) else None
 
     def _may_replace(self, now: float, client: str, raw: bytes, peeked: tuple[int, int, int], waiting: Backlog) -> bool:
         """Return whether an undecoded transaction may be a resend or a replacement of a waiting one.

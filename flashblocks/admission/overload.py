@@ -28,6 +28,8 @@ FLASHBLOCK_S_MIN = 0.15
 """Flashblocks that follow sooner do not count for that, as when a node catches up, or blocks are mined on demand."""
 STEADY_BACKLOG_MAX = 256
 """A backlog up to this size is overload only if it keeps growing: the machine may be slow, or may have stalled."""
+BACKLOG_BYTES_MAX = 16 << 20
+"""A quarter of what an ingress holds. A backlog of large transactions reaches it before any limit on their number."""
 BURST_TRANSACTIONS_MAX = 1_024  # such as one full JSON-RPC batch
 BURST_PER_S_MIN = 300
 """Slower arrivals are not a burst. A slow machine reads one at this rate, however fast it was sent."""
@@ -57,6 +59,8 @@ class Overload:
         """The throughput; during overload its highest value, because admitting less would lower it again."""
         self.longest_backlog = 0
         """The most transactions that have waited during this overload, without bids and those with a place."""
+        self.bytes_share = 0.0
+        """The backlog's data after the last flashblock, as a share of BACKLOG_BYTES_MAX."""
         self._backlog = backlog
         self._limited_until = -math.inf
         self._contested_until = -math.inf
@@ -92,8 +96,7 @@ class Overload:
             return False
         price = self._congested_tip
         if self.has_excess_bids():
-            excess = self._backlog.count(Basis.BID) - int(self._bids_allowed)
-            price = max(price, self._marginal_tip()) * excess // self._highest_limit
+            price = max(price, self._marginal_tip()) * self._excess_bids() // self._highest_limit
         return rank > price
 
     def is_marginal(self, rank: int) -> bool:
@@ -106,7 +109,7 @@ class Overload:
 
     def has_excess_bids(self) -> bool:
         """Return whether bids have overloaded the chain, and a further backlog of them has built up since."""
-        return self._backlog.count(Basis.BID) >= self._bids_allowed + self._highest_limit
+        return self._bids_allowed < math.inf and self._excess_bids() >= self._highest_limit
 
     def suggested_tip(self, now: float) -> int:
         """Return a tip in wei that outbids the backlog, or 0 if the chain is not overloaded."""
@@ -140,6 +143,7 @@ class Overload:
         floor = self._floor(now)
         self._record(now, included)
         backlog.exclude_passed_over(now, included, reduce(Size.union, (each.largest for each in self._recent)))
+        self.bytes_share = backlog.data_bytes() / BACKLOG_BYTES_MAX
         is_overdue = max(each.longest_wait_s for each in self._recent) > OVERDUE_S
         self._update_capacity(keeps_highest=was_limited and not is_overdue)
         self._highest_limit = max(self._limit(), self._highest_limit if was_limited else 0)
@@ -183,6 +187,12 @@ class Overload:
             self.longest_backlog = self._tip = 0
         self._congested_tip = tip
         self._limited_until = self._contested_until = now + RECOVER_AFTER_S
+
+    def _excess_bids(self) -> int:
+        """Return the number of bids beyond those allowed. BACKLOG_BYTES_MAX of data count as a limit of them."""
+        return max(
+            self._backlog.count(Basis.BID) - int(self._bids_allowed), int(self.bytes_share * self._highest_limit)
+        )
 
     def _limit(self) -> int:
         return max(int(BACKLOG_S_MAX * self.capacity_per_s), BACKLOG_LIMIT_MIN)

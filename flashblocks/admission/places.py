@@ -9,6 +9,8 @@ CAPACITY_SHARE = 0.5
 """The rest of the capacity shortens the backlog."""
 PLACES_MIN = 30
 """The measured capacity may be low only because little was admitted."""
+SMALL_BYTES_MAX = 16 << 10
+"""A larger transaction gets no place while the backlog has BACKLOG_BYTES_MAX of data."""
 
 
 class Places:
@@ -20,13 +22,15 @@ class Places:
         self._all = deque[float]()
         self._of_new_senders = deque[float]()
 
-    def has_place(self, now: float, rank: int, *, is_new_sender: bool) -> bool:
+    def has_place(self, now: float, rank: int, data_bytes: int, *, is_new_sender: bool) -> bool:
         """Return whether a place is free. Senders with nothing waiting compete only with each other.
 
         Higher tips may keep those with a place waiting for any time, so their number has a limit too. It suffices for
         the time that the backlog needs, and half of it is kept for new senders. Those of them that would get room next
         are not refused for lower tips or excess bids, up to twice that limit.
         """
+        if data_bytes > SMALL_BYTES_MAX and self._overload.bytes_share >= 1:
+            return False
         self._expire(now)
         count = max(int(CAPACITY_SHARE * self._overload.capacity_per_s * WINDOW_S), PLACES_MIN)
         waiting = self._backlog.count(Basis.PLACE)

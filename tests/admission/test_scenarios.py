@@ -536,6 +536,20 @@ def crowd_raises_its_tip_in_steps(seconds: int = 90) -> None:
     assert_go_first(bids)
 
 
+def crowd_of_large_transactions_raises_its_tip() -> None:
+    """They must not use up the 64 MiB of an ingress, nor the places of small ones."""
+    model = Model(20, rpc_nodes=0)
+
+    def tip() -> int:
+        return int(TIP * 1.1 ** (model.now // 3))
+
+    model.load(60, 0, 70, model.users(tip, data_bytes=128_000))
+    small = model.load(1, 0, 70, model.users(tip))
+    model.run(71)
+    assert model.pooled_max * 128_000 < 44 << 20
+    assert rejected_share(small) == 0
+
+
 def lowest_bids_are_rejected() -> None:
     model = Model(40)
     random = Random(0)
@@ -668,6 +682,7 @@ RULES = {
     "bids: congested tip falls": (crowd_of_bidders_leaves, (Overload, "on_included", with_congested_tip(max))),
     "bids: excess": (crowd_keeps_raising_its_bids, (Overload, "has_excess_bids", never)),
     "bids: excess includes the outbid": (crowd_raises_its_tip_in_steps, (Overload, "is_auction", never)),
+    "bytes: limited": (crowd_of_large_transactions_raises_its_tip, (overload, "BACKLOG_BYTES_MAX", 1 << 40)),
     "room: least limit": (rising_load_on_a_slow_machine, (overload, "BACKLOG_LIMIT_MIN", 0)),
     "room: highest capacity": (
         overloaded_slow_machine,
