@@ -3,15 +3,16 @@
 import os
 import re
 import signal
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 
 import pytest
 
 from flashblocks.actors.cluster.run_directory import RunDirectory, run_root
 from flashblocks.actors.component.override_file import OVERRIDE_FILE
 from tests.system.command_line import flashblocks
+from tests.system.overrides import hung_conductors, leading_alone, override
 from tests.system.private_cluster import NAME, WAIT_S_MAX, call, cluster, run
-from tests.system.test_lost_directories import (
+from tests.system.sealed_blocks import (
     SIZE,
     assert_chain_continues,
     await_blocks,
@@ -22,43 +23,6 @@ from tests.system.test_lost_directories import (
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(900)]
-
-
-@contextmanager
-def hung_conductors(groups):
-    pids = [each["actors"]["conductor"]["pid"] for each in groups]
-    try:
-        for pid in pids:
-            os.kill(pid, signal.SIGSTOP)
-        yield
-    finally:
-        for pid in pids:
-            with suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGCONT)
-
-
-def override(group):
-    url = group["actors"]["conductor"]["rpc"]
-
-    def leads_alone():
-        call(url, "conductor_overrideLeader", True)
-        return call(url, "flashblocks_status")["role"] == "overridden"
-
-    wait_until(leads_alone, "the override is active", wait_s_max=WAIT_S_MAX)
-
-
-@contextmanager
-def leading_alone(endpoints):
-    """Override the leader while the other conductors hang, and yield a transfer that it has sealed."""
-    groups = endpoints["groups"]
-
-    def find_leader():
-        return next((each for each in groups if call(each["actors"]["conductor"]["rpc"], "conductor_leader")), None)
-
-    leader = wait_until(find_leader, "a group leads", wait_s_max=WAIT_S_MAX)
-    with hung_conductors([each for each in groups if each is not leader]):
-        override(leader)
-        yield seal_transfer(endpoints)
 
 
 def crash():

@@ -19,8 +19,8 @@ from flashblocks.actors.hosts.ray_options import GCS_PORT, METRICS_PORT
 from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles
 from flashblocks.actors.hosts.signalling import connect_to_hosts, send_signal
 from tests.actors.local import ray_user
-from tests.system.test_lost_directories import assert_chain_continues
-from tests.system.test_stop_during_an_override import leading_alone
+from tests.system.overrides import leading_alone
+from tests.system.sealed_blocks import assert_chain_continues
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(500)]

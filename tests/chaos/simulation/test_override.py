@@ -12,6 +12,13 @@ from flashblocks.conductor.rejoin import CONFLICT_REASON, REFUSED_REASON, REFUSE
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.replicated_state.commands import Append, Claim, Rejected, RejectionReason, Rewind, UnknownOutcome
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes
+from tests.chaos.simulation.overrides import (
+    assert_chain_continues,
+    call_all,
+    lead_alone,
+    override_the_leader_of_dead_peers,
+    state_of,
+)
 from tests.chaos.simulation.scenario import DefaultScenario, Scenario, among_upstreams_programs, require
 
 pytestmark = pytest.mark.extended
@@ -20,22 +27,6 @@ RULES_OF_REPLACED_BLOCKS = {
     *("equivocation", "stale epoch", "lost flashblock", "lost transaction", "came later", "reordered"),
     *("discarded block served", "stale pending"),
 }
-
-
-def state_of(s, group):
-    return s.conductor(group).state_selector.replicated_state
-
-
-def lead_alone(s, group, seconds=2.5):
-    s.call(group, "conductor_overrideLeader", True)
-    s.wait(seconds)
-    require(s.conductor(group).state_selector.override_active, "the override is active")
-    require(state_of(s, group).head != s.conductor(group).raft.replicated_state.head, "it has built a block")
-
-
-def call_all(s, groups, method):
-    for group in groups:
-        s.call(group, method)
 
 
 def cut_all_links(s, paused=()):
@@ -60,11 +51,6 @@ def await_end(s, group, seconds=6.0):
     head = state_of(s, group).head
     assert s.until(lambda: s.conductor(group).state_selector.standalone is None, seconds)
     return head
-
-
-def assert_chain_continues(s, group, seconds=6.0):
-    number = s.head(group)
-    assert s.until(lambda: s.head(group) > number + 1, seconds)
 
 
 def assert_adopted(s, group, rewinds=(), seconds=6.0):
@@ -358,14 +344,6 @@ def test_claim_in_which_nothing_was_published_discards_no_block(chosen):
         s.reconnect()
         require(s.until(lambda: s.conductor(standalone).state_selector.standalone is None, 6.0), "the override ends")
         assert state_of(s, standalone).is_canonical(*head)
-
-
-def override_the_leader_of_dead_peers(s):
-    leader, others = s.leader, s.followers
-    s.act("kill", *others)
-    s.wait(0.5)
-    lead_alone(s, leader)
-    return leader, others
 
 
 @pytest.mark.parametrize("error_s", [15, -15])

@@ -5,13 +5,13 @@ import pytest
 from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS
 from flashblocks.actors.component.override_file import OVERRIDE_FILE, read_override, write_override
 from flashblocks.conductor.rejoin import CONFLICT_REASON
-from tests.chaos.simulation.scenario import Scenario, require
-from tests.chaos.simulation.test_override import (
+from tests.chaos.simulation.overrides import (
     assert_chain_continues,
     lead_alone,
     override_the_leader_of_dead_peers,
     state_of,
 )
+from tests.chaos.simulation.scenario import Scenario, require
 
 pytestmark = pytest.mark.extended
 
