@@ -29,7 +29,7 @@ has later ones in flight. If these were rejected at once, each would open the ne
 HELD_TRANSACTIONS_MAX = 1_024
 AWAITED_PER_GAP_MAX = 64
 AWAITED_S_MAX = 60.0
-DECODED_IN_VAIN_PER_S_MAX = 100
+DECODED_IN_VAIN_PER_S_MAX = 200
 """One cheap transaction that waits makes a whole crowd with its nonce look like replacements."""
 
 T = TypeVar("T")

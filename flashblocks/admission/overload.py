@@ -145,7 +145,8 @@ class Overload:
         backlog.exclude_passed_over(now, included, reduce(Size.union, (each.largest for each in self._recent)))
         self.bytes_share = backlog.data_bytes() / BACKLOG_BYTES_MAX
         is_overdue = max(each.longest_wait_s for each in self._recent) > OVERDUE_S
-        self._update_capacity(keeps_highest=was_limited and not is_overdue)
+        has_slowed = is_overdue or self._is_growing()  # growing bids show it sooner
+        self._update_capacity(keeps_highest=was_limited and not has_slowed)
         self._highest_limit = max(self._limit(), self._highest_limit if was_limited else 0)
         count = backlog.count_above(floor)
         if now >= self._sampled_at + FLASHBLOCK_S_MIN:

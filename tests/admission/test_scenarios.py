@@ -482,7 +482,7 @@ def cancel_beside_a_flood(*, shares_address: bool = False) -> list[Send]:
     firsts = model.load(50, 0.5, 0.7, model.users(lambda: TIP // 2, fee_cap=FEE_CAP // 2))
     model.load(100, 0, 2, model.users())
     make = (lambda: Send(model.new_sender(), client=firsts[0].client)) if shares_address else model.users()
-    flood = model.load(500, 2, 5, make)
+    flood = model.load(1_000, 2, 5, make)
     model.run(2)
     cancels = (Send(each.sender, tip=TIP * 5 // 8, client=each.client) for each in firsts)
     sent = model.load(7, 3, 4.4, cancels.__next__)
@@ -571,6 +571,16 @@ def throttle_tightens_during_an_auction() -> None:
     bids = model.load(4, 2, 14, model.users(lambda: 6 * TIP))
     model.run(15)
     assert_go_first(bids)
+
+
+def bids_exceed_a_new_throttle() -> None:
+    """The limit follows the throttle before the bids have waited long."""
+    model = Model(400, rpc_nodes=0)
+    model.change(6, capacity_per_s=50)
+    model.load(520, 0, 8, model.users())
+    bids = model.load(100, 8, 18, model.users(lambda: 2 * TIP))
+    model.run(24)
+    assert wait_s(bids) < 2.5
 
 
 def crowd_of_bidders_leaves() -> None:
@@ -730,6 +740,7 @@ OTHERS = (
     cancel_from_the_address_of_a_flood,
     lowest_bids_are_rejected,
     throttle_tightens_during_an_auction,
+    bids_exceed_a_new_throttle,
     several_rpc_nodes,
     failover_during_overload,
     bids_without_funds,
