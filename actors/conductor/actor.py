@@ -494,7 +494,9 @@ class Conductor:
         block = describe_open_block(
             self.control.core, self.settings.block_time_s, is_dev_chain=self.settings.rewindable
         )
-        adoption = describe_adoption(self.control.core, self.control.adoption_failure)
+        # A wrong start block also fails the adoption, and has another remedy.
+        failure = "" if self._start_check.problems else self.control.adoption_failure
+        adoption = describe_adoption(self.control.core, failure)
         return [*configuration, *self._refused_callers.problems(), *voters, *reset, *adoption, *block, *group]
 
     def check(self) -> None:
