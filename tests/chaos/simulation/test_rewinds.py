@@ -509,8 +509,11 @@ def test_override_leads_alone_again_if_the_quorum_is_lost_while_it_rejoins():
     scenario.wait(0.5)
     scenario.call(leader, "conductor_overrideLeader", True)
     scenario.wait(3)
+    network, groups = scenario.cluster.network, scenario.cluster.groups
+    network.limit_rate(leader, groups, 2)  # otherwise the rejoin ends between two looks
     scenario.act("start", *followers)
     scenario.until(lambda: override.state is OverrideState.REJOINING)
+    network.limit_rate(leader, groups, 10_000)
     scenario.act("kill", *followers)
     number = selector.standalone.state.head_number
     scenario.until(lambda: selector.override_active and selector.replicated_state.head_number > number)
