@@ -52,8 +52,8 @@ TRANSFER_ROUND_TRIPS: Final = 3
 TRANSFER_WRITES: Final = 5
 """The journal writes that it awaits: one in progress, two pending proposals, the vote and the successor's entry."""
 LARGE_ENTRY_S: Final = 1.0
-LARGE_ENTRY_PATIENCE: Final = 10
-"""A successor may need that long to send a large entry again, so a slow link gets this many times as long for it."""
+LARGE_ENTRY_TIMEOUT_FACTOR: Final = 10
+"""A successor would have to send a large entry again, so a slow link gets this many times its sending time."""
 UNKNOWN_REASONS: Final = {syncobj.DISCARDED: "discarded"}
 
 _log = logging.getLogger(__name__)
@@ -394,7 +394,9 @@ class RaftNode:
         """Wait until the link is idle. If it is slow, step down instead, but first finish a large entry in flight."""
         loop = asyncio.get_running_loop()
         first = self.uplink
-        deadline = loop.time() + (LARGE_ENTRY_PATIENCE * first.sending_s if first.sending_s > LARGE_ENTRY_S else 0.0)
+        deadline = loop.time() + (
+            LARGE_ENTRY_TIMEOUT_FACTOR * first.sending_s if first.sending_s > LARGE_ENTRY_S else 0.0
+        )
         while (uplink := self.uplink).is_sending:
             if uplink.is_slow and (uplink.first_index != first.first_index or loop.time() >= deadline):
                 self._requests.append(Consensus.step_down)

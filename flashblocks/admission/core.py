@@ -29,7 +29,7 @@ has later ones in flight. If these were rejected at once, each would open the ne
 HELD_TRANSACTIONS_MAX = 1_024
 AWAITED_PER_GAP_MAX = 64
 AWAITED_S_MAX = 60.0
-DECODED_IN_VAIN_PER_S_MAX = 200
+WASTED_DECODES_PER_S_MAX = 200
 """One cheap transaction that waits makes a whole crowd with its nonce look like replacements."""
 
 T = TypeVar("T")
@@ -78,8 +78,8 @@ class Admission(Generic[T]):
         self._places = Places(self.backlog, self.overload)
         self._rejected = RejectedNonces()
         self._not_new = RecentKeys(REJECTION_TTL_S)  # (client, nonce) that a rejected sender may send next
-        self._not_replacing = RecentKeys(REJECTION_TTL_S)  # (client, nonce, fees) that were decoded in vain
-        self._decoded_in_vain = deque([-math.inf] * DECODED_IN_VAIN_PER_S_MAX, DECODED_IN_VAIN_PER_S_MAX)  # when
+        self._not_replacing = RecentKeys(REJECTION_TTL_S)  # (client, nonce, fees) that turned out to replace nothing
+        self._wasted_decodes = deque([-math.inf] * WASTED_DECODES_PER_S_MAX, WASTED_DECODES_PER_S_MAX)  # when
         self._awaited = RecentKeys(AWAITED_S_MAX)  # missing nonces that admitted transactions wait for
         self._held = OrderedDict[tuple[bytes, int], tuple[float, T]]()  # by sender and nonce, with the end of the hold
         self._released = deque[T]()
@@ -176,7 +176,7 @@ class Admission(Generic[T]):
                 self._rejected.add(now, sender, nonce)
                 return Reject(Cause.NONCE_GAP)
             if basis is None:
-                self._decoded_in_vain.append(now)
+                self._wasted_decodes.append(now)
                 self._not_replacing.add(now, (candidate.client, nonce, candidate.tip_cap, candidate.fee_cap))
                 self.on_rejected(now, candidate.client, sender, nonce)
                 return Reject(Cause.BUSY)
@@ -200,13 +200,13 @@ class Admission(Generic[T]):
     def _may_replace(self, now: float, client: str, raw: bytes, peeked: tuple[int, int, int], waiting: Backlog) -> bool:
         """Return whether an undecoded transaction may be a resend or a replacement of a waiting one.
 
-        One that raises both fees is decoded if the client has that nonce waiting, or while few are decoded in vain. Any
+        One that raises both fees is decoded if the client has that nonce waiting, or while few decodes are wasted. Any
         other is decoded only if the client has that nonce waiting, and until its fees turn out to be another sender's.
         """
         nonce = peeked[0]
         is_from_client = waiting.has_nonce_from(client, nonce)
         return waiting.has_nonce(nonce) and (
-            ((is_from_client or self._decoded_in_vain[0] <= now - 1.0) and waiting.has_lower_fees(*peeked))
+            ((is_from_client or self._wasted_decodes[0] <= now - 1.0) and waiting.has_lower_fees(*peeked))
             or (is_from_client and not self._not_replacing.has(now, (client, *peeked)))
             or keccak256(raw) in waiting
         )

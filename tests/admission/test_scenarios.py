@@ -714,7 +714,7 @@ RULES = {
     "nonces: filling a gap": (gap_is_filled_during_overload, (Admission, "_replaces_or_fills_gap", never)),
     "undecoded: rejection": (throttle, (Admission, "reject_undecoded", lambda *_: None)),
     "undecoded: rejected sender": (one_client_with_many_senders, (Admission, "_expect_retry", never)),
-    "undecoded: few in vain": (large_flood_looks_like_replacements, (core, "DECODED_IN_VAIN_PER_S_MAX", 10**4)),
+    "undecoded: few wasted decodes": (large_flood_looks_like_replacements, (core, "WASTED_DECODES_PER_S_MAX", 10**4)),
     "undecoded: awaited nonce": (gap_is_filled_during_overload, (core, "AWAITED_PER_GAP_MAX", 0)),
     "suggestion: ends with the demand": (minimum_tip_is_raised, (Overload, "is_active", is_limited)),
     "suggestion: only large changes": (crowd_pays_the_suggestion, (overload, "TIP_CHANGE_FACTOR_MIN", 1)),
