@@ -302,7 +302,10 @@ def find_trace(source: Source, subject: str) -> list[Any]:
             return spans
         found = source.find_send_span(subject.lower()) or _find_block_span(source, names.BLOCK_HASH, subject.lower())
     elif re.fullmatch(TRACE_ID, subject):
-        return reader.select_trace(source.by_id(subject.lower()), subject.lower())
+        spans = reader.select_trace(source.by_id(subject.lower()), subject.lower())
+        if (sent := reader.newest_send_of_app(spans)) is None:
+            return spans
+        return reader.select_trace(source.by_id(sent), sent)
     elif re.fullmatch(r"\d+|0x[0-9a-fA-F]{1,16}", subject):
         found = _find_block_span(source, names.BLOCK_NUMBER, str(int(subject, 0)))
     else:

@@ -8,15 +8,18 @@ from __future__ import annotations
 from collections import OrderedDict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import NamedTuple
 
 from flashblocks.tracing import names
 from flashblocks.tracing.context import (
+    REQUESTED_PER_FLASHBLOCK_MAX,
     TRACED_TRANSACTIONS_MAX,
     FrameContext,
     TraceContext,
     block_root,
     flashblock_span,
+    is_forwarded_request,
     parse_traceparent,
     stage_span,
     transaction_root,
@@ -59,10 +62,11 @@ class _Published(NamedTuple):
 class _PooledTransaction:
     """A transaction in the pool. `since` is when it arrived, or when a flashblock containing it was last published."""
 
-    __slots__ = ("since", "traced")
+    __slots__ = ("is_requested", "since", "traced")
 
-    def __init__(self, since: float) -> None:
+    def __init__(self, since: float, *, is_requested: bool) -> None:
         self.since = since
+        self.is_requested = is_requested
         self.traced = False
 
 
@@ -82,13 +86,14 @@ class BuildTrace:
         self._failover_left = 0
         self._request: TraceContext | None = None
 
-    def on_transaction_received(self, tx_hash: bytes, now: float) -> None:
-        """Track a transaction forwarded by a component that records its root span.
+    def on_transaction_received(self, tx_hash: bytes, now: float, traceparent: str = "") -> None:
+        """Track a transaction forwarded with `traceparent` by a component that records its root span.
 
         Other transactions are not traced.
         """
         if self._stages.tracer.enabled and tx_hash not in self._arrivals:
-            self._arrivals[tx_hash] = _PooledTransaction(now)
+            is_requested = self._stages.tracer.follows_callers and is_forwarded_request(tx_hash, traceparent)
+            self._arrivals[tx_hash] = _PooledTransaction(now, is_requested=is_requested)
             if len(self._arrivals) > ARRIVALS_MAX:
                 self._arrivals.popitem(last=False)
 
@@ -194,20 +199,25 @@ class BuildTrace:
     def _select_traced(self, hashes: Sequence[bytes], now: float) -> list[bytes]:
         """Select the transactions to trace among those that have a root span.
 
-        Transactions that already have spans from an uncommitted flashblock come first. Then come the sampled ones with
-        the smallest hashes and the slow ones, or nearly all after a failover. The sampler applies only to ordinary
-        transactions.
+        Transactions that already have spans from an uncommitted flashblock come first, and those whose senders asked
+        for a trace second. Then come the sampled ones with the smallest hashes and the slow ones, or nearly all after a
+        failover. The sampler applies only to ordinary transactions.
         """
         known = [(tx_hash, waiting) for tx_hash in hashes if (waiting := self._arrivals.get(tx_hash)) is not None]
         chosen = [tx_hash for tx_hash, waiting in known if waiting.traced]
-        new = sorted((tx_hash, waiting.since) for tx_hash, waiting in known if not waiting.traced)
+        usual_max = max(0, SAMPLED_PER_FLASHBLOCK_MAX - len(chosen))
+        new = sorted(((tx_hash, waiting) for tx_hash, waiting in known if not waiting.traced), key=itemgetter(0))
+        chosen += [tx_hash for tx_hash, waiting in new if waiting.is_requested][:REQUESTED_PER_FLASHBLOCK_MAX]
         if self._failover_left:
             chosen += [tx_hash for tx_hash, _ in new[:FAILOVER_PER_FLASHBLOCK_MAX]]
         else:
-            slow = [tx_hash for tx_hash, since in new if now - since > SLOW_POOL_WAIT_S]
-            usual = [tx_hash for tx_hash, since in new if now - since <= SLOW_POOL_WAIT_S and self._is_sampled(tx_hash)]
-            chosen += usual[: max(0, SAMPLED_PER_FLASHBLOCK_MAX - len(chosen))] + slow[:SLOW_PER_FLASHBLOCK_MAX]
-        return chosen[:TRACED_TRANSACTIONS_MAX]
+            others = [(tx_hash, now - waiting.since) for tx_hash, waiting in new if not waiting.is_requested]
+            slow = [tx_hash for tx_hash, waited_s in others if waited_s > SLOW_POOL_WAIT_S]
+            usual = [
+                tx_hash for tx_hash, waited_s in others if waited_s <= SLOW_POOL_WAIT_S and self._is_sampled(tx_hash)
+            ]
+            chosen += usual[:usual_max] + slow[:SLOW_PER_FLASHBLOCK_MAX]
+        return list(dict.fromkeys(chosen))[:TRACED_TRANSACTIONS_MAX]
 
     def _is_sampled(self, tx_hash: bytes) -> bool:
         tracer = self._stages.tracer

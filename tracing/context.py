@@ -24,6 +24,9 @@ FLASHBLOCK_SPAN_MASK = 0xF1A5_4B10_C4B1_0C4B
 TRANSACTION_ROOT_CACHE_SIZE = 256  # each root is needed several times between a transaction's arrival and its block
 TRACED_TRANSACTIONS_MAX = 64
 """The most traced transactions that one frame's context can list."""
+REQUESTED_PER_FLASHBLOCK_MAX = 32
+"""How many transactions of a flashblock are traced because their senders asked for it with a sampled traceparent."""
+REQUESTED = "requested"
 
 
 class _Run:
@@ -89,6 +92,26 @@ def stage_span(trace: TraceContext, stage: str, build: TraceContext | None = Non
     `build` is the build span of the flashblock that the stage works on, if any.
     """
     return TraceContext(trace.trace_id, (build or trace).span_id ^ crc32(stage.encode()) or 1, trace.sampled)
+
+
+def forwarding_traceparent(tx_hash: bytes, *, is_requested: bool) -> str:
+    """Return the header for forwarding a transaction. Its span id says whether the sender asked for a trace."""
+    root = transaction_root(tx_hash)
+    return (stage_span(root, REQUESTED) if is_requested else root).traceparent
+
+
+def is_forwarded_request(tx_hash: bytes, traceparent: str) -> bool:
+    """Return whether this is the `forwarding_traceparent` of a transaction whose sender asked for a trace."""
+    caller = parse_traceparent(traceparent)
+    if caller is None or caller == root_context(caller):  # as for most transactions, which need no derived id here
+        return False
+    return caller == stage_span(transaction_root(tx_hash), REQUESTED)
+
+
+def requests_trace(traceparent: str) -> bool:
+    """Return whether a client's header is valid and has the sampled flag."""
+    caller = parse_traceparent(traceparent)
+    return caller is not None and caller.sampled
 
 
 def root_context(context: TraceContext) -> TraceContext:

@@ -62,7 +62,7 @@ def read_batch_config(variables: Mapping[str, str]) -> BatchConfig:
 def read_sample_ratio(variables: Mapping[str, str]) -> float:
     """Return the fraction of ordinary traces to record, from OTEL_TRACES_SAMPLER and OTEL_TRACES_SAMPLER_ARG.
 
-    Our root spans have no parent, so a `parentbased_` sampler behaves like its underlying sampler.
+    Our root spans have no parent, so a `parentbased_` sampler has the ratio of its underlying sampler.
     """
     sampler = variables.get("OTEL_TRACES_SAMPLER", "").strip().lower().removeprefix("parentbased_")
     if sampler in ("", "always_on"):
@@ -81,6 +81,11 @@ def read_sample_ratio(variables: Mapping[str, str]) -> float:
         return 1.0
     _log.warning("OTEL_TRACES_SAMPLER=%r is not supported; sampling every trace", sampler)
     return 1.0
+
+
+def is_parent_based(variables: Mapping[str, str]) -> bool:
+    """Return whether OTEL_TRACES_SAMPLER names a `parentbased_` sampler."""
+    return variables.get("OTEL_TRACES_SAMPLER", "").strip().lower().startswith("parentbased_")
 
 
 def is_sampled(trace_id: int, ratio: float) -> bool:

@@ -316,6 +316,14 @@ def newest_root(spans: Iterable[Span], name: str) -> Span | None:
     return max(roots, key=lambda span: span.start, default=None)
 
 
+def newest_send_of_app(spans: Sequence[Span]) -> str | None:
+    """Return the trace id of the last transaction that was sent from this trace, or None if it is not an app's."""
+    if any(span.span_id == span.trace_id[:16] for span in spans):  # a client may name one of our derived traces
+        return None
+    sends = [span for span in spans if span.name == names.LINK_TO_SEND and span.stage == names.LABEL and span.links]
+    return max(sends, key=lambda span: span.start).links[0][0].zfill(32) if sends else None
+
+
 def _parse_attributes(attributes: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
     return {each["key"]: _parse_value(each["value"]) for each in attributes}
 

@@ -43,11 +43,15 @@ class Tracer:
         group: str,
         *exporters: Exporter,
         sample_ratio: float = 1.0,
+        is_parent_based: bool = False,
         batching: exporter_config.BatchConfig | None = None,
         namespace: str = "",
     ) -> None:
         self.enabled = bool(exporters)
         self.samples_all = sample_ratio >= 1.0
+        self.samples_any = sample_ratio > 0.0
+        self.follows_callers = self.samples_any or is_parent_based
+        """Whether a send with a sampled traceparent is traced, whatever the ratio."""
         self._sample_ratio = sample_ratio
         self._closed = False
         self._group = group
@@ -184,10 +188,10 @@ class Tracer:
         trace_context = span_context or parent
         if trace_context is not None and not trace_context.sampled:
             if error is not None or (parent is not None and end - start >= SLOW_S):
-                self._emit(None, _new_trace(), name, start, end, attributes, kind, error, [*links, trace_context])
+                self._emit(None, new_trace(), name, start, end, attributes, kind, error, [*links, trace_context])
             return trace_context
         recorded = span_context or (
-            _new_trace() if parent is None else TraceContext(parent.trace_id, getrandbits(64) or 1)
+            new_trace() if parent is None else TraceContext(parent.trace_id, getrandbits(64) or 1)
         )
         self._emit(parent, recorded, name, start, end, attributes, kind, error, links)
         return recorded
@@ -258,7 +262,15 @@ def create_tracer(
 
     def create() -> Tracer:
         exporters = exporter_config.create_exporters(path, variables)
-        return Tracer(component, group, *exporters, sample_ratio=sample_ratio, batching=batching, namespace=namespace)
+        return Tracer(
+            component,
+            group,
+            *exporters,
+            sample_ratio=sample_ratio,
+            is_parent_based=exporter_config.is_parent_based(variables),
+            batching=batching,
+            namespace=namespace,
+        )
 
     return ignoring_unusable_variables(create)
 
@@ -280,5 +292,6 @@ def noop_tracer() -> Tracer:
     return Tracer("none", "none")
 
 
-def _new_trace() -> TraceContext:
+def new_trace() -> TraceContext:
+    """Return the root context of a trace with a random id."""
     return TraceContext(getrandbits(128) or 1, getrandbits(64) or 1)

@@ -17,9 +17,11 @@ from opentelemetry.trace import SpanKind
 
 from flashblocks.tracing import names
 from flashblocks.tracing.context import (
+    REQUESTED_PER_FLASHBLOCK_MAX,
     SLOW_S,
     TraceContext,
     failover_root,
+    is_forwarded_request,
     parse_frame_context,
     parse_traceparent,
     stage_span,
@@ -27,6 +29,7 @@ from flashblocks.tracing.context import (
 )
 from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import MESSAGING, StageRecorder, jsonrpc_attributes
+from flashblocks.tracing.tracer import new_trace
 from flashblocks.wire.payload_id import payload_era
 
 WAITING_MAX = 16_384
@@ -47,7 +50,15 @@ class PendingSend(msgspec.Struct, gc=False):
     end: float
     records_root: bool
     parent: TraceContext | None
+    is_requested: bool = False  # whether the sender asked for a trace, with a sampled traceparent
     forwarded: float | None = None
+
+
+class _Kind(NamedTuple):
+    """What decides how often a transaction is sampled."""
+
+    is_slow: bool
+    is_requested: bool
 
 
 class _Failover(NamedTuple):
@@ -70,8 +81,8 @@ class SendTrace:
         self._stages = stages
         self._span_name = span_name  # name of the span from the request to its response
         self._waiting: OrderedDict[bytes, PendingSend] = OrderedDict()
-        self._error_window = (0, 0)  # (second, errors in that second)
-        self._untraced = Counter[bool]()  # included transactions that no root stands for yet, by whether they were slow
+        self._error_windows = {False: (0, 0), True: (0, 0)}  # by `is_requested`: (second, errors in that second)
+        self._untraced = Counter[_Kind]()  # included transactions that no root stands for yet
         self._newest = (0, 0, 0.0)  # the epoch, the era and the arrival of the newest flashblock
         self._failovers: deque[_Failover] = deque(maxlen=FAILOVERS_TRACKED_MAX)
         self._reported_waiting = 0
@@ -105,6 +116,11 @@ class SendTrace:
             self._waiting[tx_hash] = self._create_entry(tx_hash, start, end, traceparent)
         self._evict_expired(end)
 
+    def is_requested(self, tx_hash: bytes) -> bool:
+        """Return whether the sender of a waiting transaction asked for a trace."""
+        sent = self._waiting.get(tx_hash)
+        return sent is not None and sent.is_requested
+
     def on_responded(self, tx_hash: bytes, now: float) -> None:
         """Record the time at which the caller received its response."""
         sent = self._waiting.get(tx_hash)
@@ -123,18 +139,15 @@ class SendTrace:
         The transaction's own trace is reserved for a later attempt that may be accepted. `tx_hash` is empty if the
         input was not decoded.
         """
-        may_record = self._may_record_error(end)
         waiting = self._waiting.get(tx_hash)
         if waiting is not None and waiting.start == start:  # otherwise the entry belongs to an earlier, accepted call
             del self._waiting[tx_hash]
         sent = self._create_entry(tx_hash, start, end, traceparent)
-        tracer = self._stages.tracer
-        if tracer.enabled and sent.records_root and may_record:
+        if self._may_record_error(sent, end) and self._stages.tracer.enabled and sent.records_root:
             attributes: dict[str, Attribute] = {**jsonrpc_attributes(names.SEND), names.OUTCOME: error}
             if tx_hash:
                 attributes[names.TX_HASH] = "0x" + tx_hash.hex()
-            links = [] if sent.parent is None else [sent.parent]
-            tracer.record_standalone(names.SEND, start, end, attributes, kind=SpanKind.SERVER, error=error, links=links)
+            self._record_root(new_trace(), sent, end, attributes, error)
 
     def on_included(
         self, context_text: str, number: int, index: int | None, hashes: Iterable[bytes], arrived: float, now: float
@@ -144,7 +157,8 @@ class SendTrace:
         listed = frozenset(() if context is None else context.transactions)
         left = UNLISTED_PER_FLASHBLOCK_MAX if context is None else 0
         slow_left = SLOW_PER_FLASHBLOCK_MAX
-        traced: list[tuple[bytes, PendingSend, bool]] = []
+        requested_left = REQUESTED_PER_FLASHBLOCK_MAX if context is None else 0
+        traced: list[tuple[bytes, PendingSend, _Kind]] = []
         for tx_hash in hashes:
             sent = self._waiting.pop(tx_hash, None)
             if sent is None:
@@ -153,7 +167,8 @@ class SendTrace:
             is_slow = now - sent.start > SLOW_S
             slow = is_slow and slow_left > 0
             unlisted = left > 0 and sent.records_root and self._is_sampled(tx_hash)
-            recorded = tx_hash in listed or unlisted or slow
+            requested = sent.is_requested and requested_left > 0
+            recorded = tx_hash in listed or unlisted or slow or requested
             trace = transaction_root(tx_hash) if recorded else None
             self._stages.observe(self._total_stage, now - sent.start, trace)
             if self._span_name == names.SEND:
@@ -163,21 +178,22 @@ class SendTrace:
             if recorded:
                 left = left - 1
                 slow_left = slow_left - slow
-                traced.append((tx_hash, sent, is_slow))
+                requested_left = requested_left - requested
+                traced.append((tx_hash, sent, _Kind(is_slow, sent.is_requested)))
             else:
-                self._untraced[is_slow] += sent.records_root
-        # Slow transactions are sampled more often, so each kind stands only for the untraced ones of its own kind.
-        roots = Counter(is_slow for _, sent, is_slow in traced if sent.records_root)
-        weights = {is_slow: 1 + self._untraced.pop(is_slow, 0) / count for is_slow, count in roots.items()}
-        for tx_hash, sent, is_slow in traced:
+                self._untraced[_Kind(is_slow, sent.is_requested)] += sent.records_root
+        # Some kinds are sampled more often, so a transaction stands only for the untraced ones of its own kind.
+        roots = Counter(own_kind for _, sent, own_kind in traced if sent.records_root)
+        weights = {own_kind: 1 + self._untraced.pop(own_kind, 0) / count for own_kind, count in roots.items()}
+        for tx_hash, sent, own_kind in traced:
             attributes: dict[str, Attribute] = {
                 names.BLOCK_NUMBER: number,
                 names.OUTCOME: "ok" if index is not None else "sealed without a flashblock",
             }
             if index is not None:
                 attributes[names.FLASHBLOCK_INDEX] = index
-            if weights.get(is_slow, 1) > 1:
-                attributes[names.SAMPLE_WEIGHT] = weights[is_slow]
+            if weights.get(own_kind, 1) > 1:
+                attributes[names.SAMPLE_WEIGHT] = weights[own_kind]
             self._record(tx_hash, sent, now, attributes, None)
             if self._span_name == names.SEND and self._stages.tracer.enabled:
                 kind, messaging = MESSAGING[names.PRECONFIRM]
@@ -195,13 +211,14 @@ class SendTrace:
     def on_dropped(self, tx_hash: bytes, now: float, reason: str) -> None:
         """Record that an accepted transaction was dropped, regardless of sampling, up to ERRORS_PER_S_MAX."""
         sent = self._waiting.pop(tx_hash, None)
-        if sent is not None and self._may_record_error(now):
+        if sent is not None and self._may_record_error(sent, now):
             self._record(tx_hash, sent, now, {names.OUTCOME: reason}, reason)
 
-    def _may_record_error(self, now: float) -> bool:
-        second, count = self._error_window
-        self._error_window = (int(now), count + 1 if second == int(now) else 1)
-        return self._error_window[1] <= ERRORS_PER_S_MAX
+    def _may_record_error(self, sent: PendingSend, now: float) -> bool:
+        second, count = self._error_windows[sent.is_requested]
+        count = count + 1 if second == int(now) else 1
+        self._error_windows[sent.is_requested] = int(now), count
+        return count <= ERRORS_PER_S_MAX
 
     def _is_sampled(self, tx_hash: bytes) -> bool:
         tracer = self._stages.tracer
@@ -222,13 +239,29 @@ class SendTrace:
             if sent.records_root:
                 self._record(oldest, sent, now, {names.OUTCOME: names.TRANSACTION_LOST}, names.TRANSACTION_LOST)
 
-    @staticmethod
-    def _create_entry(tx_hash: bytes, start: float, end: float, traceparent: str) -> PendingSend:
+    def _create_entry(self, tx_hash: bytes, start: float, end: float, traceparent: str) -> PendingSend:
         if traceparent in ("", CALLER_RECORDS_ROOT):
             return PendingSend(start, end, not traceparent, None)
         caller = parse_traceparent(traceparent)
-        same_trace = caller is not None and caller.trace_id == transaction_root(tx_hash).trace_id
-        return PendingSend(start, end, not same_trace, None if same_trace else caller)
+        is_requested = caller is not None and caller.sampled and self._stages.tracer.follows_callers
+        if caller is not None and caller.trace_id == transaction_root(tx_hash).trace_id:
+            return PendingSend(start, end, False, None, is_requested and is_forwarded_request(tx_hash, traceparent))
+        return PendingSend(start, end, True, caller, is_requested)
+
+    def _record_root(
+        self, root: TraceContext, sent: PendingSend, end: float, attributes: dict[str, Attribute], error: str | None
+    ) -> None:
+        """Record the root span. If the sender asked for the trace, make its own trace lead there."""
+        tracer = self._stages.tracer
+        caller = sent.parent
+        if caller is not None and sent.is_requested:
+            label = {**attributes, names.STAGE: names.LABEL}
+            tracer.record_span(caller, names.LINK_TO_SEND, sent.start, end, label, error=error, links=[root])
+            attributes = {**attributes, names.CALLER_TRACE_ID: f"{caller.trace_id:032x}"}
+        links = [] if caller is None else [caller]
+        tracer.record_root(
+            root, names.SEND, sent.start, end, attributes, kind=SpanKind.SERVER, error=error, links=links
+        )
 
     def _record(
         self, tx_hash: bytes, sent: PendingSend, end: float, attributes: dict[str, Attribute], error: str | None
@@ -244,10 +277,7 @@ class SendTrace:
                 start = max(sent.start, each.start)
                 epoch = {names.FAILOVER_EPOCH: each.epoch}
                 tracer.record_span(trace, names.FAILOVER_WAIT, start, each.end, epoch, links=[each.trace])
-            links = [] if sent.parent is None else [sent.parent]
-            tracer.record_root(
-                trace, names.SEND, sent.start, end, attributes, kind=SpanKind.SERVER, error=error, links=links
-            )
+            self._record_root(trace, sent, end, attributes, error)
         if self._span_name != names.SEND:
             kind, own = SpanKind.SERVER, stage_span(trace, self._span_name)
             tracer.record_span(

@@ -223,8 +223,8 @@ class LiveChain:
         """Report that the pool accepted a transaction, also in its trace if the sender passed a trace context."""
         self.arrival.set()
         self._callbacks.on_submitted(tx_hash)
-        if CALLER.get().traceparent:  # sent by one of our components, which records the trace's root span
-            self.build_trace.on_transaction_received(tx_hash, time.time())
+        if traceparent := CALLER.get().traceparent:  # sent by one of our components, which records the root span
+            self.build_trace.on_transaction_received(tx_hash, time.time(), traceparent)
 
     async def recover_senders(self, transactions: Sequence[Transaction]) -> None:
         """Recover the transactions' senders. Raises InvalidTransaction at the first invalid signature.

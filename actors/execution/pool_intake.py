@@ -12,7 +12,7 @@ from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, decode_for_pool, validate_size
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.transaction import Transaction, set_trusted_sender
-from flashblocks.tracing.context import transaction_root
+from flashblocks.tracing.context import forwarding_traceparent, transaction_root
 from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE, ForwardedTransaction, ForwardResult
 
@@ -89,7 +89,10 @@ class PoolIntake:
         self, forwarded: tuple[ForwardedTransaction, ...], decoded: list[Transaction | str]
     ) -> Steps[list[ForwardResult]]:
         outcomes = []
+        caller = CALLER.get()
         for each, tx in zip(forwarded, decoded, strict=True):
+            if each.is_trace_requested and isinstance(tx, Transaction):  # the header applies to this hash alone
+                CALLER.set(caller._replace(traceparent=forwarding_traceparent(tx.hash, is_requested=True)))
             rejection = tx if isinstance(tx, str) else self._add(tx, each.era)
             outcomes.append(
                 ForwardResult(each.number) if rejection is None else ForwardResult(each.number, SERVER_ERROR, rejection)

@@ -28,6 +28,7 @@ from flashblocks.ingress.outbox import Outbox
 from flashblocks.ingress.rate_limit import RateLimiter
 from flashblocks.ingress.rejections import IP_RATE_EXCEEDED, SENDER_RATE_EXCEEDED, Rejection
 from flashblocks.ingress.validation import AccountState, BlockParameters
+from flashblocks.tracing.context import forwarding_traceparent
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.transaction_spans import CALLER_RECORDS_ROOT, SendTrace
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
@@ -99,6 +100,7 @@ class AdmissionController:
         reply: ReplyCallback,
         *,
         traced: bool = False,
+        is_trace_requested: bool = False,
         sender: bytes = b"",
         is_executable: bool = False,
     ) -> None:
@@ -109,6 +111,7 @@ class AdmissionController:
             caller: The client that sent it, for the rate limit and the trace.
             reply: Called once with the outcome, possibly before this method returns.
             traced: Whether an rpc-node records the root span of the transaction's trace.
+            is_trace_requested: Whether that rpc-node's client asked for the trace.
             sender: The sender's address from a trusted peer; empty to recover it from the signature.
             is_executable: Whether a trusted peer has checked the nonce and the balance. The account of a new sender
                 is then not fetched; the pool checks it again before it responds.
@@ -125,6 +128,8 @@ class AdmissionController:
         self.in_progress += 1
         self._size_bytes += len(raw)
         traceparent = CALLER_RECORDS_ROOT if traced else caller.traceparent
+        if traced and is_trace_requested:
+            traceparent = forwarding_traceparent(transaction.hash, is_requested=True)
         request = _Request(transaction, started_at, traceparent, client_ip, reply)
         parameters = self._chain.block_parameters
         account = self._chain.cached_account(transaction.sender)

@@ -15,7 +15,7 @@ from flashblocks.actors.links.websocket.transaction_link import OutgoingTransact
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import PoolResult
 from flashblocks.ingress.rejections import Rejection
-from flashblocks.tracing.context import transaction_root
+from flashblocks.tracing.context import forwarding_traceparent
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.keys import Secret
@@ -36,6 +36,7 @@ class PoolTarget:
         secret: The JWT secret, with which this project's pools trust the sender addresses recovered by the ingress.
         on_unincludable: Called with the hash and the error message of a transaction that the pool can never include.
         on_building: Called when the target starts building the next block.
+        is_trace_requested: Returns whether the sender of the transaction with this hash asked for a trace.
     """
 
     def __init__(
@@ -46,7 +47,9 @@ class PoolTarget:
         on_unincludable: Callable[[bytes, str], None] = lambda tx_hash, rejection: None,
         on_building: Callable[[], None] = lambda: None,
         platform: Platform = REAL_PLATFORM,
+        is_trace_requested: Callable[[bytes], bool] = lambda tx_hash: False,
     ) -> None:
+        self._is_trace_requested = is_trace_requested
         self._now = platform.monotonic
         self.url = url
         self.responded = False  # whether the last batch got a response
@@ -114,7 +117,12 @@ class PoolTarget:
 
     async def _forward_over_link(self, transactions: Sequence[Transaction], era: int) -> dict[bytes, PoolResult]:
         try:
-            outgoing = [OutgoingTransaction(tx.raw, tx.sender, traced=True, era=era) for tx in transactions]
+            outgoing = [
+                OutgoingTransaction(
+                    tx.raw, tx.sender, traced=True, era=era, is_trace_requested=self._is_trace_requested(tx.hash)
+                )
+                for tx in transactions
+            ]
             response = self._link.forward(outgoing)
             outcomes = await self._deadlines.wait(response, self._now() + LINK_RESPONSE_S_MAX)
         except TimeoutError:
@@ -127,7 +135,8 @@ class PoolTarget:
 
     async def _forward_over_rpc(self, transactions: Sequence[Transaction]) -> dict[bytes, PoolResult]:
         # The header tells the pool that the batch is traced. Each transaction has its own trace, derived from its hash.
-        headers = {"traceparent": transaction_root(transactions[0].hash).traceparent}
+        named = next((tx.hash for tx in transactions if self._is_trace_requested(tx.hash)), transactions[0].hash)
+        headers = {"traceparent": forwarding_traceparent(named, is_requested=self._is_trace_requested(named))}
         calls = [("eth_sendRawTransaction", (data(tx.raw),)) for tx in transactions]
         responses = await call_batch(self.rpc, calls, headers=headers)
         return {

@@ -10,13 +10,14 @@ from functools import partial
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.deadlines import Deadlines
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.websocket.transaction_link import OutgoingTransaction
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.rpc_node.sent_transactions import SentTransactions
-from flashblocks.tracing.context import transaction_root
+from flashblocks.tracing.context import forwarding_traceparent, requests_trace
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
@@ -134,6 +135,7 @@ class TransactionForwarder:
                 traced=True,
                 is_executable=self._is_executable(transaction),
                 era=self._era(),
+                is_trace_requested=requests_trace(CALLER.get().traceparent),
             )
             response = link.forward([outgoing])
             (outcome,) = await self._deadlines.wait(response, self._now() + LINK_RESPONSE_S_MAX)
@@ -210,4 +212,5 @@ class _DirectForwarder:
 
 
 def _trace_header(transaction: Transaction) -> dict[str, str]:
-    return {"traceparent": transaction_root(transaction.hash).traceparent}
+    is_requested = requests_trace(CALLER.get().traceparent)
+    return {"traceparent": forwarding_traceparent(transaction.hash, is_requested=is_requested)}

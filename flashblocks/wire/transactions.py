@@ -41,6 +41,7 @@ class ForwardedTransaction(msgspec.Struct, frozen=True, array_like=True):
     is_executable: bool = False  # in the forwarding component's state, the sender has this nonce and the funds
     era: int = UNKNOWN_ERA  # on a development chain, the newest that the forwarding component knows
     is_accepted: bool = False  # its sender has had the reply already, so only a block may refuse it
+    is_trace_requested: bool = False  # its sender passed a sampled traceparent
 
 
 class ForwardResult(msgspec.Struct, frozen=True, array_like=True):

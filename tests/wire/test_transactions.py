@@ -23,8 +23,13 @@ def test_forwarded_transactions_round_trip() -> None:
 
 
 def test_encoding_matches_golden_bytes() -> None:
-    expected = "919807c4020102c400a0c2c2ffc2"
-    assert decode_forwarded(bytes.fromhex("919607c4020102c400a0c2c2")) == decode_forwarded(bytes.fromhex(expected))
+    expected = "919907c4020102c400a0c2c2ffc2c2"
+    for other_release in (
+        "919607c4020102c400a0c2c2",
+        "919807c4020102c400a0c2c2ffc2",
+        "919a07c4020102c400a0c2c2ffc2c2c3",
+    ):
+        assert decode_forwarded(bytes.fromhex(other_release)) == decode_forwarded(bytes.fromhex(expected))
     assert encode((ForwardedTransaction(7, b"\x01\x02"),)).hex() == expected
     assert encode((ForwardResult(7), ForwardResult(8, -32000, "no"))).hex() == "92940700a0c4009408d18300a26e6fc400"
 

@@ -73,6 +73,7 @@ class OutgoingTransaction(NamedTuple):
     is_executable: bool = False
     era: int = UNKNOWN_ERA
     is_accepted: bool = False
+    is_trace_requested: bool = False
 
 
 class _PendingBatch:
