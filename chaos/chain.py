@@ -474,6 +474,7 @@ class Chain:
 
         async def abandon() -> None:
             async with contextlib.AsyncExitStack() as stack:
+                stack.push_async_callback(self.target.fault_reporter.flush)  # last, so that it delays no undoing
                 for each in self._faults[keep:]:
                     stack.push_async_callback(each.abandon)
                 del self._faults[keep:]

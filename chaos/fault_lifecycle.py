@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from flashblocks.chaos.checking.fault_durations import warn_of_brief_faults
 from flashblocks.chaos.expectation import MAY_PAUSE, StreamExpectation
+from flashblocks.chaos.fault_span import FaultSpan
 from flashblocks.chaos.faults.process import Fault, fault_events
 from flashblocks.chaos.history import FaultLifted, HistoryEvent, LeaderObserved, ObservationEnded
 from flashblocks.chaos.recorder import STEADY_S_MAX, Recorder
@@ -47,6 +48,7 @@ class FaultLifecycle:
 
         The leader is recorded only if the fault is `alone`, because asking a hung conductor would delay the injection.
         """
+        span = FaultSpan(self._target, self.fault)
         try:
             if self._recorder is not None and alone:
                 await self._record_leader(after=False)
@@ -55,12 +57,13 @@ class FaultLifecycle:
             injected_at = time.time()
             self._injections = fault_events(self.fault, self._number, injected_at)
             self._history.extend(self._injections)
-            await self.fault.inject()
+            await span.inject()
         except BaseException:
             self.fault.abandon()
             raise
         self._in_effect_since = time.time()
         self._lifting = asyncio.create_task(self._lift_when_due())
+        span.report_after(self._lifting)
         self._following = asyncio.create_task(self._follow(injected_at, epoch_before))
 
     def is_in_effect(self) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Sequence
+from functools import cached_property
 from pathlib import Path
 
 from flashblocks.actors.cluster.catch_up import CatchUpDeadline
@@ -13,6 +14,7 @@ from flashblocks.actors.cluster.endpoints import ComponentEntry
 from flashblocks.actors.cluster.status import NO_STATUS
 from flashblocks.actors.hosts.remote_signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos.fault_reporter import FaultReporter
 from flashblocks.chaos.history import ObservedBlock, parse_sealed_block
 
 CONCURRENT_BLOCK_READS = 8
@@ -26,6 +28,18 @@ DrillError = ClusterError
 
 class DrillTarget(ClusterClient):
     """Client of the cluster that a drill injects faults into."""
+
+    @cached_property
+    def fault_reporter(self) -> FaultReporter:
+        """Delivers the spans of the faults that are injected through this client."""
+        return FaultReporter(self)
+
+    async def close(self) -> None:
+        """Deliver the remaining spans of faults, and close every connection."""
+        try:
+            await self.fault_reporter.flush()
+        finally:
+            await super().close()
 
     def rpc_url(self) -> str:
         """Return the URL of the first rpc-node. Raises DrillError if there is none."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import signal
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
@@ -23,6 +22,7 @@ if TYPE_CHECKING:
     from flashblocks.actors.cluster.client import ClusterClient
     from flashblocks.actors.cluster.endpoints import Group
     from flashblocks.actors.cluster.status import Status
+    from flashblocks.chaos.target import DrillTarget
 
 TRANSFER_S_MAX = 15.0
 LISTEN_INTERVALS = 2
@@ -104,11 +104,11 @@ def _print_leader(leader: Mapping[str, Any], as_json: bool, verb: str, interval_
     return 0
 
 
-def _run_on(directory: RunDirectory, operation: Callable[[ClusterClient], Awaitable[dict[str, Any]]]) -> dict[str, Any]:
-    from flashblocks.actors.cluster.client import ClusterClient
+def _run_on(directory: RunDirectory, operation: Callable[[DrillTarget], Awaitable[dict[str, Any]]]) -> dict[str, Any]:
+    from flashblocks.chaos.target import DrillTarget
 
     async def run_and_close() -> dict[str, Any]:
-        client = ClusterClient(directory.endpoints)
+        client = DrillTarget(directory.endpoints)
         try:
             return await operation(client)
         finally:
@@ -130,8 +130,9 @@ async def _show(client: ClusterClient) -> dict[str, Any]:
     return leader_entry(*await _find_leader(client))
 
 
-async def _kill(client: ClusterClient) -> dict[str, Any]:
-    from flashblocks.actors.hosts.signalling import send_signal
+async def _kill(client: DrillTarget) -> dict[str, Any]:
+    from flashblocks.chaos.fault_span import FaultSpan
+    from flashblocks.chaos.faults.process import KILL, SignalFault, select_victims
 
     endpoints = client.endpoints()
     arrivals: list[float] = []
@@ -144,8 +145,12 @@ async def _kill(client: ClusterClient) -> dict[str, Any]:
             await asyncio.sleep(min(LISTEN_S_MAX, LISTEN_INTERVALS * endpoints.interval_ms / 1000))
         leader, status = await client.wait_for_leader(TRANSFER_S_MAX)
         started = time.monotonic()
-        send_signal(leader.conductor.pid, signal.SIGKILL)
-        successor = await client.wait_for_successor(leader, status, started, TRANSFER_S_MAX)
+        span = FaultSpan(client, SignalFault(client, KILL, select_victims([leader], ["conductor"])))
+        await span.inject()
+        try:
+            successor = await client.wait_for_successor(leader, status, started, TRANSFER_S_MAX)
+        finally:
+            span.report()  # after the failover, which it must not slow down
         return successor | {"longest_silence_ms": await _measure_silence_ms(arrivals, started)}
     finally:
         listening.cancel()

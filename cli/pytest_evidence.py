@@ -200,16 +200,17 @@ class EvidencePlugin(ChainObserver):
 
 
 def _copy_failovers_of_hosts(name: str, directory: Path, since: float) -> None:
-    """Copy the failovers of a multi-host cluster. Its other traces, and its logs, stay on their hosts."""
+    """Copy the failovers and faults of a multi-host cluster. Its other traces, and its logs, stay on their hosts."""
     from flashblocks.chaos.reports.saved_traces import save_failovers
     from flashblocks.cli.output import CommandError
     from flashblocks.cli.trace_source import open_source
-    from flashblocks.tracing import names
+    from flashblocks.tracing import names, reader
 
     with suppress(CommandError), open_source(name) as source:
         spans = source.find_root_candidates(names.FAILOVER, "", names.CAUSE)
         recent = {span.trace_id for span in spans if span.name == names.FAILOVER and span.end >= since}
-        save_failovers((span for span in spans if span.trace_id in recent), directory)
+        faults = reader.faults_between(source.find_root_candidates(names.FAULT, "", names.FAULT_KIND), since)
+        save_failovers([*(span for span in spans if span.trace_id in recent), *faults], directory)
 
 
 def _save_reports(reports: list[Report], directory: Path) -> list[str]:

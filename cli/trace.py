@@ -450,15 +450,15 @@ def _title(spans: Sequence[Any]) -> str:
     from flashblocks.tracing import names
 
     root = spans[0]
-    about = (names.TX_HASH, names.BLOCK_NUMBER, names.FLASHBLOCK_INDEX, names.EPOCH)
+    about = (names.TX_HASH, names.BLOCK_NUMBER, names.FLASHBLOCK_INDEX, names.EPOCH, names.FAULT_TARGET)
 
     def describe(*keys: str) -> str:
-        return "  ".join(f"{key} {root.attributes[key]}" for key in keys if key in root.attributes)
+        return "  ".join(escape(f"{key} {root.attributes[key]}") for key in keys if key in root.attributes)
 
     if root.name == names.FAILOVER and root.attributes.get(names.CAUSE) != names.CAUSE_START:
         lines = [f"[bold]{format_pause(1000 * root.seconds)}[/], {PAUSE_MEANING}", describe(*about, names.OUTCOME)]
     else:
-        lines = [f"[bold]{root.name}[/]  {_ms(root.seconds):.1f} ms  {describe(*about, names.OUTCOME)}"]
+        lines = [f"[bold]{escape(root.name)}[/]  {_ms(root.seconds):.1f} ms  {describe(*about, names.OUTCOME)}"]
     if names.CAUSE in root.attributes:
         lines.append(describe(names.CAUSE, names.PREVIOUS_LEADER, names.NEW_LEADER))
     reason = escape(root.attributes.get(names.REASON, ""))

@@ -24,10 +24,10 @@ from flashblocks.chaos.drill_cluster import sigterm_as_sigint
 from flashblocks.cli.jaeger import Jaeger
 from flashblocks.cli.output import CommandError, print_notice
 from flashblocks.cli.trace_source import Source, TraceFiles
-from flashblocks.tracing.reader import Span, parse_line, spans_to_otlp
+from flashblocks.tracing import names
+from flashblocks.tracing.reader import AROUND_S, Span, faults_between, parse_line, spans_to_otlp
 from flashblocks.tracing.window import read_batches
 
-AROUND_S = 30.0
 SPANS_PER_REQUEST_MAX = 1000
 STORED_S_MAX = 30.0
 POLL_S = 0.1
@@ -57,11 +57,16 @@ def serve_trace(program: str, source: Source, trace: Sequence[Span], show: Calla
 
 
 def _around(source: Source, trace: Sequence[Span]) -> list[Span]:
-    """Return the other traces of that time in this host's files, such as the transactions that a failover delayed."""
+    """Return the other traces of that time in this host's files, such as the transactions that a failover delayed.
+
+    Faults come from every host, and count if they overlap that time.
+    """
     if not isinstance(source, TraceFiles):
         return []
-    files = read_batches(source.directory, trace[0].start - AROUND_S, trace[0].end + AROUND_S)
-    spans = (span for _, lines in files for line in lines for span in parse_line(line))
+    since, until = trace[0].start - AROUND_S, trace[0].end + AROUND_S
+    files = read_batches(source.directory, since, until)
+    spans = [span for _, lines in files for line in lines for span in parse_line(line)]
+    spans += faults_between(source.find_root_candidates(names.FAULT, "", names.FAULT_KIND), since, until)
     distinct = {(span.trace_id, span.span_id, span.instance): span for span in spans}
     return [span for span in distinct.values() if span.trace_id != trace[0].trace_id]
 

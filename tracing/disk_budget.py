@@ -2,7 +2,7 @@
 
 The writers keep the budget themselves as their files grow, so it needs no timer and no coordinator. Half of a budget is
 divided equally among the current files. Rotated files get the rest, and the oldest are evicted first, whichever
-component wrote them. Failovers have files of their own, which are never evicted.
+component wrote them. Failovers and faults have files of their own, which are never evicted.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ LOGS_BYTES_MAX = 64 * MIB
 RAY_LOGS_BYTES_MAX = 32 * MIB
 TRACES_BYTES_MAX = TOTAL_BYTES_MAX - FAILOVERS_BYTES_MAX - LOGS_BYTES_MAX - RAY_LOGS_BYTES_MAX
 ABANDONED_AFTER_S = 3600.0
-OWN_FILE = re.compile(r"[\w-]+-\d+(\.jsonl|\.log|(?=\.1))(?P<rotation>\.\d)?")  # excludes the files of failovers
+OWN_FILE = re.compile(r"[\w-]+-\d+(\.jsonl|\.log|(?=\.1))(?P<rotation>\.\d)?")  # excludes those of failovers and faults
 
 _cluster_dir: Path | None = None
 

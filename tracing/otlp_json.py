@@ -26,6 +26,8 @@ FILE_SIZE_BYTES_MAX = 4 * 1024 * 1024
 FILES_KEPT_MAX = 10  # readers sort the files by name, so their numbers have one digit
 FAILOVERS_SUFFIX = ".failovers.jsonl"
 FAILOVERS_FILE_SIZE_BYTES_MAX = 160 * 1024  # about 20 failovers
+FAULTS_SUFFIX = ".faults.jsonl"
+FAULTS_FILE_SIZE_BYTES_MAX = 20 * 1024  # about 20 faults
 ATTRIBUTE_CACHE_SIZE = 128  # the spans of one flashblock share nearly all attributes
 NO_ERROR = {"code": StatusCode.UNSET.value, "message": ""}
 
@@ -36,7 +38,7 @@ class FileExporter:
     """Appends one OTLP JSON object per batch to `path`, and rotates the file to `path.1` and so on.
 
     At most `files_max` files are kept, within the disk budget. A batch that cannot be written is dropped. Failovers
-    have files of their own, so that neither load nor empty blocks rotate them away.
+    and faults have files of their own, so that neither load nor empty blocks rotate them away.
     """
 
     def __init__(self, path: Path, size_bytes_max: int = FILE_SIZE_BYTES_MAX, files_max: int = FILES_KEPT_MAX) -> None:
@@ -44,15 +46,17 @@ class FileExporter:
         self.dropped = 0
         self._file = RotatingFile(path, size_bytes_max, files_max)
         self._failovers = RotatingFile(path.with_suffix(FAILOVERS_SUFFIX), FAILOVERS_FILE_SIZE_BYTES_MAX, files_max)
+        self._faults = RotatingFile(path.with_suffix(FAULTS_SUFFIX), FAULTS_FILE_SIZE_BYTES_MAX, files_max)
         with suppress(OSError):  # `export` reports it
             path.parent.mkdir(parents=True, exist_ok=True)
 
     def export(self, resource: Resource, spans: Sequence[SpanRecord]) -> SpanExportResult:
         """Write one batch."""
-        failovers = [span for span in spans if names.CAUSE in span.attributes]
-        others = [span for span in spans if names.CAUSE not in span.attributes] if failovers else spans
+        by_file: dict[RotatingFile, list[SpanRecord]] = {self._failovers: [], self._faults: [], self._file: []}
+        for span in spans:
+            by_file[self._file_of(span)].append(span)
         try:
-            for file, own in ((self._failovers, failovers), (self._file, others)):
+            for file, own in by_file.items():
                 if own:
                     file.append(orjson.dumps(spans_to_json(resource, own)) + b"\n")
         except OSError as error:
@@ -61,6 +65,11 @@ class FileExporter:
             self.dropped += len(spans)
             return SpanExportResult.FAILURE
         return SpanExportResult.SUCCESS
+
+    def _file_of(self, span: SpanRecord) -> RotatingFile:
+        if names.CAUSE in span.attributes:
+            return self._failovers
+        return self._faults if names.FAULT_KIND in span.attributes else self._file
 
 
 def spans_to_json(resource: Resource, spans: Sequence[SpanRecord]) -> dict[str, Any]:

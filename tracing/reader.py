@@ -17,6 +17,8 @@ from flashblocks.tracing.otlp_json import attributes_json
 ERROR_CODE = 2  # opentelemetry-proto, Status.StatusCode
 SPAN_KIND_INTERNAL = 1
 TRACE_FILES = "**/traces/*.jsonl*"
+AROUND_S = 30.0
+"""How much of the time before and after a trace is shown with it."""
 
 
 PHASES: tuple[tuple[str, tuple[str, ...]], ...] = (
@@ -314,6 +316,11 @@ def newest_root(spans: Iterable[Span], name: str) -> Span | None:
     """Return the most recently started root span with this name, or None."""
     roots = [span for span in spans if span.name == name and not span.parent_id]
     return max(roots, key=lambda span: span.start, default=None)
+
+
+def faults_between(spans: Iterable[Span], since: float, until: float = math.inf) -> list[Span]:
+    """Return the spans of the faults that overlap the time between two Unix times."""
+    return [span for span in spans if names.FAULT_KIND in span.attributes and span.end >= since and span.start <= until]
 
 
 def newest_send_of_app(spans: Sequence[Span]) -> str | None:

@@ -70,6 +70,7 @@ from flashblocks.raft.leader_loss import LeaderLoss
 from flashblocks.raft.node import RaftCallbacks, RaftNode
 from flashblocks.raft.settings import RaftSettings, read_password, split_address
 from flashblocks.replicated_state.commands import StateChange
+from flashblocks.tracing.fault_spans import RECORD_FAULT_METHOD, FaultTrace
 from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.wire.frames import Frame, RewindFrame
 from flashblocks.wire.hexadecimal import to_bytes
@@ -256,6 +257,7 @@ class Conductor:
         self.rewinds = RewindRpc(self.state_selector, self.control, self._rewind_check)
         commit = {"conductor_commitUnsafePayload": self.control.commit_unsafe_payload}
         unguarded = self.rpc.methods() | self.protocol.methods() | commit
+        unguarded[RECORD_FAULT_METHOD] = FaultTrace(self.trace.stages.tracer).record
         unguarded[READINESS_METHOD] = self._override_restart.withhold(self.rpc.readiness)
         methods = guard_operator_methods(unguarded, secret, settings.operator_addresses) | self.rewinds.methods(secret)
         for name, method in (MERGE_METHOD, self.miner_relay.merge), (OLDEST_METHOD, self._rewind_check.oldest_state):

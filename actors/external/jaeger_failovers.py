@@ -1,4 +1,4 @@
-"""Keep failovers in the cluster's own Jaeger, by sending each again when Jaeger has evicted it.
+"""Keep failovers and faults in the cluster's own Jaeger, by sending each again when Jaeger has evicted it.
 
 Jaeger's memory holds a fixed number of traces and evicts the oldest, which under load is minutes old. Its disk storage
 would keep everything, but at 100 tx/s it costs a seventh of a core and 30 MB of disk a minute.
@@ -22,7 +22,7 @@ import orjson
 from flashblocks.actors.external.jaeger_padding import BlockCounter, empty_traces
 from flashblocks.tracing.collector_variables import TRACES_PATH
 from flashblocks.tracing.jaeger_thrift import post_thrift, request_directly
-from flashblocks.tracing.otlp_json import FAILOVERS_SUFFIX
+from flashblocks.tracing.otlp_json import FAILOVERS_SUFFIX, FAULTS_SUFFIX
 
 POLL_S = 0.1
 READ_PERIOD_S = 1.0
@@ -42,21 +42,21 @@ class KeeperSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class FailoverKeeper:
-    """Keeps the newest failovers of the conductors' trace files in Jaeger. Times are monotonic seconds."""
+    """Keeps the newest failovers of the trace files, and as many faults, in Jaeger. Times are monotonic seconds."""
 
     def __init__(self, spec: KeeperSpec) -> None:
         self._spec = spec
         self._blocks = BlockCounter(Path(spec.cluster_dir))
         self._read_at = -READ_PERIOD_S
         self._file_sizes: dict[Path, int] = {}
-        self._failovers: dict[str, dict[str, Any]] = {}  # as OTLP JSON, by trace id
+        self._traces: dict[str, dict[str, Any]] = {}  # as OTLP JSON, by trace id
         self._sent_at: OrderedDict[str, float] = OrderedDict()  # in the order in which Jaeger evicts them
 
     async def run(self) -> None:
         """Poll until cancelled."""
         while True:
             await asyncio.to_thread(self.poll, time.monotonic())
-            await asyncio.sleep(POLL_S if self._failovers else READ_PERIOD_S)
+            await asyncio.sleep(POLL_S if self._traces else READ_PERIOD_S)
 
     def poll(self, now: float) -> None:
         """Look for new failovers, and send those that Jaeger lacks. After a failure, the next poll tries again."""
@@ -69,18 +69,28 @@ class FailoverKeeper:
             for trace_id, sent_at in list(self._sent_at.items()):
                 if now - sent_at < STORE_S or self._is_stored(trace_id):
                     return
-                send_traces(self._spec, self._failovers[trace_id])
+                send_traces(self._spec, self._traces[trace_id])
                 self._sent_at[trace_id] = now
                 self._sent_at.move_to_end(trace_id)
 
     def _read_files(self, now: float) -> None:
-        paths = Path(self._spec.cluster_dir).glob(f"*/conductor/traces/*{FAILOVERS_SUFFIX}*")
-        sizes = {path: path.stat().st_size for path in paths}
+        directory = Path(self._spec.cluster_dir)
+        kinds = [list(directory.glob(f"*/*/traces/*{suffix}*")) for suffix in (FAILOVERS_SUFFIX, FAULTS_SUFFIX)]
+        sizes = {path: path.stat().st_size for paths in kinds for path in paths}
         if sizes == self._file_sizes:
             return
+        self._traces = {trace_id: trace for paths in kinds for trace_id, trace in self._read_newest(paths).items()}
+        self._file_sizes = sizes
+        self._sent_at = OrderedDict(
+            (trace_id, self._sent_at.get(trace_id, now))
+            for trace_id in (*self._sent_at, *self._traces)
+            if trace_id in self._traces
+        )
+
+    def _read_newest(self, paths: list[Path]) -> dict[str, dict[str, Any]]:
         found: dict[str, dict[str, Any]] = {}
         started: dict[str, int] = {}
-        for line in (line for path in sizes for line in path.read_bytes().splitlines()):
+        for line in (line for path in paths for line in path.read_bytes().splitlines()):
             with suppress(KeyError, TypeError, ValueError):  # a line may be unfinished
                 (batch,) = orjson.loads(line)["resourceSpans"]
                 (scope,) = batch["scopeSpans"]
@@ -89,13 +99,7 @@ class FailoverKeeper:
                     own = found.setdefault(span["traceId"], {**batch, "scopeSpans": [{**scope, "spans": []}]})
                     own["scopeSpans"][0]["spans"].append(span)
         newest = sorted(found, key=started.__getitem__)[-self._spec.failovers_max :]
-        self._file_sizes = sizes
-        self._failovers = {trace_id: {"resourceSpans": [found[trace_id]]} for trace_id in newest}
-        self._sent_at = OrderedDict(
-            (trace_id, self._sent_at.get(trace_id, now))
-            for trace_id in (*self._sent_at, *newest)
-            if trace_id in self._failovers
-        )
+        return {trace_id: {"resourceSpans": [found[trace_id]]} for trace_id in newest}
 
     def _is_stored(self, trace_id: str) -> bool:
         path = "api/traces" if self._spec.version == 1 else "api/v3/traces"

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 from flashblocks.chaos.drills.definition import Drill, FaultContext
 from flashblocks.chaos.expectation import StreamExpectation
+from flashblocks.chaos.fault_span import FaultSpan
 from flashblocks.chaos.faults.process import KILL, RESTORED_S_MAX, Fault, SignalFault, select_victims
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -100,7 +101,9 @@ class OperationFault(Fault):
         if (found := await self._target.wait_for_established_leader(LEADER_S_MAX)) is None:
             raise DrillError(f"no leader has taken over after {LEADER_S_MAX:.0f} s; see `flashblocks status`")
         leader, _ = found
-        await SignalFault(self._target, KILL, select_victims([leader], ["conductor"])).inject()
+        span = FaultSpan(self._target, SignalFault(self._target, KILL, select_victims([leader], ["conductor"])))
+        await span.inject()
+        span.report()
 
 
 def _rollout_with_leader_killed(context: FaultContext) -> Fault:

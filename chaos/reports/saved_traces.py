@@ -16,12 +16,13 @@ import orjson
 
 from flashblocks.actors.execution.evm.engine_cache import cache_directory
 from flashblocks.tracing import names
-from flashblocks.tracing.otlp_json import FAILOVERS_SUFFIX
-from flashblocks.tracing.reader import Span, read_files, select_trace, spans_to_otlp
+from flashblocks.tracing.otlp_json import FAILOVERS_SUFFIX, FAULTS_SUFFIX
+from flashblocks.tracing.reader import AROUND_S, Span, faults_between, read_files, select_trace, spans_to_otlp
 from flashblocks.tracing.window import read_batches
 
 TRACE_DIRECTORY = "traces"
 FAILOVER_FILES = f"**/{TRACE_DIRECTORY}/*{FAILOVERS_SUFFIX}*"
+FAULT_FILES = f"**/{TRACE_DIRECTORY}/*{FAULTS_SUFFIX}*"
 CACHED_FAILOVERS_MAX = 1000
 
 
@@ -53,15 +54,17 @@ def saved_failovers(directory: Path) -> list[Span]:
 
 
 def cache_failovers(data_dir: Path, trace_ids: Collection[str]) -> None:
-    """Copy these failovers' traces into the cache, and evict the oldest. Do nothing if the cache is not writable."""
+    """Copy these failovers and the faults around them into the cache, if it is writable, and evict the oldest."""
     if not trace_ids:
         return
     with suppress(OSError, RuntimeError):
         spans = read_files(data_dir, pattern=FAILOVER_FILES)
+        faults = read_files(data_dir, pattern=FAULT_FILES)
         for trace_id in trace_ids:
             if own := select_trace(spans, trace_id):
                 cache_directory().mkdir(mode=0o700, parents=True, exist_ok=True)
-                save_failovers(own, _cache() / trace_id)
+                around = faults_between(faults, own[0].start - AROUND_S, own[0].end + AROUND_S)
+                save_failovers([*own, *around], _cache() / trace_id)
         for old in sorted(_cache().iterdir(), key=lambda path: path.stat().st_mtime_ns)[:-CACHED_FAILOVERS_MAX]:
             shutil.rmtree(old, ignore_errors=True)
 

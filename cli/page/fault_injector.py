@@ -11,6 +11,7 @@ from typing import Any
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.hosts.signalling import send_signal
+from flashblocks.chaos.fault_span import FaultSpan
 from flashblocks.chaos.faults import network
 from flashblocks.chaos.faults.process import (
     HANG,
@@ -103,10 +104,11 @@ class FaultInjector:
             name = (await self._target.wait_for_leader(LEADER_WAIT_S_MAX))[0].name
         fault = await self._create_fault(kind, name, component)
         self._active.add(fault)
+        span = FaultSpan(self._target, fault)
         try:
             await fault.prepare()
             at = self._clock()
-            await fault.inject()
+            await span.inject()
         except BaseException:
             self._active.discard(fault)
             fault.abandon()
@@ -114,7 +116,8 @@ class FaultInjector:
         hurt = tuple(f"{victim.group}/{victim.actor}" for victim in fault.victims)
         text = FAULT_REPORTS[kind].format(_full_name(name, component))
         self._publish(FaultEvent(at, next(self._numbers), text, hurt, at + fault.hold_s if fault.hold_s else 0.0))
-        self._tasks.spawn(self._lift_after_hold(fault))
+        if lifting := self._tasks.spawn(self._lift_after_hold(fault)):
+            span.report_after(lifting)
 
     async def close(self) -> None:
         """Lift all faults that are still active."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import itertools
 import math
 import time
@@ -19,12 +20,25 @@ from flashblocks.chaos.target import DrillTarget
 TICK_S = 0.001
 
 
+class NotedSpans(list):
+    """Takes the place of a `FaultReporter`."""
+
+    report = list.append
+
+    async def flush(self):
+        pass
+
+
 class ScriptedCluster(DrillTarget):
     """A cluster that streams one flashblock per block, each with one transaction of the load, unless it is silent."""
 
     silent_until = 0.0
     accepts_load = True
     load_is_running = False
+
+    @functools.cached_property
+    def fault_reporter(self):
+        return NotedSpans()
 
     async def active_leader(self):
         return self.groups()[0], Status(epoch=1)

@@ -215,7 +215,7 @@ async def test_transfer_reports_the_pause_of_its_own_failover(conductor, capsys,
 
 @pytest.mark.parametrize("options", [[], ["--json"]], ids=["text", "json"])
 async def test_kill_waits_for_the_successors_claim_and_first_flashblock(conductor, capsys, monkeypatch, options):
-    monkeypatch.setattr("flashblocks.actors.hosts.signalling.send_signal", lambda *_: None)
+    monkeypatch.setattr("flashblocks.chaos.faults.process.send_signal", lambda *_: None)
     conductor.fields |= {"active": True, "owner": GROUP, "epoch": 2}
     command = start("leader", "kill", *options)
     await conductor.report()

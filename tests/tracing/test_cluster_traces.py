@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import secrets
 import subprocess
 import sys
 import threading
@@ -19,9 +20,11 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from flashblocks.actors.component.chain_files import read_cluster_run_id
+from flashblocks.chaos.clients.senders import Sender
 from flashblocks.tracing import names
 from flashblocks.tracing.context import set_run_name, transaction_root
 from flashblocks.tracing.reader import Span, orphan_spans, outline, root_span
+from flashblocks.wire.jsonrpc import request_object
 from tests.promises.survey import missing_keys
 from tests.tracing import jaeger
 
@@ -30,6 +33,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.extended, pytest.mark.timeout(400
 NAME = "traces"
 COMMAND_S_MAX = 240.0
 ARRIVAL_S_MAX = 30.0
+BURST = 60
 PROTOBUF = "application/x-protobuf"
 GRAFANA = Path(__file__).parents[2] / "docs/grafana"
 FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
@@ -107,6 +111,7 @@ def spans_from_request(request: ExportTraceServiceRequest) -> Iterator[Span]:
 class Cluster:
     def __init__(self, directory: Path) -> None:
         self._environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": str(directory)}
+        self.endpoints: dict[str, Any] = {}
 
     def run(self, *words: str) -> str:
         done = subprocess.run(
@@ -144,6 +149,7 @@ def cluster(receiver: Receiver) -> Iterator[Cluster]:
     instance = Cluster(directory)
     try:
         endpoints = json.loads(instance.run("up", "--groups", "3", "--otlp", receiver.url, "--detach", "--json"))
+        instance.endpoints = endpoints
         set_run_name(read_cluster_run_id(Path(endpoints["data_dir"])))  # trace ids are derived from it
         yield instance
     finally:
@@ -173,6 +179,20 @@ def describe_spans(spans: list[Span]) -> str:
 
 def roots_named(traces: dict[str, list[Span]], name: str) -> list[list[Span]]:
     return [spans for spans in traces.values() if (top := root_span(spans)) is not None and top.name == name]
+
+
+def post(url: str, body: Any, **headers: str) -> Any:
+    request = urllib.request.Request(url, json.dumps(body).encode(), {"Content-Type": "application/json", **headers})
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=ARRIVAL_S_MAX) as response:
+        return json.load(response)
+
+
+def sign_payment(endpoints: dict[str, Any], account: dict[str, str], ahead: int) -> str:
+    """Sign a transfer whose nonce is `ahead` of the account's next."""
+    count = request_object("eth_getTransactionCount", account["address"], "pending")
+    sender = Sender(endpoints["chain_id"], account["address"], account["private_key"])
+    sender.nonce = int(post(endpoints["rpc"]["http"], count)["result"], 16) + ahead
+    return "0x" + sender.sign(to=bytes(20))[0].hex()
 
 
 def check_tree(spans: list[Span]) -> None:
@@ -290,11 +310,34 @@ def test_leader_kill_keeps_traces_complete_and_adds_failover_trace(cluster: Clus
     assert top is not None
     assert own[0].start == top.start
     assert own[-1].end == top.end
+    (fault,) = [span for span in receiver.spans if span.stage == names.FAULT]
+    assert (fault.name, fault.service) == ("fault kill", "conductor")
+    assert fault.attributes[names.FAULT_TARGET] == f"{top.attributes[names.PREVIOUS_LEADER]}/conductor"
+    assert top.start <= fault.start <= top.end
     from_files = json.loads(cluster.run("trace", "last-failover", "--json"))
     assert (from_files["cluster"], from_files["complete"]) == (NAME, True)
     time.sleep(3.0)  # wait for spans that are still being exported
     for spans in roots_named(receiver.traces(), names.SEND):
         check_tree(outline(spans))  # the hops after the killed conductor may have lost their parent
+
+
+def test_an_apps_trace_leads_to_its_send_in_a_burst(cluster: Cluster) -> None:
+    endpoints = cluster.endpoints
+    for account, url in enumerate((endpoints["rpc"]["http"], endpoints["ingress"][0]["http"])):
+        app = secrets.token_hex(16)
+        crowd, own = (endpoints["accounts"][2 * account + each] for each in (0, 1))
+        payments = [sign_payment(endpoints, crowd, ahead) for ahead in range(BURST)]
+        last = sign_payment(endpoints, own, 0)
+        post(url, [request_object(names.SEND, each) for each in payments])
+        tx_hash = post(url, request_object(names.SEND, last), traceparent=f"00-{app}-{'12' * 8}-01")["result"]
+        trace = json.loads(cluster.run("trace", app, "--json"))
+        root, *hops = trace["spans"]
+        assert (root["attributes"][names.TX_HASH], root["attributes"][names.CALLER_TRACE_ID]) == (tx_hash, app)
+        assert names.SAMPLE_WEIGHT not in root["attributes"]
+        if root["attributes"][names.OUTCOME] == "ok":
+            assert {names.ADMIT, names.POOL, names.INCLUDE, names.COMMIT, names.FAN_OUT} <= {
+                hop["name"] for hop in hops
+            }
 
 
 @pytest.mark.skipif(jaeger.find_binary() is None, reason=jaeger.SKIP_REASON)

@@ -1,5 +1,7 @@
 """Test harness with a stage recorder whose spans are kept in memory."""
 
+import asyncio
+import secrets
 from collections import defaultdict
 
 from opentelemetry.sdk.trace.export import SpanExportResult
@@ -7,6 +9,7 @@ from prometheus_client import CollectorRegistry
 
 from flashblocks.tracing import names
 from flashblocks.tracing.failover_spans import Detection, FailoverTrace
+from flashblocks.tracing.fault_spans import FaultTrace
 from flashblocks.tracing.otlp_json import spans_to_json
 from flashblocks.tracing.reader import spans_from_otlp
 from flashblocks.tracing.stages import StageRecorder
@@ -65,6 +68,17 @@ def write_failover(data_dir, epoch, started):
     tracer.flush()
     tracer.close()
     return failover.last_summary["trace_id"]
+
+
+def write_fault(data_dir, start, end):
+    """Write the span of a hang into a cluster's data directory, and return its trace id."""
+    tracer = create_tracer("conductor", "sequencer-2", data_dir / "sequencer-2" / "conductor", {})
+    trace_id = secrets.token_hex(16)
+    fault = {"trace_id": trace_id, "kind": "hang", "target": "sequencer-0", "start": start, "end": end, "outcome": "ok"}
+    asyncio.run(FaultTrace(tracer).record(fault))
+    tracer.flush()
+    tracer.close()
+    return trace_id
 
 
 def record_send(data_dir, tx_hash, started):

@@ -15,9 +15,12 @@ from flashblocks.chaos.history import FailoverTraced
 from flashblocks.chaos.reports import saved_traces
 from flashblocks.chaos.reports.report import Report
 from flashblocks.cli.main import main
+from flashblocks.cli.trace import find_trace
+from flashblocks.cli.trace_source import open_cached_failover
+from flashblocks.cli.trace_viewer import _around
 from flashblocks.tracing.reader import read_files
 from tests.chaos.histories import failover
-from tests.tracing.tracer_harness import record_send, write_failover
+from tests.tracing.tracer_harness import record_send, write_failover, write_fault
 
 TX = b"\x11" * 32
 
@@ -47,6 +50,16 @@ def test_the_command_of_a_report_needs_neither_the_cluster_nor_saved_files(tmp_p
     (traced,) = conclude(tmp_path / "data").result.failovers
     shutil.rmtree(tmp_path / "data")
     assert shown_trace(traced.command, capsys) == traced.trace_id
+
+
+def test_a_cached_failover_opens_with_the_faults_that_overlap_its_time(tmp_path):
+    data, now = tmp_path / "data", time.time()
+    write_fault(data, now - 600, now - 500)
+    overlapping = {write_fault(data, now - 1, now), write_fault(data, now - 400, now + 400)}
+    (traced,) = conclude(data).result.failovers
+    shutil.rmtree(data)
+    source = open_cached_failover(traced.trace_id)
+    assert {span.trace_id for span in _around(source, find_trace(source, "last-failover"))} == overlapping
 
 
 def test_a_saved_report_has_the_traces_of_its_own_time(tmp_path, capsys):

@@ -15,6 +15,7 @@ from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.cli.page.fault_injector import FaultInjector
 from flashblocks.cli.page.monitor import DOWN, HEALTHY, HUNG, process_state
 from flashblocks.page.events import FaultEvent
+from tests.chaos.scripted_cluster import NotedSpans
 from tests.endpoints import write_endpoints
 from tests.ports import CLOSED_ADDRESS
 
@@ -47,7 +48,9 @@ async def test_faults_hit_a_proxy_a_component_or_a_whole_group(
 ) -> None:
     builder, op_node, proxy = processes.values()
     events: list[FaultEvent] = []
-    injector = FaultInjector(DrillTarget(tmp_path / "endpoints.json"), events.append)
+    target = DrillTarget(tmp_path / "endpoints.json")
+    target.fault_reporter = spans = NotedSpans()  # type: ignore[assignment]
+    injector = FaultInjector(target, events.append)
     await injector.inject("restart", "proxy-0/websocket-proxy")
     wait_for(lambda: process_state(proxy.pid) == DOWN)
     await injector.inject("hang", "sequencer-0/builder")
@@ -60,6 +63,11 @@ async def test_faults_hit_a_proxy_a_component_or_a_whole_group(
         "Restarted proxy-0/websocket-proxy.",
         "Suspended sequencer-0/builder for 5 s.",
         "Killed sequencer-0.",
+    ]
+    assert [(span.kind, span.target) for span in sorted(spans, key=lambda span: span.start)] == [
+        ("restart", "proxy-0"),
+        ("hang", "sequencer-0/builder"),
+        ("kill", "sequencer-0/builder, sequencer-0/op-node"),
     ]
     assert events[1].until - events[1].at == faults.HANG_S
     assert events[2].hurt == ("sequencer-0/builder", "sequencer-0/op-node")
