@@ -21,9 +21,10 @@ __all__ = ["Account", "ActiveFault", "Chain", "ClusterError", "Group", "Report",
 def connect(name: str | None = None) -> AbstractContextManager[Chain]:
     """Return a context manager for the named cluster, or else the only running one, or else a temporary one.
 
-    Faults that are still in effect are undone at the end of the block, also after Ctrl-C or SIGTERM.
+    Another job's temporary cluster is used only by name. Faults that are still in effect are undone at the end of the
+    block, or when this process is killed.
 
     Raises:
         ClusterError: If the named cluster is not running, or several are running and none is named.
     """
-    return drill_cluster(name, lambda text: print_wrapped(text, sys.stderr))
+    return drill_cluster(name, lambda text: print_wrapped(text, sys.stderr) if name is None else None)

@@ -105,9 +105,15 @@ Targets = Group | str | Iterable[Group | str]
 class ActiveFault:
     """An injected fault. As a context manager, it is lifted at the end of the block."""
 
-    def __init__(self, loop: BackgroundLoop, lifecycle: FaultLifecycle) -> None:
+    def __init__(self, loop: BackgroundLoop, lifecycle: FaultLifecycle, abandon: Callable[[], None]) -> None:
+        self.abandon = abandon
+        """Undo the fault at whatever stage it is, and stop following its victims' recovery."""
         self._loop = loop
         self._lifecycle = lifecycle
+
+    def is_held(self) -> bool:
+        """Return whether the fault is in effect and has a duration, unlike a kill."""
+        return bool(self._lifecycle.fault.hold_s) and self._lifecycle.is_in_effect()
 
     def lift(self) -> None:
         """Undo the fault now. Do nothing if it has already ended."""
@@ -184,7 +190,7 @@ class Chain:
         """Undo all faults and close the connections. The cluster keeps running."""
         with self._on_close:
             self._on_close.callback(ray_access.disconnect)
-            self._abandon_faults(keep=0)
+            self._abandon_faults(lambda _: True)
             self._notify(lambda observer: observer.on_closing(self))
 
     def public_url(self, faults: str | Sequence[str] = (), *, seed: int = 0, rate: float = RATE_DEFAULT) -> str:
@@ -241,6 +247,7 @@ class Chain:
             name, *others = self._actor_names(name, ())
             if others:
                 raise ValueError(f"a group has several actors; choose from {', '.join([name, *others])}")
+        self._notify(lambda observer: observer.on_actor(self))
         try:
             return ray_access.get_actor(RunDirectory(self.name), name)
         except ray_access.RayAccessError as error:
@@ -300,7 +307,10 @@ class Chain:
                 lifecycle.lift_at(time.time() + seconds)
             return lifecycle
 
-        return ActiveFault(self.loop, self.loop.run(start()))
+        started = self.loop.run(start())
+        active = ActiveFault(self.loop, started, lambda: self._abandon_faults(lambda each: each is started))
+        self._notify(lambda observer: observer.on_injected(self, active))
+        return active
 
     def wait_until_healthy(self, timeout_s: float = HEALTHY_S_MAX) -> None:
         """Wait until timed faults have ended, a leader is sequencing, and every component is running and in sync."""
@@ -325,11 +335,11 @@ class Chain:
     @contextlib.contextmanager
     def fault_scope(self) -> Iterator[None]:
         """Undo the faults injected inside the block when it ends, however it ends."""
-        keep = len(self._faults)
+        earlier = set(self._faults)
         try:
             yield
         finally:
-            self._abandon_faults(keep)
+            self._abandon_faults(lambda each: each not in earlier)
 
     def checked(
         self,
@@ -469,15 +479,15 @@ class Chain:
     def _faults_in_effect(self) -> list[str]:
         return [f"a {each.fault.kind} is in effect" for each in self._faults if each.is_in_effect()]
 
-    def _abandon_faults(self, keep: int) -> None:
-        """Undo all but the first `keep` faults. One that cannot be undone does not stop the others."""
+    def _abandon_faults(self, is_chosen: Callable[[FaultLifecycle], bool]) -> None:
+        """Undo the chosen faults. One that cannot be undone does not stop the others."""
 
         async def abandon() -> None:
             async with contextlib.AsyncExitStack() as stack:
                 stack.push_async_callback(self.target.fault_reporter.flush)  # last, so that it delays no undoing
-                for each in self._faults[keep:]:
+                for each in list(filter(is_chosen, self._faults)):
                     stack.push_async_callback(each.abandon)
-                del self._faults[keep:]
+                    self._faults.remove(each)
 
         if "loop" in vars(self):
             self.loop.run(abandon())

@@ -18,7 +18,7 @@ import msgspec
 
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import NoFreePorts
-from flashblocks.actors.cluster.run_directory import AlreadyRunning, running_clusters
+from flashblocks.actors.cluster.run_directory import AlreadyRunning
 from flashblocks.actors.component.command_line import ArgumentParser, HelpFormatter
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.component.terminal import print_wrapped
@@ -28,7 +28,7 @@ from flashblocks.chaos.chain import Chain
 from flashblocks.chaos.checking.evaluation import DrillResult
 from flashblocks.chaos.checking.evidence import EXIT_STATUSES
 from flashblocks.chaos.custom_drills import is_drill_file, load_drills
-from flashblocks.chaos.drill_cluster import drill_cluster, sigterm_as_sigint
+from flashblocks.chaos.drill_cluster import choose_cluster, drill_cluster, sigterm_as_sigint
 from flashblocks.chaos.drills.catalogue import ALL, CATALOGUE, DRILLS, select_drills
 from flashblocks.chaos.drills.definition import Drill, Scenario
 from flashblocks.chaos.drills.incidents import upgrade_day_drill
@@ -244,7 +244,7 @@ def _run_command(options: argparse.Namespace, print_progress: ProgressPrinter) -
             raise DrillError(f"--fork {options.fork} applies only to the {changed.name} drill, which is not selected")
         drills = [changed if drill.name == changed.name else drill for drill in drills]
     block_times = options.block_time
-    if len(block_times) > 1 and running_clusters():
+    if len(block_times) > 1 and choose_cluster(options.name) is not None:
         raise DrillError(
             "several block times need temporary clusters, but a cluster is running; stop it or omit --block-time"
         )

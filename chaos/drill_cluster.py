@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -14,19 +13,21 @@ from types import FrameType
 
 import msgspec
 
+from flashblocks.actors.cluster.ownership import become_owner, is_of_another_job, read_owner
 from flashblocks.actors.cluster.plan import ClusterOptions
-from flashblocks.actors.cluster.run_directory import RunDirectory, running_clusters
+from flashblocks.actors.cluster.run_directory import AlreadyRunning, RunDirectory, running_clusters
 from flashblocks.actors.cluster.storage.data_directory import prepare_data_directory
 from flashblocks.actors.component.fault_points import FAULT_POINTS_VARIABLE
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.hosts.signalling import connect_to_hosts
 from flashblocks.actors.hosts.start import rediscover_clusters
-from flashblocks.actors.local.start import start
+from flashblocks.actors.local.start import LocalClusterHandle, start
 from flashblocks.chaos.chain import START_S_MAX, Chain
 from flashblocks.chaos.drills.state_sync import wait_until_pruned
 from flashblocks.chaos.faults.full_disk import mount_group_disks
 from flashblocks.chaos.observers import OBSERVERS
 from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.chaos.temporary_directory import DATA_DIRECTORY, temporary_directory
 
 TEMPORARY_CLUSTER_NAME = "drill"
 FAR_FUTURE_S = 365 * 86_400
@@ -43,7 +44,7 @@ def drill_cluster(
     pruned: bool = False,
     dev: bool = False,
 ) -> Iterator[Chain]:
-    """Yield the cluster to run drills on, starting a temporary one if none is running.
+    """Yield the cluster to run drills on, starting a temporary one if `choose_cluster` finds none.
 
     A temporary cluster has the block time `block_time_s`, is configured so that it can later activate the upgrade
     `fork`, has deleted its first blocks if `pruned`, is a development chain if `dev`, and is stopped on exit. Inside
@@ -52,20 +53,36 @@ def drill_cluster(
     Raises:
         DrillError: If the named cluster is not running, or several are running and none is named.
     """
-    rediscover_clusters()
-    running = running_clusters()
-    if name is None and len(running) > 1:
-        raise DrillError(f"several clusters are running; select one with --name: {', '.join(running)}")
-    if name is not None and name not in running:
-        raise DrillError(f"no cluster named {name!r} is running; start one: flashblocks up --name {name}")
+    chosen = choose_cluster(name)
+    if chosen is not None:
+        print_progress(f"using the running cluster {chosen.name}")
     with (
         sigterm_as_sigint(),
-        contextlib.nullcontext(running[name or next(iter(running))])
-        if running
+        contextlib.nullcontext(chosen)
+        if chosen is not None
         else _temporary_cluster(print_progress, block_time_s, fork, pruned, dev) as directory,
         open_chain(directory) as chain,
     ):
         yield chain
+
+
+def choose_cluster(name: str | None) -> RunDirectory | None:
+    """Return the named cluster, or else the only one. Return None if all that run are other jobs' temporary ones.
+
+    Raises:
+        DrillError: If the named cluster is not running, or several are running and none is named.
+    """
+    rediscover_clusters()
+    running = running_clusters()
+    if name is not None:
+        if name not in running:
+            raise DrillError(f"no cluster named {name!r} is running; start one: flashblocks up --name {name}")
+        return running[name]
+    # A cluster has no state for a moment at its start and at its end, and may then be anybody's.
+    usable = [each for each in running.values() if not is_of_another_job(each) and each.read_state() is not None]
+    if len(usable) > 1 or (usable and len(running) > 1 and not read_owner(usable[0])):
+        raise DrillError(f"several clusters are running; select one with --name: {', '.join(running)}")
+    return next(iter(usable), None)
 
 
 @contextlib.contextmanager
@@ -80,7 +97,7 @@ def open_chain(directory: RunDirectory) -> Iterator[Chain]:
 
 @contextlib.contextmanager
 def sigterm_as_sigint() -> Iterator[None]:
-    """Treat SIGTERM and SIGHUP like Ctrl-C, so that no stopped process or firewall rule is left behind."""
+    """Treat SIGTERM and SIGHUP like Ctrl-C, so that a drill still saves its results, and ends after its cleanup."""
     if threading.current_thread() is not threading.main_thread():  # only the main thread can handle signals
         yield
         return
@@ -104,16 +121,16 @@ def _temporary_cluster(
     print_progress: Callable[[str], None], block_time_s: float, fork: str, pruned: bool, dev: bool
 ) -> Iterator[RunDirectory]:
     """Run a temporary cluster with fault points and, if mounting is permitted, a separate disk for each group."""
-    print_progress("starting a cluster for the drill …")
+    print_progress("starting a temporary cluster for the drill …")
     # Denim's 200 ms blocks get a tenth of the gas limit, so a chain that will activate it starts with a higher limit.
     upgrades = {fork: int(time.time()) + FAR_FUTURE_S} if fork == "denim" else {}
     options = ClusterOptions(
         name=TEMPORARY_CLUSTER_NAME, page=False, block_time_s=block_time_s, upgrades=upgrades, rewindable=dev
     )
     with contextlib.ExitStack() as stack:
-        root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flashblocks-drill-")))
+        root = stack.enter_context(temporary_directory())
         points = root / "points"
-        data = root / "data"
+        data = root / DATA_DIRECTORY
         points.mkdir()
         stack.enter_context(mount_group_disks(data, options.groups))
         stack.enter_context(_set_environment_variable(FAULT_POINTS_VARIABLE, str(points)))
@@ -121,6 +138,7 @@ def _temporary_cluster(
             options = _prepare_pruned_chain(options, data, print_progress)
         with _running(options, data) as directory:
             try:
+                print_progress(f"using the temporary cluster {directory.name}")
                 yield directory
             finally:
                 print_progress("stopping the drill's cluster …")
@@ -138,7 +156,7 @@ def _prepare_pruned_chain(options: ClusterOptions, data: Path, print_progress: C
 
 @contextlib.contextmanager
 def _running(options: ClusterOptions, data: Path) -> Iterator[RunDirectory]:
-    started = start(options, data, time.time())
+    started = _start(options, data)
     try:
         deadline = time.monotonic() + START_S_MAX
         while not started.directory.endpoints.exists():
@@ -151,6 +169,14 @@ def _running(options: ClusterOptions, data: Path) -> Iterator[RunDirectory]:
         yield started.directory
     finally:
         started.stop()
+
+
+def _start(options: ClusterOptions, data: Path) -> LocalClusterHandle:
+    try:
+        return start(options, data, time.time(), owner=become_owner())
+    except AlreadyRunning:  # another drill's
+        options = msgspec.structs.replace(options, name=f"{options.name}-{os.getpid()}")
+        return start(options, data, time.time(), owner=become_owner())
 
 
 @contextlib.contextmanager

@@ -14,6 +14,12 @@ class ChainObserver:
     def on_used(self, chain: Any) -> None:
         """Note that a chain was opened, or that a fault was injected into it."""
 
+    def on_injected(self, chain: Any, fault: Any) -> None:
+        """Note that an `ActiveFault` is in effect."""
+
+    def on_actor(self, chain: Any) -> None:
+        """Note that this process is connecting to the chain's Ray instance for an actor's handle."""
+
     def on_report(self, chain: Any, report: Any) -> None:
         """Note that a `checked` block has ended."""
 

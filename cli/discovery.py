@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from flashblocks.actors.cluster.endpoints import Endpoints, decode_endpoints, read_endpoints
+from flashblocks.actors.cluster.ownership import is_of_another_job
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts.ray_watchdog import stopped_addresses, watched_addresses
@@ -94,6 +95,8 @@ def find_cluster(name: str | None, *, has_conductor_option: bool = False) -> Run
         name = next(iter(running)) if len(running) == 1 else DEFAULT_NAME
         if name not in running and running:
             raise CommandError(f"several clusters are running; choose one with --name: {', '.join(running)}")
+        if name in running and is_of_another_job(running[name]):
+            print_notice(f"using {name}, the temporary cluster of a test or a drill that is running")
     if name in running:
         _wait_for_deleted_files(running[name])
         return running[name]

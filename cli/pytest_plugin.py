@@ -2,33 +2,31 @@
 
 The fixture `flashblocks` is the running chain, started once per session. `flashblocks_clean` is the same chain, rewound
 after each test. The ini option `flashblocks_up` holds options for ``flashblocks up``, which add to `UP_DEFAULT`.
-`pytest_evidence` reports on the tests that fail.
+`pytest_cleanup` undoes what tests and fixtures leave behind, and `pytest_evidence` reports on the tests that fail.
 """
 
 from __future__ import annotations
 
-import contextlib
 import os
 import shlex
+import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO
 
 import pytest
 
 if TYPE_CHECKING:
-    from pluggy import Result
-
     from flashblocks.chaos.chain import Chain
 
 UP_DEFAULT = "--groups 3 --dev --no-page"
 STOP_S_MAX = 40.0
 
 _COMMAND = (str(Path(sys.executable).with_name("flashblocks")),)
-_CHAIN = pytest.StashKey["Chain | None"]()
+_CLEANUP_PLUGIN = "flashblocks-cleanup"
 
 
 def __getattr__(name: str) -> Any:
@@ -46,9 +44,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Keep the evidence of failed tests."""
+    """Clean up after tests, and keep the evidence of those that fail."""
+    from flashblocks.cli.pytest_cleanup import CleanupPlugin
     from flashblocks.cli.pytest_evidence import EvidencePlugin
 
+    config.pluginmanager.register(CleanupPlugin(config), _CLEANUP_PLUGIN)
     config.pluginmanager.register(EvidencePlugin(config), "flashblocks-evidence")
 
 
@@ -61,58 +61,65 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
         )
 
 
-@pytest.hookimpl(hookwrapper=True)  # pytest 7 may come with a pluggy that lacks `wrapper`
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, Result[None], None]:
-    """Undo the faults that a test leaves behind, before its fixtures are torn down."""
-    chain = item.session.stash.get(_CHAIN, None)
-    with contextlib.ExitStack() as scope:
-        if chain is not None:
-            scope.enter_context(chain.fault_scope())
-        outcome = yield
-        try:
-            scope.close()
-        except Exception as error:
-            if not hasattr(outcome, "force_exception"):  # since pluggy 1.1, which wants no wrapper to raise
-                raise
-            error.__context__ = outcome.exception
-            outcome.force_exception(error)
-
-
 @pytest.fixture(scope="session")
 def flashblocks(request: pytest.FixtureRequest) -> Iterator[Chain]:
     """A chain for this test session, on free ports. It stops with the session, even if pytest is killed."""
+    from flashblocks.actors.cluster.ownership import OWNER_VARIABLE, become_owner
     from flashblocks.actors.cluster.run_directory import RunDirectory
+    from flashblocks.actors.cluster.undo import Undo
+    from flashblocks.actors.hosts.signalling import arm_signal
     from flashblocks.chaos.drill_cluster import open_chain
 
     name = f"test-{os.getpid()}"
     command = [*_COMMAND, "up", "--name", name, "--json", *up_arguments(request.config.getini("flashblocks_up"))]
+    environment = {**os.environ, OWNER_VARIABLE: become_owner()}
+    stop = Undo()
     with (
         tempfile.TemporaryFile("w+") as stderr,
-        subprocess.Popen(command, stdout=subprocess.PIPE, stderr=stderr, text=True) as up,
+        subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=stderr, text=True) as up,
     ):
         try:
+            arm_signal(stop, [up.pid], signal.SIGTERM)
             _wait_until_up(up, stderr)
             with open_chain(RunDirectory(name)) as chain:
-                request.session.stash[_CHAIN] = chain
                 yield chain
         finally:
-            request.session.stash[_CHAIN] = None
             up.terminate()
+            stop.dismiss()
             up.wait(STOP_S_MAX)
 
 
 @pytest.fixture
-def flashblocks_clean(flashblocks: Chain) -> Iterator[Chain]:
-    """The session's chain, rewound after the test to its state before the test."""
+def flashblocks_clean(flashblocks: Chain, pytestconfig: pytest.Config) -> Iterator[Chain]:
+    """The session's chain, rewound after the test to its state before the test, once it has recovered from faults."""
+    cleanup = pytestconfig.pluginmanager.get_plugin(_CLEANUP_PLUGIN)
+    assert cleanup is not None
+    cleanup.wait_for_recovery(flashblocks)
     try:
-        snapshot = flashblocks.call("evm_snapshot")
+        snapshot = _call_after_restart(flashblocks, "evm_snapshot")
     except RuntimeError as error:
         error.add_note(
             "flashblocks_clean needs a development chain; check that the ini option flashblocks_up has --dev"
         )
         raise
     yield flashblocks
-    flashblocks.call("evm_revert", snapshot)
+    try:
+        cleanup.wait_for_recovery(flashblocks)
+    finally:
+        if not _call_after_restart(flashblocks, "flashblocks_restoreSnapshot", snapshot):
+            raise RuntimeError(
+                "flashblocks_clean cannot rewind the chain, so later tests will see this test's changes. anvil_reset, "
+                "or evm_revert to an earlier snapshot, has discarded the fixture's; use the fixture flashblocks"
+            )
+
+
+def _call_after_restart(chain: Chain, method: str, *params: Any) -> Any:
+    """Call the rpc-node. If it is down, as after a kill by another process, wait until the cluster is healthy."""
+    try:
+        return chain.call(method, *params)
+    except OSError:
+        chain.wait_until_healthy()
+        return chain.call(method, *params)
 
 
 def up_arguments(configured: str) -> list[str]:

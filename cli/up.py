@@ -18,6 +18,7 @@ import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints, Process, read_endpoints
 from flashblocks.actors.cluster.jaeger import JAEGER, JaegerError, find_jaeger
+from flashblocks.actors.cluster.ownership import OWNER_VARIABLE
 from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import INSTANCE_STEP, RPC_PORT, NoFreePorts
 from flashblocks.actors.cluster.progress import WARNING_EVENT
@@ -461,7 +462,8 @@ def _start(
     if options.address is None:
         multi_host.check_not_deployed(wanted.name, options.data_dir)
         progress = ProgressReporter(lambda report: print_notice(f"{report.task}, {report.percent} %"))
-        return start(wanted, options.data_dir, command_at, custom, install_chain, progress, omitted)
+        owner = os.environ.pop(OWNER_VARIABLE, "")
+        return start(wanted, options.data_dir, command_at, custom, install_chain, progress, omitted, owner)
     if wanted.dashboard:
         raise OptionsError("with --address, the Ray head runs the dashboard: flashblocks ray start --head --dashboard")
     if wanted.dev_access == "open":

@@ -46,6 +46,7 @@ class RunState(msgspec.Struct, frozen=True, kw_only=True):
     ports: tuple[int, ...]
     ray_address: str = ""  # the Ray cluster that was joined; empty for a single-machine cluster
     keeper_urls: tuple[str, ...] = ()  # multi-host only: controller URLs that may serve endpoints.json
+    owner: str = ""  # a temporary cluster only: the test session or the drill that it ends with; see `ownership`
 
 
 class ManagingProcess(NamedTuple):

@@ -102,11 +102,9 @@ def diverge_if_armed(mint: Callable[[bytes, int], None]) -> None:
         mint(DIVERGED_ACCOUNT, DIVERGED_WEI)
 
 
-def arm(directory: Path, pid: int, point: str) -> Path:
-    """Arm a fault point in process `pid`, and return the marker file; removing the file disarms the point."""
-    armed = directory / f"{pid}.{point}"
-    armed.touch()
-    return armed
+def marker_file(directory: Path, pid: int, point: str) -> Path:
+    """Return the file that arms a fault point in process `pid` while it exists."""
+    return directory / f"{pid}.{point}"
 
 
 class FaultParameter:

@@ -6,6 +6,10 @@ import asyncio
 import os
 
 EXIT_POLL_S = 0.1
+# The fields of /proc/PID/stat, counted after the program's name
+STATE_FIELD = 0
+PARENT_FIELD = 1
+START_TIME_FIELD = 19
 
 
 async def wait_for_exit(pid: int) -> None:
@@ -38,9 +42,23 @@ def is_stalled(pid: int) -> bool:
     return _read_state(pid) in (b"T", b"t", b"D")
 
 
+def identify_process(pid: int) -> str:
+    """Return "PID:START_TIME", which differs from that of a later process with the same pid."""
+    return f"{pid}:{_read_stat(pid, START_TIME_FIELD).decode()}"
+
+
+def read_parent_pid(pid: int) -> int:
+    """Return the pid of a process's parent, or 0 if there is none."""
+    return int(_read_stat(pid, PARENT_FIELD) or 0)
+
+
 def _read_state(pid: int) -> bytes:
+    return _read_stat(pid, STATE_FIELD) or b"X"
+
+
+def _read_stat(pid: int, field: int) -> bytes:
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
-            return file.read().rpartition(b")")[2].split()[0]
+            return file.read().rpartition(b")")[2].split()[field]
     except OSError:
-        return b"X"
+        return b""

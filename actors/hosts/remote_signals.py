@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from flashblocks.actors.cluster.endpoints import Endpoints, Group, Process, decode_endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.cluster.undo import Undo, remove_paths
 from flashblocks.actors.hosts.controller_client import fetch_first
 from flashblocks.actors.hosts.start import checked_driver_environment
 from flashblocks.wire.durable import write_file
@@ -41,6 +42,7 @@ class RemoteHosts:
         state = directory.read_state()
         if state is None or not state.ray_address:
             raise ValueError(f"{directory.name} is not a multi-host cluster")
+        self.name = directory.name
         self.endpoints = directory.path / f"far-endpoints-{uuid.uuid4().hex}.json"  # commands may run side by side
         self._urls = [f"{url}/endpoints.json" for url in state.keeper_urls]
         self._hosts: list[str] = []
@@ -55,18 +57,25 @@ class RemoteHosts:
         ]
         self._stopped = threading.Event()
         self._lock = threading.Lock()
+        self._removal = Undo()
         self._helper: subprocess.Popen[str]
         self._mirror = threading.Thread(target=self._mirror_endpoints, name="far-endpoints", daemon=True)
 
     def __enter__(self) -> RemoteHosts:
         self._helper = subprocess.Popen(
-            self._command, env=checked_driver_environment(), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+            self._command,
+            env=checked_driver_environment(),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            start_new_session=True,  # after Ctrl-C, it must still resume the stopped processes
         )
         assert self._helper.stdout is not None
         while (line := self._helper.stdout.readline()).strip() not in (READY, ""):
             pass
         if line.strip() != READY:
             raise ConnectionError("cannot connect to Ray, so processes on other hosts cannot be signalled")
+        self._removal.arm(remove_paths, [str(self.endpoints)])
         self._fetch_once()
         self._mirror.start()
         return self
@@ -80,7 +89,7 @@ class RemoteHosts:
         self._helper.stdin.close()
         self._helper.stdout.close()
         self._helper.wait()
-        self.endpoints.unlink(missing_ok=True)
+        self._removal.run()
 
     def signal(self, encoded_pid: int, number: signal.Signals) -> None:
         """Signal the process with the `remote_pid` *encoded_pid*. Raise `ProcessLookupError` if there is none."""

@@ -5,12 +5,14 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from flashblocks.actors.cluster.client import ClusterError
 from flashblocks.actors.cluster.ray_actor import read_pid_file
 from flashblocks.actors.cluster.run_directory import RunDirectory, all_runs
+from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.component.fault_times import record_fault
+from flashblocks.actors.component.processes import identify_process
 from flashblocks.actors.hosts.remote_signals import RemoteHosts, is_remote_pid
 from flashblocks.actors.hosts.start import MissingRayToken
 
@@ -49,6 +51,22 @@ def send_signal(pid: int, number: signal.Signals) -> None:
         signal_process(pid, number)
     except ProcessLookupError:
         raise ClusterError(f"process {pid} does not exist, so endpoints.json is stale; try again in a second") from None
+
+
+def arm_signal(undo: Undo, pids: Iterable[int], number: signal.Signals) -> None:
+    """Make *undo* signal those of these processes that still exist by then."""
+    cluster = _remote_hosts[-1].name if _remote_hosts else ""
+    undo.arm(_signal_survivors, {identify_process(pid): pid for pid in pids}, number, cluster)
+
+
+def _signal_survivors(pids: dict[str, int], number: int, cluster: str) -> None:
+    with contextlib.ExitStack() as stack:
+        if not _remote_hosts and any(map(is_remote_pid, pids.values())):
+            stack.enter_context(connect_to_hosts(RunDirectory(cluster)))
+        for identity, pid in pids.items():
+            if identify_process(pid) == identity:  # on another host, the agent signals only the cluster's processes
+                with contextlib.suppress(ProcessLookupError):
+                    signal_process(pid, signal.Signals(number))
 
 
 @contextlib.contextmanager

@@ -69,6 +69,7 @@ from flashblocks.actors.cluster.storage.stored_cluster import (
 from flashblocks.actors.cluster.storage.stored_history import announce_override, check_local_history
 from flashblocks.actors.component.dev_chain import is_dev_genesis
 from flashblocks.actors.component.override_file import StoredOverride
+from flashblocks.actors.local.firewall import remove_stale_tables
 from flashblocks.tracing.cluster_variables import cluster_variables
 from flashblocks.tracing.collector_variables import TRACES_PATH, collector_variables, jaeger_v1_variables
 from flashblocks.wire.durable import make_directory, write_file
@@ -141,6 +142,7 @@ def start(
     install_chain: Callable[[Path], None] | None = None,
     progress: Callable[[str, int, int], None] = lambda *_: None,
     omitted: Collection[str] = (),
+    owner: str = "",
 ) -> LocalClusterHandle:
     """Launch a cluster and return immediately. Progress events go to ``RunDirectory.progress``.
 
@@ -153,6 +155,7 @@ def start(
         install_chain: Called with the data directory to write a prebuilt chain, such as a fork, into it.
         progress: Receives (task, done, total) while a large genesis is imported.
         omitted: The fields of *options* that the operator did not choose, and that the data directory may.
+        owner: For a temporary cluster, the result of `become_owner`.
 
     Raises:
         OptionsError, AlreadyRunning, DirectoryInUse, NoFreePorts, ChainMismatch, OSError: If the cluster cannot start.
@@ -179,7 +182,8 @@ def start(
             with ports_lock():
                 ports, reservation = _reserve_ports(options)
                 held += reservation
-                write_state(claim, data, temporary, ports.all_ports())
+                write_state(claim, data, temporary, ports.all_ports(), owner)
+            remove_stale_tables()
             notes = [*notes, *describe_moved_ports(options, ports)]
             plan = build_plan(options, ports, data)
             if install_chain is not None:
@@ -263,7 +267,7 @@ def is_port_free(host: str, port: int) -> bool:
     return all(can_listen(each, port) for each in hosts)
 
 
-def write_state(claim: NameClaim, data_dir: Path, temporary: bool, ports: Sequence[int]) -> None:
+def write_state(claim: NameClaim, data_dir: Path, temporary: bool, ports: Sequence[int], owner: str = "") -> None:
     """Write the initial ``state.json``. The supervisor adds its pid later."""
     state = RunState(
         name=claim.directory.name,
@@ -273,6 +277,7 @@ def write_state(claim: NameClaim, data_dir: Path, temporary: bool, ports: Sequen
         data_dir=str(data_dir),
         temporary_data=temporary,
         ports=tuple(ports),
+        owner=owner,
     )
     claim.directory.state.write_bytes(msgspec.json.encode(state))
 
@@ -346,6 +351,8 @@ def stop(directory: RunDirectory) -> bool:
         deadline = time.monotonic() + timeout_s
         signalled = False
         while directory.is_running() and time.monotonic() < deadline:
+            if markers and (state := directory.read_state()) is not None and state.marker not in markers:
+                break  # another cluster has taken the name
             signalled = signalled or _signal_supervisor(directory, number)
             time.sleep(STOP_POLL_S)
     left = []
@@ -353,6 +360,7 @@ def stop(directory: RunDirectory) -> bool:
         reaper.kill_marked_processes(marker)  # the reaper is dead or stalled
         left += reaper.marked_processes(marker)
     clean_after_crash(directory)
+    remove_stale_tables()
     if left:
         raise ClusterError(f"{directory.name}: these processes survived SIGKILL: {', '.join(map(str, left))}")
     return was_running

@@ -7,9 +7,12 @@ import os
 import signal
 import subprocess
 import tempfile
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
+
+from flashblocks.actors.component.processes import identify_process, is_alive
 
 RELAY_S: Final = 0.05
 TERMINATE_S_MAX: Final = 3.0
@@ -61,3 +64,21 @@ class ShellCommand:
         self._offset += len(text)
         for line in text.decode(errors="replace").splitlines():
             self._show(line)
+
+
+def recover_after_exit(command: str, fault: str) -> None:
+    """Run the `--recover` command of an audit that was killed, after ending its `--fault` command.
+
+    Args:
+        fault: The `identify_process` of the `--fault` command, or "" if that has not started.
+    """
+    pid = int(fault.partition(":")[0] or 0)
+    with suppress(ProcessLookupError, PermissionError):
+        if pid and identify_process(pid) == fault:
+            os.killpg(pid, signal.SIGTERM)
+            deadline = time.monotonic() + TERMINATE_S_MAX
+            while is_alive(pid) and time.monotonic() < deadline:
+                time.sleep(RELAY_S)
+            if is_alive(pid):
+                os.killpg(pid, signal.SIGKILL)
+    subprocess.run(command, shell=True, stdin=subprocess.DEVNULL, check=False)

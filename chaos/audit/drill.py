@@ -11,9 +11,11 @@ from typing import Any, Final
 
 import msgspec
 
+from flashblocks.actors.cluster.undo import Undo
+from flashblocks.actors.component.processes import identify_process
 from flashblocks.chaos.audit.auditor import Audit
 from flashblocks.chaos.audit.collector import SEAL_S_MAX, collect, finish
-from flashblocks.chaos.audit.commands import ShellCommand
+from flashblocks.chaos.audit.commands import ShellCommand, recover_after_exit
 from flashblocks.chaos.checking.evaluation import (
     INCLUSION_DEADLINE_S,
     INTERRUPTED,
@@ -96,6 +98,7 @@ class AuditDrill:
         self._pause_s = PAUSE_S
         self._tasks: list[asyncio.Task[Any]] = []
         self._load: asyncio.Task[Any] | None = None
+        self._undo = Undo()
 
     async def run(self, stop: asyncio.Event, abandon: asyncio.Event) -> None:
         """Run the rounds until `stop`, and then wait for the last blocks. The history says what went wrong.
@@ -185,6 +188,7 @@ class AuditDrill:
         finally:
             if self._plan.recover:
                 await self._recover(run)
+            self._undo.dismiss()
         if self.remaining_fault:
             raise DrillError(self.remaining_fault)
         is_steady = await self._wait_until_steady(STEADY_S_MAX)
@@ -196,7 +200,9 @@ class AuditDrill:
         return is_steady
 
     async def _inject(self) -> None:
+        self._undo.arm(recover_after_exit, self._plan.recover, "")
         command = ShellCommand(self._plan.fault, self._show_output)
+        self._undo.arm(recover_after_exit, self._plan.recover, identify_process(command.pid))
         try:
             status = await _wait_for_command(command, self._stop)
         finally:
@@ -207,6 +213,7 @@ class AuditDrill:
     async def _recover(self, run: int) -> None:
         self.remaining_fault = "the --recover command did not start"
         command = ShellCommand(self._plan.recover, self._show_output)
+        self._undo.dismiss()  # the command completes without this process
         status = await _wait_for_command(command, self._abandon)
         if status is None:
             self.remaining_fault = f"the --recover command is still running, as process {command.pid}"

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import tempfile
 from pathlib import Path
 from secrets import token_hex
 
 import orjson
 
+from flashblocks.actors.cluster.undo import Undo, remove_paths
 from flashblocks.actors.operations.backup import STORE_DIRECTORY
 from flashblocks.actors.operations.restore import restore
 from flashblocks.chaos.drills.commands import OperationFault
@@ -30,9 +30,11 @@ class Backup(OperationFault):
         self._directory = Path(tempfile.gettempdir(), f"flashblocks-backup-{token_hex(8)}")
         super().__init__(target, ["backup", str(self._directory / "backup"), "--json"], kill_leader_at)
         self._sealed = 0
+        self._removal = Undo()
 
     async def prepare(self) -> None:
         """Create the directory, and note the last sealed block."""
+        self._removal.arm(remove_paths, [str(self._directory)])
         self._directory.mkdir(mode=0o700)
         self._sealed = await self._target.head(await self._leader_url()) or 0
 
@@ -56,7 +58,7 @@ class Backup(OperationFault):
     def abandon(self) -> None:
         """Interrupt the command if it is still running, and delete the files."""
         super().abandon()
-        shutil.rmtree(self._directory, ignore_errors=True)
+        self._removal.run()
 
     async def _leader_url(self) -> str:
         leader, _ = await self._target.wait_for_leader(RESTORED_S_MAX)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import signal
 import subprocess
 import sys
 from collections.abc import Sequence
 
+from flashblocks.actors.cluster.undo import Undo
+from flashblocks.actors.hosts.signalling import arm_signal
 from flashblocks.chaos.drills.definition import Drill, FaultContext
 from flashblocks.chaos.expectation import StreamExpectation
 from flashblocks.chaos.fault_span import FaultSpan
@@ -42,19 +43,20 @@ class OperationFault(Fault):
         self._target = target
         self._command = (*program, *arguments)
         self._kill_leader_at = kill_leader_at
-        self._process: asyncio.subprocess.Process | None = None
+        self._interrupt = Undo()
         self._following: asyncio.Task[None] | None = None
 
     async def inject(self) -> None:
         """Start the command."""
-        self._process = await asyncio.create_subprocess_exec(
+        process = await asyncio.create_subprocess_exec(
             *self._command,
             *("--name", self._target.endpoints().name),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
         )
-        self._following = asyncio.create_task(self._follow(self._process))
+        arm_signal(self._interrupt, [process.pid], signal.SIGTERM)
+        self._following = asyncio.create_task(self._follow(process))
 
     async def lift(self) -> None:
         """Wait for the command. Raises DrillError if it fails."""
@@ -71,9 +73,7 @@ class OperationFault(Fault):
 
     def abandon(self) -> None:
         """Interrupt the command if it is still running."""
-        if self._process is not None and self._process.returncode is None:
-            with contextlib.suppress(ProcessLookupError):
-                self._process.send_signal(signal.SIGTERM)
+        self._interrupt.run()
 
     async def _follow(self, process: asyncio.subprocess.Process) -> None:
         assert process.stdout is not None

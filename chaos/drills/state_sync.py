@@ -43,8 +43,7 @@ class ForcedStateSync(FileDamage):
 
     def _wipe_and_arm(self, directory: Path) -> None:
         wipe_directory(directory)
-        for marker in self._markers:
-            marker.touch()
+        self._arm_fault_points(self._markers)
 
     async def prepare(self) -> None:
         """Check that no client still has the first block. Raises DrillError."""
@@ -68,12 +67,6 @@ class ForcedStateSync(FileDamage):
             if status is not None and status.state_sync_block is None:
                 raise DrillError(f"{self._group.name}/{actor} caught up without a state sync")
         return events
-
-    def abandon(self) -> None:
-        """Resume any process that is still stopped, and disarm the fault points."""
-        super().abandon()
-        for marker in self._markers:
-            marker.unlink(missing_ok=True)
 
 
 async def wait_until_pruned(target: DrillTarget, timeout_s: float) -> None:

@@ -32,10 +32,8 @@ VICTIM = "fallback-el"
 class CrashInStore(CrashAtFaultPoint):
     """Make a client begin a checkpoint, and crash it at a fault point of its store."""
 
-    def _arm(self, victim: Victim) -> Path:
-        marker = marker_path(_data_dir(self._target, victim), self.kind)
-        marker.touch()
-        return marker
+    def _marker(self, victim: Victim) -> Path:
+        return marker_path(_data_dir(self._target, victim), self.kind)
 
 
 class InterruptedMigration(FileDamage):
@@ -48,7 +46,7 @@ class InterruptedMigration(FileDamage):
     def _downgrade(self, directory: Path) -> None:
         delete_database(directory)
         (directory / CHAIN_DIRECTORY / FORMAT_FILE).unlink()
-        self._marker.touch()
+        self._arm_fault_points([self._marker])
 
     async def lift(self) -> None:
         """Wait for the crash. Raises DrillError if the restarted client does not migrate."""
@@ -58,11 +56,6 @@ class InterruptedMigration(FileDamage):
                     await asyncio.sleep(MARKER_POLL_S)
         except TimeoutError:
             raise DrillError(f"{self._marker.parent} was not migrated") from None
-
-    def abandon(self) -> None:
-        """Resume the process if it is still stopped, and disarm the fault point."""
-        super().abandon()
-        self._marker.unlink(missing_ok=True)
 
 
 def alter_database(directory: Path) -> None:

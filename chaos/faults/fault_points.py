@@ -7,13 +7,14 @@ import os
 from pathlib import Path
 
 from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.undo import Undo, remove_paths
 from flashblocks.actors.component.fault_points import (
     BLOCK_LOOP,
     DIVERGES,
     FAULT_POINTS,
     FAULT_POINTS_VARIABLE,
     LOOP_BLOCKED,
-    arm,
+    marker_file,
 )
 from flashblocks.actors.component.processes import wait_for_exit
 from flashblocks.chaos.faults.process import HANG_S, Fault, Victim, select_victims, wait_until_restored
@@ -31,35 +32,33 @@ class CrashAtFaultPoint(Fault):
         self.kind = fault_point
         self.victims = [victim]
         self._target = target
-        self._armed: Path | None = None
+        self._disarm = Undo()
 
     async def prepare(self) -> None:
         """Arm the fault point and wait for the process to reach it. Raises DrillError if it never does."""
         (victim,) = self.victims
-        self._armed = self._arm(victim)
+        marker = self._marker(victim)
+        self._disarm.arm(remove_paths, [str(marker), str(marker.with_suffix(f".{LOOP_BLOCKED}"))])
+        marker.touch()
         try:
             async with asyncio.timeout(TRIGGER_S_MAX):
-                await self._wait_until_reached(victim, self._armed)
+                await self._wait_until_reached(victim, marker)
         except TimeoutError:
             raise DrillError(f"{victim.group}/{victim.actor} did not reach the fault point {self.kind}") from None
 
     async def _wait_until_reached(self, victim: Victim, armed: Path) -> None:
         await wait_for_exit(victim.pid)
 
-    def _arm(self, victim: Victim) -> Path:
-        directory = fault_point_directory(victim.pid)
-        if directory is None:
-            raise DrillError(f"{victim.group}/{victim.actor} has no fault points")
-        return arm(directory, victim.pid, self.kind)
+    def _marker(self, victim: Victim) -> Path:
+        return fault_point_file(victim, self.kind)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the process has restarted and its group is in sync."""
         return await wait_until_restored(self._target, {victim: victim.pid for victim in self.victims}, run)
 
     def abandon(self) -> None:
-        """Disarm the fault point."""
-        if self._armed is not None:
-            self._armed.unlink(missing_ok=True)
+        """Disarm the fault point, and let an event loop that it has blocked continue."""
+        self._disarm.run()
 
 
 class BlockedEventLoop(CrashAtFaultPoint):
@@ -78,12 +77,6 @@ class BlockedEventLoop(CrashAtFaultPoint):
         """Wait until the group is in sync."""
         return await wait_until_restored(self._target, dict.fromkeys(self.victims, 0), run)
 
-    def abandon(self) -> None:
-        """Disarm the fault point, and let the event loop continue."""
-        super().abandon()
-        if self._armed is not None:
-            self._armed.with_suffix(f".{LOOP_BLOCKED}").unlink(missing_ok=True)
-
 
 class BuilderDivergence(Fault):
     """Corrupt a builder's state for `hold_s`. Flashblocks built on that state must never be published."""
@@ -94,14 +87,13 @@ class BuilderDivergence(Fault):
         self.victims = select_victims([group], ["builder"])
         self.hold_s = HANG_S
         self._target = target
-        self._armed: Path | None = None
+        self._disarm = Undo()
 
     async def inject(self) -> None:
         """Start the divergence. Raises DrillError if the builder has no fault points."""
-        directory = fault_point_directory(self.victims[0].pid)
-        if directory is None:
-            raise DrillError(f"{self.victims[0].group}/builder has no fault points")
-        self._armed = arm(directory, self.victims[0].pid, DIVERGES)
+        marker = fault_point_file(self.victims[0], DIVERGES)
+        self._disarm.arm(remove_paths, [str(marker)])
+        marker.touch()
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the group is in sync."""
@@ -109,14 +101,20 @@ class BuilderDivergence(Fault):
 
     def abandon(self) -> None:
         """Disarm the fault point, so that the builder uses the correct state again."""
-        if self._armed is not None:
-            self._armed.unlink(missing_ok=True)
+        self._disarm.run()
 
 
 def crash_at(target: DrillTarget, group: Group, fault_point: str) -> CrashAtFaultPoint:
     """Return a fault that crashes the actor owning `fault_point` in `group`, an entry of endpoints.json."""
     (victim,) = select_victims([group], [FAULT_POINTS[fault_point]])
     return CrashAtFaultPoint(target, victim, fault_point)
+
+
+def fault_point_file(victim: Victim, point: str) -> Path:
+    """Return the file that controls a fault point of a process. Raises DrillError if the process has none."""
+    if (directory := fault_point_directory(victim.pid)) is None:
+        raise DrillError(f"{victim.group}/{victim.actor} has no fault points")
+    return marker_file(directory, victim.pid, point)
 
 
 def fault_point_directory(pid: int) -> Path | None:

@@ -10,7 +10,8 @@ import signal
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from flashblocks.actors.hosts.signalling import send_signal, signal_process
+from flashblocks.actors.cluster.undo import Undo, remove_paths
+from flashblocks.actors.hosts.signalling import arm_signal, send_signal
 from flashblocks.chaos.faults.process import Fault, Victim, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -34,29 +35,34 @@ class FileDamage(Fault):
         self.victims = list(affected)
         self._target = target
         self._damage_files = damage_files
-        self._stopped: list[int] = []
+        self._resume = Undo()
+        self._disarm = Undo()  # for the fault points that subclasses arm
 
     async def inject(self) -> None:
         """Stop the processes, damage their files, then kill them. Raises DrillError if there is no file to damage."""
         data_dir = Path(self._target.endpoints().data_dir)
+        arm_signal(self._resume, [victim.pid for victim in self.victims], signal.SIGCONT)
         for victim in self.victims:
             send_signal(victim.pid, signal.SIGSTOP)
-            self._stopped.append(victim.pid)
         for victim in self.victims:
             self._damage_files(data_dir / victim.group / victim.actor)
         for victim in self.victims:
             send_signal(victim.pid, signal.SIGKILL)
-        self._stopped.clear()
+        self._resume.dismiss()
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the processes have restarted and their group is in sync."""
         return await wait_until_restored(self._target, {victim: victim.pid for victim in self.victims}, run)
 
     def abandon(self) -> None:
-        """Resume any process that is still stopped."""
-        for pid in self._stopped:
-            signal_process(pid, signal.SIGCONT)
-        self._stopped.clear()
+        """Resume any process that is still stopped, and disarm the fault points."""
+        self._resume.run()
+        self._disarm.run()
+
+    def _arm_fault_points(self, markers: Sequence[Path]) -> None:
+        self._disarm.arm(remove_paths, list(map(str, markers)))
+        for marker in markers:
+            marker.touch()
 
 
 def tear_last_record(directory: Path) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.undo import Undo, remove_paths
 from flashblocks.chaos.faults.process import ACTORS, HANG_S, Fault, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -30,9 +31,11 @@ class FullDisk(Fault):
         self.hold_s = 2 * HANG_S
         self._target = target
         self._ballast = Path(target.endpoints().data_dir) / group.name / BALLAST_FILE
+        self._free = Undo()
 
     async def inject(self) -> None:
         """Fill the disk with a ballast file. Raises DrillError if the group's directory is not a mount point."""
+        self._free.arm(remove_paths, [str(self._ballast)])
         await asyncio.to_thread(self._fill)
 
     def _fill(self) -> None:
@@ -46,7 +49,7 @@ class FullDisk(Fault):
 
     def abandon(self) -> None:
         """Delete the ballast file."""
-        self._ballast.unlink(missing_ok=True)
+        self._free.run()
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the group's five actors are running, whether or not they were restarted, and in sync."""
@@ -69,7 +72,6 @@ def fill_file_system(path: Path) -> None:
 @contextlib.contextmanager
 def mount_group_disks(data_dir: Path, groups: int) -> Iterator[None]:
     """Mount a small tmpfs on each group's data directory. Does nothing without permission to mount."""
-    mounted: list[Path] = []
     try:
         if os.geteuid() == 0:
             for group in range(groups):
@@ -83,12 +85,16 @@ def mount_group_disks(data_dir: Path, groups: int) -> Iterator[None]:
                 )
                 if done.returncode != 0:
                     break
-                mounted.append(directory)
         yield
     finally:
-        for directory in mounted:
-            # Unmount lazily, because an exiting process may still have a file open.
-            subprocess.run(["umount", "-l", directory], capture_output=True, timeout=MOUNT_S_MAX, check=False)
+        unmount_group_disks(data_dir)
+
+
+def unmount_group_disks(data_dir: Path) -> None:
+    """Undo `mount_group_disks`."""
+    for directory in filter(os.path.ismount, data_dir.glob("sequencer-*")):
+        # Unmount lazily, because an exiting process may still have a file open.
+        subprocess.run(["umount", "-l", directory], capture_output=True, timeout=MOUNT_S_MAX, check=False)
 
 
 def full_disk_skip_reason(target: DrillTarget) -> str | None:

@@ -3,7 +3,7 @@
 Each group is five processes on loopback. The connections between the two sides are read from the kernel's socket
 tables, and nftables drops their packets in one or both directions without a reset, like a failed switch. New Raft
 connections are blocked during the partition; other new connections are detected and cut every 100 ms. This requires
-root and `nft`. The rules are in a table named after this process's pid, so stale tables can be removed.
+root and `nft`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ import contextlib
 import os
 import re
 import shutil
-import subprocess
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -21,13 +20,13 @@ from urllib.parse import urlsplit
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.hosts.signalling import record_process_fault
+from flashblocks.actors.local.firewall import TABLE, delete_table, remove_stale_tables, run_nft
 from flashblocks.chaos.faults.process import ACTORS, HANG_S, Fault, Victim, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
-from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.chaos.target import DrillTarget
 
-TABLE = "flashblocks_drill"
-NFT_S_MAX = 10.0
 RESCAN_S = 0.1
 ESTABLISHED = 0x01
 BOTH = "partition"
@@ -111,14 +110,14 @@ class NetworkPartition(Fault):
         self._table = f"{TABLE}_{os.getpid()}"
         self._dropped: set[tuple[int, int]] = set()
         self._rescan_task: asyncio.Task[None] | None = None
-        self._rules_installed = False
+        self._heal = Undo()
 
     async def inject(self) -> None:
         """Install the drop rules. Raises DrillError if nft fails."""
         remove_stale_tables()
+        self._heal.arm(delete_table, self._table)
         self._dropped = self._scan_flows()
         run_nft(nft_ruleset(self._table, self._closed_ports(), self._dropped))
-        self._rules_installed = True
         for group in self._groups:
             record_process_fault(group.conductor.pid)
         self._rescan_task = asyncio.create_task(self._rescan_forever())
@@ -139,9 +138,7 @@ class NetworkPartition(Fault):
         """Remove the drop rules."""
         if self._rescan_task is not None:
             self._rescan_task.cancel()
-        if self._rules_installed:
-            self._rules_installed = False
-            run_nft(f"delete table inet {self._table}\n")
+        self._heal.run()
 
     def _closed_ports(self) -> list[int]:
         """Return the ports on which a new connection would bridge the partition until the next scan."""
@@ -210,29 +207,6 @@ def socket_inodes(pids: Iterable[int]) -> set[int]:
                     if matched is not None:
                         found.add(int(matched[1]))
     return found
-
-
-def run_nft(commands: str) -> str:
-    """Run an nft script and return its output. Raises DrillError with nft's message on failure."""
-    try:
-        done = subprocess.run(
-            ["nft", "-f", "-"], input=commands, capture_output=True, text=True, timeout=NFT_S_MAX, check=False
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        raise DrillError(f"nft: {error}") from None
-    if done.returncode != 0:
-        raise DrillError(f"nft: {done.stderr.strip()}")
-    return done.stdout
-
-
-def remove_stale_tables() -> None:
-    """Remove nftables tables left behind by drills that were killed."""
-    listed = subprocess.run(
-        ["nft", "list", "tables"], capture_output=True, text=True, timeout=NFT_S_MAX, check=False
-    ).stdout
-    for name, pid in re.findall(rf"table inet ({TABLE}_(\d+))", listed):
-        if not Path(f"/proc/{pid}").exists():
-            run_nft(f"delete table inet {name}\n")
 
 
 def partition_skip_reason(target: DrillTarget) -> str | None:

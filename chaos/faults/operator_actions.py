@@ -7,12 +7,16 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 import orjson
 
-from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.client import find_secret
+from flashblocks.actors.cluster.endpoints import Group, read_endpoints
+from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE
 from flashblocks.actors.cluster.status import NO_STATUS, Status
+from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.faults.process import (
     HANG_S,
@@ -27,6 +31,7 @@ from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.conductor.lag import BlockStatus
 from flashblocks.wire.jsonrpc import request_object
 from flashblocks.wire.jwt import bearer_header
+from flashblocks.wire.keys import Secret
 
 HALTED_S_MAX = 10.0
 HALTED_POLL_S = 0.02
@@ -35,6 +40,9 @@ UNDO_S_MAX = 2.0
 UNDO_RETRY_S = 0.25
 UNDO_RESTART_S_MAX = 15.0
 """How long the undo calls of one fault wait for processes that are restarting."""
+
+UndoCall = tuple[str, dict[str, Any]]
+"""A URL and a JSON-RPC request."""
 
 
 async def operator_call(target: DrillTarget, group: Group, actor: str, url: str, method: str, *params: Any) -> Any:
@@ -54,23 +62,21 @@ class ReversibleCalls(Fault):
         self._target = target
         self._groups = groups
         self._actor = actor
-        self._undo: list[tuple[str, bytes]] = []
+        self._undo_calls: list[UndoCall] = []
+        self._undo = Undo()
 
     def register_undo(self, url: str, method: str, *params: Any) -> None:
         """Register the call that undoes the call about to be made."""
-        self._undo.append((url, orjson.dumps(request_object(method, *params))))
+        self._undo_calls.insert(0, (url, request_object(method, *params)))
+        arm_calls(self._undo, self._target, self._undo_calls)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the affected groups are in sync."""
         return await wait_until_restored(self._target, dict.fromkeys(self.victims, 0), run)
 
     def abandon(self) -> None:
-        """Send the undo calls. The settings survive a restart, so a process that is down is waited for."""
-        deadline = time.monotonic() + UNDO_RESTART_S_MAX
-        while self._undo:
-            url, body = self._undo.pop()
-            while not post_best_effort(self._target, url, body) and time.monotonic() < deadline:
-                time.sleep(UNDO_RETRY_S)
+        """Send the undo calls."""
+        self._undo.run()
 
 
 class StandaloneOverride(KeepDown):
@@ -89,6 +95,7 @@ class StandaloneOverride(KeepDown):
         self._survivors = {group.conductor.rpc: group for group in survivors}
         self._standalone_url = ""
         self._standalone_head = 0, ""
+        self._end_override = Undo()
 
     async def prepare(self) -> None:
         """Kill the conductors and select the most advanced survivor. Raises DrillError if a leader remains."""
@@ -105,6 +112,8 @@ class StandaloneOverride(KeepDown):
     async def inject(self) -> None:
         """Call conductor_overrideLeader on the selected survivor."""
         group = self._survivors[self._standalone_url]
+        call = self._standalone_url, request_object("conductor_overrideLeader", False)
+        arm_calls(self._end_override, self._target, [call])
         await operator_call(self._target, group, "conductor", self._standalone_url, "conductor_overrideLeader", True)
 
     async def lift(self) -> None:
@@ -123,10 +132,7 @@ class StandaloneOverride(KeepDown):
     def abandon(self) -> None:
         """Allow the killed conductors to restart, and clear the override."""
         super().abandon()
-        if self._standalone_url:
-            post_best_effort(
-                self._target, self._standalone_url, orjson.dumps(request_object("conductor_overrideLeader", False))
-            )
+        self._end_override.run()
 
 
 async def wait_for_rejoin(target: DrillTarget, group: Group, head: tuple[int, str]) -> None:
@@ -154,9 +160,29 @@ def _position(status: Status) -> tuple[int, int, int]:
     return status.epoch, status.number or 0, -1 if status.index is None else status.index
 
 
-def post_best_effort(target: DrillTarget, url: str, body: bytes) -> bool:
+def arm_calls(undo: Undo, target: DrillTarget, calls: Sequence[UndoCall]) -> None:
+    """Make *undo* send these operator calls, unless the cluster has stopped by then."""
+    path = target.endpoints_path.with_name(ENDPOINTS_FILE)  # a multi-host cluster's mirror ends with this process
+    undo.arm(_send_calls, str(path), target.endpoints().genesis_hash, calls)
+
+
+def _send_calls(endpoints_path: str, genesis_hash: str | None, calls: Sequence[UndoCall]) -> None:
+    """Send the calls. The settings survive a restart, so a process that is down is waited for."""
+    path = Path(endpoints_path)
+    deadline = time.monotonic() + UNDO_RESTART_S_MAX
+    for url, request in calls:
+        # A later cluster may have the same ports.
+        while (endpoints := read_endpoints(path)) is not None and endpoints.genesis_hash == genesis_hash:
+            if post_best_effort(find_secret(endpoints, path), url, orjson.dumps(request)):
+                break
+            if time.monotonic() > deadline:
+                break
+            time.sleep(UNDO_RETRY_S)
+
+
+def post_best_effort(secret: Secret | None, url: str, body: bytes) -> bool:
     """Send a request synchronously and return whether it got a response. Works without a running event loop."""
-    headers = {"Content-Type": "application/json", **bearer_header(target.secret(), time.time())}
+    headers = {"Content-Type": "application/json", **bearer_header(secret, time.time())}
     request = urllib.request.Request(url, body, headers)
     try:
         urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=UNDO_S_MAX).close()

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.undo import Undo, remove_paths
 from flashblocks.actors.component.fault_points import CLOCK, SLOW_DISK
-from flashblocks.chaos.faults.fault_points import fault_point_directory
+from flashblocks.chaos.faults.fault_points import fault_point_file
 from flashblocks.chaos.faults.process import ACTORS, HANG_S, Fault, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
-from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.chaos.target import DrillTarget
 
 
 def clock_jump(target: DrillTarget, groups: Sequence[Group], offset_s: float) -> ParameterFault:
@@ -32,21 +33,18 @@ class ParameterFault(Fault):
         self._target = target
         self._parameter = parameter
         self._value = value
+        self._clear = Undo()
 
     async def inject(self) -> None:
         """Set the parameter. Raises DrillError if a process was started without fault points."""
-        for victim in self.victims:
-            directory = fault_point_directory(victim.pid)
-            if directory is None:
-                raise DrillError(f"cannot set {self._parameter}: {victim.group}/{victim.actor} has no fault points")
-            (directory / f"{victim.pid}.{self._parameter}").write_text(str(self._value))
+        files = [fault_point_file(victim, self._parameter) for victim in self.victims]
+        self._clear.arm(remove_paths, list(map(str, files)))
+        for file in files:
+            file.write_text(str(self._value))
 
     def abandon(self) -> None:
         """Clear the parameter."""
-        for victim in self.victims:
-            directory = fault_point_directory(victim.pid)
-            if directory is not None:
-                (directory / f"{victim.pid}.{self._parameter}").unlink(missing_ok=True)
+        self._clear.run()
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until all affected groups are in sync."""

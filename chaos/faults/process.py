@@ -14,7 +14,8 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Group
-from flashblocks.actors.hosts.signalling import send_signal, signal_process
+from flashblocks.actors.cluster.undo import Undo
+from flashblocks.actors.hosts.signalling import arm_signal, send_signal, signal_process
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
 
@@ -66,7 +67,10 @@ class Fault:
         return [ActorRestored(time.time(), run, 0)]
 
     def abandon(self) -> None:
-        """Immediately undo any effect that would outlive the drill. Safe to call at any stage, and more than once."""
+        """Immediately undo any effect that would outlive the drill. Safe to call at any stage, and more than once.
+
+        An effect outside this process needs an `Undo`, because a process that is killed does not get here.
+        """
 
 
 def fault_events(fault: Fault, run: int, at: float) -> list[HistoryEvent]:
@@ -90,18 +94,18 @@ class SignalFault(Fault):
         self.hold_s = hold_s if kind == HANG else 0.0
         self._target = target
         self._signal = signal.SIGKILL if kind == KILL else signal.SIGSTOP
-        self._stopped: set[int] = set()
+        self._resume = Undo()
 
     async def inject(self) -> None:
         """Signal every victim. Raises DrillError if a process does not exist."""
         self.send_signals()
 
     def send_signals(self) -> None:
-        """Signal every victim and remember the stopped ones."""
+        """Signal every victim."""
+        if self._signal is signal.SIGSTOP:
+            arm_signal(self._resume, [victim.pid for victim in self.victims], signal.SIGCONT)
         for victim in self.victims:
             send_signal(victim.pid, self._signal)
-            if self._signal is signal.SIGSTOP:
-                self._stopped.add(victim.pid)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until every victim is running (under a new pid if it was killed) and its group is in sync."""
@@ -110,9 +114,7 @@ class SignalFault(Fault):
 
     def abandon(self) -> None:
         """Send SIGCONT to every process that this fault stopped."""
-        while self._stopped:
-            with contextlib.suppress(ProcessLookupError):  # the process was killed and restarted in the meantime
-                signal_process(self._stopped.pop(), signal.SIGCONT)
+        self._resume.run()
 
 
 class KillAtFlashblock(SignalFault):
@@ -151,6 +153,7 @@ class KeepDown(Fault):
         self._target = target
         self._held_pids = {victim: victim.pid for victim in affected}
         self._hold_task: asyncio.Task[None] | None = None
+        self._kill_replacements = Undo()
 
     async def inject(self) -> None:
         """Kill the victims, and from then on suspend each process that Ray starts in their place."""
@@ -178,10 +181,7 @@ class KeepDown(Fault):
         if self._hold_task is not None:
             self._hold_task.cancel()
             self._hold_task = None
-            for victim, pid in self._held_pids.items():
-                if pid != victim.pid:
-                    with contextlib.suppress(ProcessLookupError):
-                        signal_process(pid, signal.SIGKILL)
+        self._kill_replacements.run()
 
     async def _stop_replacements(self) -> None:
         while True:
@@ -189,9 +189,11 @@ class KeepDown(Fault):
             for victim, held in self._held_pids.items():
                 pid = int(groups[victim.group].actors[victim.actor].pid or 0)
                 if pid not in (0, held):
+                    self._held_pids[victim] = pid
+                    replacements = [each for old, each in self._held_pids.items() if each != old.pid]
+                    arm_signal(self._kill_replacements, replacements, signal.SIGKILL)
                     with contextlib.suppress(ProcessLookupError):
                         signal_process(pid, signal.SIGSTOP)
-                    self._held_pids[victim] = pid
             await asyncio.sleep(HOLD_POLL_S)
 
 

@@ -35,6 +35,7 @@ WAIT_S_MAX = 90.0
 PRUNE_S_MAX = 300.0
 CALL_S_MAX = 30.0
 POLL_S = 0.2
+ORIGIN_SUFFIX = "-o"  # in the name of the cluster that a forked chain is forked from
 
 
 class ChainKind(StrEnum):
@@ -75,7 +76,7 @@ class OperatedCluster:
         self.data_dir = root / "data"
         self.directory = RunDirectory(name)
         self.target = DrillTarget(self.directory.endpoints)
-        self._origin = f"{name}-o"
+        self._origin = name + ORIGIN_SUFFIX
         self._directories = 0
 
     def new_directory(self, prefix: str) -> Path:

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import os
-import tempfile
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from pathlib import Path
 from random import Random
 
 import msgspec
@@ -20,12 +18,13 @@ from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions
 from flashblocks.chaos.drills.commands import PROGRAM
 from flashblocks.chaos.drills.definition import DrillEntry
 from flashblocks.chaos.operations.checks import ChainChecker
-from flashblocks.chaos.operations.cluster import ChainKind, OperatedCluster
+from flashblocks.chaos.operations.cluster import ORIGIN_SUFFIX, ChainKind, OperatedCluster
 from flashblocks.chaos.operations.shell import Shell, Violation
 from flashblocks.chaos.operations.steps import Operator, Result
 from flashblocks.chaos.reports.result_store import RESULT_SUFFIX, ResultStore, pretty_json
 from flashblocks.chaos.runner import DrillOptions
 from flashblocks.chaos.target import DrillError
+from flashblocks.chaos.temporary_directory import temporary_directory
 
 OPERATIONS_DRILL = DrillEntry(
     name="operations",
@@ -85,8 +84,9 @@ async def run_operations(
     """
     shell = Shell(program)
     result = OperationsResult(seed=options.seed, chain=chain_kind(options.seed), commands=shell.transcript)
-    with tempfile.TemporaryDirectory(prefix="flashblocks-drill-") as root:
-        cluster = OperatedCluster(f"ops-{os.getpid()}", Path(root), result.chain, shell)
+    name = f"ops-{os.getpid()}"
+    with temporary_directory([name, name + ORIGIN_SUFFIX]) as root:
+        cluster = OperatedCluster(name, root, result.chain, shell)
         checker = ChainChecker(cluster)
         try:
             await _run_steps(cluster, checker, options, result, print_progress)
@@ -118,7 +118,7 @@ async def _run_steps(
 ) -> None:
     random = Random(options.seed)
     groups = random.choice(FIRST_GROUP_COUNTS)
-    print_progress(f"seed {options.seed}: starting a {cluster.kind} chain with --groups {groups} …")
+    print_progress(f"seed {options.seed}: starting {cluster.name}, a {cluster.kind} chain with --groups {groups} …")
     await cluster.create(groups)
     operator = Operator(cluster, checker)
     weights = {name: weight for name, (weight, _) in operator.steps().items()}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shlex
 import signal
 import subprocess
@@ -12,6 +13,9 @@ from typing import Any, NamedTuple
 
 import orjson
 
+from flashblocks.actors.cluster.ownership import OWNER_VARIABLE, become_owner
+from flashblocks.actors.cluster.undo import Undo
+from flashblocks.actors.hosts.signalling import arm_signal
 from flashblocks.chaos.drills.commands import OPERATION_S_MAX, PROGRAM
 
 
@@ -74,18 +78,23 @@ class Shell:
         if listed:
             self.transcript.append(line)
         process = await asyncio.create_subprocess_exec(
-            *self._program, *words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+            *self._program,
+            *words,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            env={**os.environ, OWNER_VARIABLE: become_owner()},
         )
+        terminate = Undo()
+        arm_signal(terminate, [process.pid], signal.SIGTERM)
         try:
             async with asyncio.timeout(OPERATION_S_MAX):
                 outcome = await self._follow(process, interruption)
         except TimeoutError:
             raise Violation(f"`{line}` did not finish within {OPERATION_S_MAX:.0f} s") from None
         finally:
-            if process.returncode is None:
-                with suppress(ProcessLookupError):
-                    process.terminate()
-                await process.wait()
+            terminate.run()
+            await process.wait()
         if listed and not outcome.succeeded:
             self.comment(f"exit status {outcome.status}: {outcome.message}")
         return outcome

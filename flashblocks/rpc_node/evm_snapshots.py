@@ -27,24 +27,25 @@ class QueueContents(msgspec.Struct, frozen=True):
 
 
 class EvmSnapshot(msgspec.Struct, frozen=True):
-    """The head block, the contents of the queues and the requested time at the time of an `evm_snapshot` call."""
+    """The head block, the queues, the requested time and the impersonation at the time of an `evm_snapshot` call."""
 
     block: BlockRef
     queued: QueueContents = msgspec.field(default_factory=QueueContents)
     requested_time: RequestedTime = msgspec.field(default_factory=RequestedTime)
+    impersonated: tuple[bytes, ...] = ()
+    auto_impersonate: bool = False
 
 
-class EvmSnapshots:
+class EvmSnapshots(msgspec.Struct):
     """Snapshots by id. Ids count from 1 and are never reused; the oldest snapshot is evicted at the limit.
 
     Attributes:
         reset_count: How often the chain was reset to genesis.
     """
 
-    def __init__(self) -> None:
-        self.reset_count = 0
-        self._next_id = 1
-        self._by_id: dict[int, EvmSnapshot] = {}
+    reset_count: int = 0
+    _next_id: int = 1
+    _by_id: dict[int, EvmSnapshot] = {}
 
     def add(self, snapshot: EvmSnapshot) -> int:
         """Store a snapshot and return its id."""

@@ -303,7 +303,7 @@ def test_synchronous_calls_ignore_http_proxy(chain, monkeypatch):
         serving.start()
         try:
             assert chain.call("eth_blockNumber") == "0x1"
-            post_best_effort(chain.target, chain.url, b"{}")
+            post_best_effort(None, chain.url, b"{}")
         finally:
             server.shutdown()
             serving.join()

@@ -67,6 +67,16 @@ class RpcAccounts:
         """Return the accounts that can send transactions without a key."""
         return [data(account) for account in self._impersonated]
 
+    @property
+    def impersonation(self) -> tuple[tuple[bytes, ...], bool]:
+        """The impersonated accounts, and whether every other account is impersonated too."""
+        return tuple(self._impersonated), self._auto_impersonate
+
+    def restore_impersonation(self, accounts: tuple[bytes, ...], is_automatic: bool) -> None:
+        """Go back to an earlier `impersonation`."""
+        self._impersonated = dict.fromkeys(accounts)
+        self._auto_impersonate = is_automatic
+
     def can_impersonate(self, account: bytes) -> bool:
         """Return whether the caller is an operator and may send unsigned transactions from the account."""
         return (self._auto_impersonate or account in self._impersonated) and self.operators.include_caller()

@@ -17,13 +17,13 @@ from flashblocks.actors.rpc_node.anvil.deposit_injector import DepositInjector
 from flashblocks.actors.rpc_node.anvil.fork_deposits import ForkDeposits
 from flashblocks.actors.rpc_node.anvil.method_table import rejecting_methods, with_aliases
 from flashblocks.actors.rpc_node.anvil.node_info import RpcNodeInfo
+from flashblocks.actors.rpc_node.anvil.snapshot_file import read_snapshots
 from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.actors.rpc_node.keys import RpcKeys
 from flashblocks.actors.rpc_node.sender import RpcSender
 from flashblocks.actors.rpc_node.settings import Settings
 from flashblocks.actors.rpc_node.transaction_filler import FilledTransaction
 from flashblocks.actors.rpc_node.view import PreconfView
-from flashblocks.rpc_node.evm_snapshots import EvmSnapshots
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.keys import Secret
 
@@ -54,7 +54,7 @@ class AnvilMethods:
         self._injector = DepositInjector(node.settings.deposit_urls, node.secret, node.sender, node.platform, fork)
         self._operators = Operators(node.secret, node.settings.operators)
         self._accounts = RpcAccounts(node.reads, self._injector, self._operators)
-        self._snapshots = EvmSnapshots()
+        self._snapshots = read_snapshots(node.settings.data_dir)
         self._info = RpcNodeInfo(
             node.view, node.reads, None if node.reader is None else node.reader.file, self._snapshots
         )

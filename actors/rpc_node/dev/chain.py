@@ -29,7 +29,7 @@ class DevChain(AnvilMethods):
         super().__init__(node)
         self._sealer = self._injector.sealer = sealer
         self._queues = ClusterQueues(node)
-        self._rewind = RpcRewind(node, self._queues, sealer, self._snapshots)
+        self._rewind = RpcRewind(node, self._queues, sealer, self._snapshots, self._accounts)
         self._clock = RpcClock(node.driver, sealer, self._rewind.replace_empty_block)
         self._miner = RpcMiner(node, self._queues, sealer, self._clock)
         self._pool = RpcPool(node.view, node.reads, node.sent, self._queues, sealer)

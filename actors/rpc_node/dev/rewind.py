@@ -20,8 +20,10 @@ from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.fan_out import call_all
 from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.actors.rpc_node.anvil.accounts import RpcAccounts
 from flashblocks.actors.rpc_node.anvil.arguments import parse_quantity
 from flashblocks.actors.rpc_node.anvil.methods import NodeParts
+from flashblocks.actors.rpc_node.anvil.snapshot_file import write_snapshots
 from flashblocks.actors.rpc_node.dev.cluster_queues import ClusterQueues
 from flashblocks.actors.rpc_node.dev.sealer import DEPOSIT_BLOCKS_MAX, Sealer
 from flashblocks.replicated_state.commands import RejectionReason
@@ -46,10 +48,14 @@ FINAL_REJECTIONS = (RejectionReason.UNKNOWN_HEAD.value, RejectionReason.BELOW_FI
 class RpcRewind:
     """The snapshot, revert and reset methods."""
 
-    def __init__(self, node: NodeParts, queues: ClusterQueues, sealer: Sealer, snapshots: EvmSnapshots) -> None:
+    def __init__(
+        self, node: NodeParts, queues: ClusterQueues, sealer: Sealer, snapshots: EvmSnapshots, accounts: RpcAccounts
+    ) -> None:
         connect = partial(node.platform.rpc_client, jwt_secret=node.secret, timeout_s=RESPONSE_S_MAX)
         self.conductors = ClientList(node.settings.conductor_urls, connect)
         self._snapshots = snapshots
+        self._store_snapshots = partial(write_snapshots, node.settings.data_dir, snapshots)
+        self._accounts = accounts
         self._fork = None if node.reader is None else node.reader.file
         self._now = node.platform.monotonic
         self._driver = node.driver
@@ -59,7 +65,12 @@ class RpcRewind:
 
     def operator_methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name."""
-        return {"evm_snapshot": self.snapshot, "evm_revert": self.revert, "anvil_reset": self.reset}
+        return {
+            "evm_snapshot": self.snapshot,
+            "evm_revert": self.revert,
+            "anvil_reset": self.reset,
+            "flashblocks_restoreSnapshot": self.restore_snapshot,
+        }
 
     async def snapshot(self) -> str:
         """evm_snapshot: return a snapshot id.
@@ -77,9 +88,14 @@ class RpcRewind:
             await self._sealer.seal_open_block()
             head = chain.head
             snapshot = EvmSnapshot(
-                BlockRef(head.number, head.hash), self._unsealed(queued), self._sealer.requested_time
+                BlockRef(head.number, head.hash),
+                self._unsealed(queued),
+                self._sealer.requested_time,
+                *self._accounts.impersonation,
             )
-            return quantity(self._snapshots.add(snapshot))
+            number = self._snapshots.add(snapshot)
+            await self._store_snapshots()
+            return quantity(number)
 
     async def revert(self, name: Any) -> bool:
         """evm_revert: restore the chain, the queues and the clock, and return whether the snapshot existed."""
@@ -93,7 +109,14 @@ class RpcRewind:
             else:
                 await self._restore(snapshot, f"evm_revert to snapshot {quantity(number)}")
             self._snapshots.discard_from(number)
+            await self._store_snapshots()
             return True
+
+    async def restore_snapshot(self, name: Any) -> bool:
+        """flashblocks_restoreSnapshot: `revert`, and also restore the impersonation, which anvil's revert keeps."""
+        if (snapshot := self._snapshots.get(parse_quantity(name, "snapshot id"))) is not None:
+            self._accounts.restore_impersonation(snapshot.impersonated, snapshot.auto_impersonate)
+        return await self.revert(name)
 
     async def reset(self, options: Any = None) -> None:
         """anvil_reset: rewind to the genesis block. Fork options must name the fork that is running."""
@@ -106,6 +129,7 @@ class RpcRewind:
         async with self._lock:
             await self._restore(EvmSnapshot(BlockRef(chain.genesis_number, genesis_hash)), "anvil_reset")
             self._snapshots.clear()
+            await self._store_snapshots()
 
     async def replace_empty_block(self, timestamp: int, deposits: Sequence[bytes]) -> bool:
         """Start the open block again with this time and these deposits. Return False if it has a user's transaction."""

@@ -14,14 +14,14 @@ from flashblocks.actors.component.fault_points import (
     FAULT_POINTS,
     FAULT_POINTS_VARIABLE,
     FaultParameter,
-    arm,
+    marker_file,
     with_clock_offset,
 )
 
 
 def test_fault_points_are_disabled_without_the_variable(monkeypatch, tmp_path):
     monkeypatch.setattr(fault_points, "_directory", "")
-    arm(tmp_path, os.getpid(), BEFORE_PUBLISH)
+    marker_file(tmp_path, os.getpid(), BEFORE_PUBLISH).touch()
     for place in FAULT_POINTS:
         fault_points.crash_if_armed(place)
     before = time.time, os.fdatasync
@@ -43,7 +43,7 @@ def test_armed_fault_point_kills_the_process_once(tmp_path, place):
         stdout=subprocess.PIPE,
     )
     assert process.stdout.readline() == b"up\n"
-    arm(tmp_path, process.pid, place)
+    marker_file(tmp_path, process.pid, place).touch()
     out, _ = process.communicate(b"\n", timeout=30)
     assert (out, process.returncode) == (b"alive\n", -signal.SIGKILL)
     assert list(tmp_path.iterdir()) == []

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from flashblocks.actors.local import firewall
 from flashblocks.chaos.faults import network
 from flashblocks.chaos.faults.network import (
     BOTH,
@@ -124,6 +125,7 @@ async def test_edge_partition_cuts_the_edge_but_no_peer(target, monkeypatch, kin
     monkeypatch.setattr(network, "socket_inodes", lambda pids: {local for pid, local, _ in ends if pid in pids})
     monkeypatch.setattr(network, "remove_stale_tables", lambda: None)
     monkeypatch.setattr(network, "run_nft", scripts.append)
+    monkeypatch.setattr(firewall, "run_nft", scripts.append)
     fault = network.EdgePartition(target, leader)
     await fault.inject()
     await fault.lift()

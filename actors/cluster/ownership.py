@@ -1,0 +1,37 @@
+"""Which job a temporary cluster belongs to. A job is a process, such as pytest or a drill, and all that it starts."""
+
+from __future__ import annotations
+
+import os
+
+from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.component.processes import identify_process, read_parent_pid
+
+OWNER_VARIABLE = "FLASHBLOCKS_OWNER"
+"""Tells `flashblocks up` whose temporary cluster it starts."""
+JOBS_VARIABLE = "FLASHBLOCKS_JOBS"
+"""The owners among the processes that started this one. A background process has it after its parent has exited."""
+
+
+def become_owner() -> str:
+    """Return this process's identity for `RunState.owner`, and pass it on to the processes that it starts."""
+    owner = identify_process(os.getpid())
+    os.putenv(JOBS_VARIABLE, f"{os.environ.get(JOBS_VARIABLE, '')} {owner}")  # leaves the caller's `os.environ` alone
+    return owner
+
+
+def read_owner(directory: RunDirectory) -> str:
+    """Return the owner of a temporary cluster, or "" for any other cluster."""
+    state = directory.read_state()
+    return "" if state is None else state.owner
+
+
+def is_of_another_job(directory: RunDirectory) -> bool:
+    """Return whether this is the temporary cluster of a job that this process is no part of."""
+    owner = read_owner(directory)
+    if not owner or owner in os.environ.get(JOBS_VARIABLE, "").split():
+        return False
+    pid = os.getpid()
+    while pid and identify_process(pid) != owner:
+        pid = read_parent_pid(pid)
+    return not pid

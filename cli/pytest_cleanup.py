@@ -1,0 +1,113 @@
+"""The part of the pytest plugin that undoes what a test or a fixture has done with the chaos API, on any chain.
+
+A fault ends with the test or the fixture that injected it, and the connection to Ray with the last one that asked for
+an actor. A cleanup that fails is an error of that test.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from flashblocks.chaos.observers import OBSERVERS, ChainObserver
+
+if TYPE_CHECKING:
+    from pluggy import Result
+
+    from flashblocks.chaos.chain import ActiveFault, Chain
+
+
+@dataclass(eq=False)
+class _Scope:
+    """What a test's body, or a fixture's setup and teardown, has done."""
+
+    faults: list[tuple[Chain, ActiveFault]] = field(default_factory=list)
+    uses_ray: bool = False
+
+
+class CleanupPlugin(ChainObserver):
+    """Attributes faults and actors to the test or the fixture that is running."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._open: list[_Scope] = []
+        self._running: list[_Scope] = []  # a test or a fixture can request another fixture while it runs
+        self._is_connected = False
+        self._disturbed: set[str] = set()  # the clusters that may not have recovered yet
+        OBSERVERS.append(self)
+        config.add_cleanup(lambda: OBSERVERS.remove(self))
+
+    def on_injected(self, chain: Chain, fault: ActiveFault) -> None:
+        """Attribute the fault."""
+        self._disturbed.add(chain.name)
+        if self._running:
+            self._running[-1].faults.append((chain, fault))
+
+    def on_actor(self, chain: Chain) -> None:
+        """Attribute the connection to Ray. One that was made while collecting the tests lasts for the session."""
+        if not self._running:
+            self._open.append(_Scope())
+        (self._running or self._open)[-1].uses_ray = self._is_connected = True
+        self._disturbed.add(chain.name)
+
+    def wait_for_recovery(self, chain: Chain) -> None:
+        """Wait until the cluster is healthy, if it has had a fault, and no fixture still holds one.
+
+        Raises:
+            ClusterError: If it does not recover.
+        """
+        faults = [fault for scope in self._open for each, fault in scope.faults if each.name == chain.name]
+        # Whoever has an actor's handle may have called `ray.kill`.
+        if (chain.name in self._disturbed or self._is_connected) and not any(fault.is_held() for fault in faults):
+            self._disturbed.discard(chain.name)
+            chain.wait_until_healthy()
+
+    @pytest.hookimpl(hookwrapper=True)  # pytest 7 may come with a pluggy that lacks `wrapper`
+    def pytest_fixture_setup(self, request: pytest.FixtureRequest) -> Generator[None, Result[Any], None]:
+        """Undo a fixture's faults after its teardown. Finalizers run in reverse order, and that is one of them."""
+        scope = self._enter()
+        request.addfinalizer(partial(self._leave, scope))
+        yield
+        self._running.remove(scope)
+        request.addfinalizer(partial(self._running.append, scope))
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_call(self) -> Generator[None, Result[None], None]:
+        """Undo a test's faults before its fixtures are torn down."""
+        scope = self._enter()
+        outcome = yield
+        try:
+            self._leave(scope)
+        except Exception as error:
+            if not hasattr(outcome, "force_exception"):  # since pluggy 1.1, which wants no wrapper to raise
+                raise
+            error.__context__ = outcome.exception
+            outcome.force_exception(error)
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_teardown(self) -> Generator[None, Result[None], None]:
+        """Disconnect from Ray after a test's teardown, which may still use the test's actors."""
+        yield
+        if self._is_connected and not any(scope.uses_ray for scope in self._open):
+            from flashblocks.actors.local import ray_access
+
+            self._is_connected = False
+            ray_access.disconnect()
+
+    def _enter(self) -> _Scope:
+        scope = _Scope()
+        self._open.append(scope)
+        self._running.append(scope)
+        return scope
+
+    def _leave(self, scope: _Scope) -> None:
+        """Undo the scope's faults. One that cannot be undone does not stop the others."""
+        self._open.remove(scope)
+        self._running.remove(scope)
+        with ExitStack() as stack:
+            for _, fault in scope.faults:
+                stack.callback(fault.abandon)
