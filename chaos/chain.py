@@ -9,7 +9,7 @@ import math
 import secrets
 import time
 import urllib.request
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
@@ -105,15 +105,9 @@ Targets = Group | str | Iterable[Group | str]
 class ActiveFault:
     """An injected fault. As a context manager, it is lifted at the end of the block."""
 
-    def __init__(self, loop: BackgroundLoop, lifecycle: FaultLifecycle, abandon: Callable[[], None]) -> None:
-        self.abandon = abandon
-        """Undo the fault at whatever stage it is, and stop following its victims' recovery."""
+    def __init__(self, loop: BackgroundLoop, lifecycle: FaultLifecycle) -> None:
         self._loop = loop
         self._lifecycle = lifecycle
-
-    def is_held(self) -> bool:
-        """Return whether the fault is in effect and has a duration, unlike a kill."""
-        return bool(self._lifecycle.fault.hold_s) and self._lifecycle.is_in_effect()
 
     def lift(self) -> None:
         """Undo the fault now. Do nothing if it has already ended."""
@@ -176,6 +170,7 @@ class Chain:
         self._fault_numbers = itertools.count(1)
         self._recorder: Recorder | None = None
         self._on_close = contextlib.ExitStack()
+        self._shares_ray_connection = ray_access.is_connected_to(name)  # with an earlier `Chain`, which ends it
         self._notify(lambda observer: observer.on_used(self))
 
     @cached_property
@@ -189,8 +184,9 @@ class Chain:
     def close(self) -> None:
         """Undo all faults and close the connections. The cluster keeps running."""
         with self._on_close:
-            self._on_close.callback(ray_access.disconnect)
-            self._abandon_faults(lambda _: True)
+            if not self._shares_ray_connection and ray_access.is_connected_to(self.name):
+                self._on_close.callback(ray_access.disconnect)
+            self.abandon_faults(self._faults)
             self._notify(lambda observer: observer.on_closing(self))
 
     def public_url(self, faults: str | Sequence[str] = (), *, seed: int = 0, rate: float = RATE_DEFAULT) -> str:
@@ -308,9 +304,8 @@ class Chain:
             return lifecycle
 
         started = self.loop.run(start())
-        active = ActiveFault(self.loop, started, lambda: self._abandon_faults(lambda each: each is started))
-        self._notify(lambda observer: observer.on_injected(self, active))
-        return active
+        self._notify(lambda observer: observer.on_injected(self, started))
+        return ActiveFault(self.loop, started)
 
     def wait_until_healthy(self, timeout_s: float = HEALTHY_S_MAX) -> None:
         """Wait until timed faults have ended, a leader is sequencing, and every component is running and in sync."""
@@ -339,7 +334,7 @@ class Chain:
         try:
             yield
         finally:
-            self._abandon_faults(lambda each: each not in earlier)
+            self.abandon_faults(set(self._faults) - earlier)
 
     def checked(
         self,
@@ -479,13 +474,13 @@ class Chain:
     def _faults_in_effect(self) -> list[str]:
         return [f"a {each.fault.kind} is in effect" for each in self._faults if each.is_in_effect()]
 
-    def _abandon_faults(self, is_chosen: Callable[[FaultLifecycle], bool]) -> None:
-        """Undo the chosen faults. One that cannot be undone does not stop the others."""
+    def abandon_faults(self, faults: Collection[FaultLifecycle]) -> None:
+        """Undo those of these faults that remain. One that cannot be undone does not stop the others."""
 
         async def abandon() -> None:
             async with contextlib.AsyncExitStack() as stack:
                 stack.push_async_callback(self.target.fault_reporter.flush)  # last, so that it delays no undoing
-                for each in list(filter(is_chosen, self._faults)):
+                for each in [each for each in self._faults if each in faults]:
                     stack.push_async_callback(each.abandon)
                     self._faults.remove(each)
 

@@ -15,7 +15,7 @@ class ChainObserver:
         """Note that a chain was opened, or that a fault was injected into it."""
 
     def on_injected(self, chain: Any, fault: Any) -> None:
-        """Note that an `ActiveFault` is in effect."""
+        """Note that a fault, given as its `FaultLifecycle`, is in effect."""
 
     def on_actor(self, chain: Any) -> None:
         """Note that this process is connecting to the chain's Ray instance for an actor's handle."""

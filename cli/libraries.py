@@ -59,7 +59,7 @@ LIBRARIES = (
         {
             # actors/local/ray_cluster.py
             "ray/_private/ray_constants.py": "ENABLE_RAY_CLUSTER RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER env_bool "
-            "RAY_ENABLE_UV_RUN_RUNTIME_ENV",
+            "RAY_ENABLE_UV_RUN_RUNTIME_ENV RAY_DISABLE_FAILURE_SIGNAL_HANDLER",
             "ray/_private/worker.py": "_node_ip_address _temp_dir global_worker threads_stopped",
             "ray/job_config.py": "_client_job",
             # actors/cluster/ray_site/sitecustomize.py, which recognizes three of these programs by their paths

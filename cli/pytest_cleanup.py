@@ -19,14 +19,15 @@ from flashblocks.chaos.observers import OBSERVERS, ChainObserver
 if TYPE_CHECKING:
     from pluggy import Result
 
-    from flashblocks.chaos.chain import ActiveFault, Chain
+    from flashblocks.chaos.chain import Chain
+    from flashblocks.chaos.fault_lifecycle import FaultLifecycle
 
 
 @dataclass(eq=False)
 class _Scope:
     """What a test's body, or a fixture's setup and teardown, has done."""
 
-    faults: list[tuple[Chain, ActiveFault]] = field(default_factory=list)
+    faults: dict[Chain, list[FaultLifecycle]] = field(default_factory=dict)
     uses_ray: bool = False
 
 
@@ -41,11 +42,11 @@ class CleanupPlugin(ChainObserver):
         OBSERVERS.append(self)
         config.add_cleanup(lambda: OBSERVERS.remove(self))
 
-    def on_injected(self, chain: Chain, fault: ActiveFault) -> None:
+    def on_injected(self, chain: Chain, fault: FaultLifecycle) -> None:
         """Attribute the fault."""
         self._disturbed.add(chain.name)
         if self._running:
-            self._running[-1].faults.append((chain, fault))
+            self._running[-1].faults.setdefault(chain, []).append(fault)
 
     def on_actor(self, chain: Chain) -> None:
         """Attribute the connection to Ray. One that was made while collecting the tests lasts for the session."""
@@ -60,9 +61,10 @@ class CleanupPlugin(ChainObserver):
         Raises:
             ClusterError: If it does not recover.
         """
-        faults = [fault for scope in self._open for each, fault in scope.faults if each.name == chain.name]
+        faults = [fault for scope in self._open for fault in scope.faults.get(chain, ())]
+        is_held = any(each.fault.hold_s and each.is_in_effect() for each in faults)
         # Whoever has an actor's handle may have called `ray.kill`.
-        if (chain.name in self._disturbed or self._is_connected) and not any(fault.is_held() for fault in faults):
+        if (chain.name in self._disturbed or self._is_connected) and not is_held:
             self._disturbed.discard(chain.name)
             chain.wait_until_healthy()
 
@@ -109,5 +111,5 @@ class CleanupPlugin(ChainObserver):
         self._open.remove(scope)
         self._running.remove(scope)
         with ExitStack() as stack:
-            for _, fault in scope.faults:
-                stack.callback(fault.abandon)
+            for chain, faults in scope.faults.items():
+                stack.callback(chain.abandon_faults, faults)

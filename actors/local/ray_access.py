@@ -31,6 +31,7 @@ LOCAL_VARIABLES = (ADDRESS_VARIABLE, NAMESPACE_VARIABLE, TOKEN_PATH_VARIABLE, *L
 """The variables that `request_access` sets for a single-machine cluster."""
 
 _connection = ExitStack()  # Ray allows one connection per process
+_connected_names: set[str] = set()
 
 
 class RayAccessError(RuntimeError):
@@ -108,6 +109,8 @@ def connect(directory: RunDirectory) -> None:
         raise RayAccessError(f"this process is connected to another Ray instance ({other}); call ray.shutdown() first")
     _connection.callback(ray_cluster.reload_environment)
     _connection.callback(_update, os.environ, {name: os.environ.get(name) for name in variables})
+    _connection.callback(_connected_names.clear)
+    _connected_names.add(directory.name)
     _update(os.environ, variables)
     _connection.callback(ray_cluster.disconnect_driver)
     try:
@@ -115,6 +118,11 @@ def connect(directory: RunDirectory) -> None:
     except Exception as error:
         disconnect()
         raise RayAccessError(f"cannot connect to Ray at {address} ({error}); see: flashblocks status") from error
+
+
+def is_connected_to(name: str) -> bool:
+    """Return whether `connect` has connected this process to that cluster."""
+    return name in _connected_names
 
 
 def disconnect() -> None:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
+import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -23,6 +26,7 @@ REGISTER_S_MAX = 30.0  # matches Ray's own timeout
 REGISTER_POLL_S = 0.01
 GONE_S_MAX = 20.0
 GONE_POLL_S = 0.05
+BREAKPOINT_VARIABLE = "PYTHONBREAKPOINT"
 
 
 class LocalRayCluster:
@@ -171,7 +175,27 @@ def connected_address() -> str:
 def connect_driver(address: str, namespace: str) -> None:
     """Connect this process to the running Ray instance at *address*, with the current environment variables."""
     reload_environment()
-    ray.init(address=address, namespace=namespace, configure_logging=False, log_to_driver=False)
+    with _keeping_process_settings():
+        ray.init(address=address, namespace=namespace, configure_logging=False, log_to_driver=False)
+
+
+@contextmanager
+def _keeping_process_settings() -> Iterator[None]:
+    """Keep `ray.init` from taking over the signals and `breakpoint()` of a user's process, as it would for good."""
+    constants: Any = ray._private.ray_constants
+    was_disabled = constants.RAY_DISABLE_FAILURE_SIGNAL_HANDLER
+    constants.RAY_DISABLE_FAILURE_SIGNAL_HANDLER = True
+    on_sigterm = signal.getsignal(signal.SIGTERM)
+    debugger = os.environ.get(BREAKPOINT_VARIABLE)
+    try:
+        yield
+    finally:
+        constants.RAY_DISABLE_FAILURE_SIGNAL_HANDLER = was_disabled
+        if on_sigterm is not None and threading.current_thread() is threading.main_thread():
+            signal.signal(signal.SIGTERM, on_sigterm)
+        os.environ.pop(BREAKPOINT_VARIABLE, None)
+        if debugger is not None:
+            os.environ[BREAKPOINT_VARIABLE] = debugger
 
 
 def disconnect_driver() -> None:
