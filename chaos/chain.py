@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import json
 import math
+import random
 import secrets
 import time
 import urllib.request
@@ -20,6 +21,7 @@ from urllib.parse import urlencode
 from flashblocks.actors.cluster.endpoints import AccountEntry
 from flashblocks.actors.cluster.endpoints import Group as GroupEntry
 from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.component.chain_files import read_cluster_run_id
 from flashblocks.actors.local import ray_access
 from flashblocks.chaos.background_loop import BackgroundLoop
 from flashblocks.chaos.checking.evaluation import INTERRUPTED
@@ -323,9 +325,16 @@ class Chain:
 
     def wait_until_steady(self) -> None:
         """Wait until every subscriber of the enclosing `checked` block has received several new flashblocks."""
+        self.loop.run(self._running_recorder("wait_until_steady").wait_until_steady())
+
+    def wait_for_stake(self, phase: random.Random | None = None) -> None:
+        """Wait, for a few blocks at most, until an open block has a preconfirmed transaction and some time left."""
+        self.loop.run(self._running_recorder("wait_for_stake").wait_for_stake(phase or random.SystemRandom()))
+
+    def _running_recorder(self, caller: str) -> Recorder:
         if self._recorder is None:
-            raise RuntimeError("wait_until_steady works only inside a `checked` block")
-        self.loop.run(self._recorder.wait_until_steady())
+            raise RuntimeError(f"{caller} works only inside a `checked` block")
+        return self._recorder
 
     @contextlib.contextmanager
     def fault_scope(self) -> Iterator[None]:
@@ -347,8 +356,9 @@ class Chain:
     ) -> Check:
         """Return a context manager that sends load and records what clients see, then checks the guarantees.
 
-        The block starts on a healthy cluster. After it, faults with `seconds` run their course, the others are lifted,
-        and recording continues until the cluster is healthy again, so a pause that outlasts the block counts in full.
+        The block starts on a healthy cluster, at a moment when the load has a preconfirmation in an unsealed block.
+        After it, faults with `seconds` run their course, the others are lifted, and recording continues until the
+        cluster is healthy again, so a pause that outlasts the block counts in full.
         An exception or Ctrl-C undoes the faults and stops the load at once.
 
         Violations are in the report. If the cluster does not recover or the load does not reach the stream, nothing
@@ -379,9 +389,12 @@ class Chain:
             gap_ms_max=gap_ms_max,
             interval_ms=endpoints.interval_ms,
             jaeger=endpoints.jaeger,
+            cluster=self.name,
+            chain_id=self.chain_id,
+            run_id=read_cluster_run_id(Path(endpoints.data_dir)).hex(),
         )
         recorder = Recorder(self.target, header)
-        report = Report(recorder.history, Path(endpoints.data_dir))
+        report = Report(recorder.history, Path(endpoints.data_dir), is_multi_host=bool(endpoints.hosts))
         return Check(report, self._check(recorder, report, senders))
 
     @contextlib.contextmanager
@@ -414,6 +427,7 @@ class Chain:
         self.wait_until_steady()
         self.loop.run(recorder.wait_for_load())
         if not recorder.header.count:
+            self.wait_for_stake()
             recorder.history.append(WindowOpened(time.time()))
 
     def _finish_recording(self, recorder: Recorder) -> None:

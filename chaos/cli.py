@@ -40,6 +40,7 @@ from flashblocks.chaos.reports.result_store import REPORT_FILE, SUMMARY_FILE, Re
 from flashblocks.chaos.reports.summary import (
     catalogue_json,
     catalogue_table,
+    format_experience,
     format_result,
     format_traces,
     print_result,
@@ -220,8 +221,8 @@ def _report_command(options: argparse.Namespace, print_progress: ProgressPrinter
     output = options.output or directory / REPORT_FILE
     output.write_text(render_report(found, CATALOGUE, directory))
     results = [result for _, _, result in found]
-    traces = [f"{name}: " + "\n".join(format_traces(result)) for name, _, result in found if result.failovers]
-    print_result(results, "\n".join([results_table(results), *traces]), as_json=options.json)
+    findings = ["\n".join([f"\n{name}:", *format_experience(each), *format_traces(each)]) for name, _, each in found]
+    print_result(results, "\n".join([results_table(results), *findings]), as_json=options.json)
     print_progress(f"report: {output}")
     return _exit_status(results)
 

@@ -39,6 +39,11 @@ class DrillStarted(msgspec.Struct, frozen=True, tag="began", kw_only=True):
     """The time between two flashblocks that the chain is configured for, if it is known."""
     jaeger: str | None = None
     """The URL of the cluster's own Jaeger."""
+    cluster: str = ""
+    """The cluster's name. Empty for another operator's chain, and in the history of an earlier release."""
+    chain_id: int = 0
+    run_id: str = ""
+    """In hex, what the cluster's trace ids are derived from. Empty if that is unknown."""
 
 
 class WindowOpened(msgspec.Struct, frozen=True, tag="opened"):
@@ -101,6 +106,15 @@ class GapAnnounced(msgspec.Struct, frozen=True, tag="gap"):
 
 class RewindAnnounced(msgspec.Struct, frozen=True, tag="rewound"):
     """A subscriber was notified that the chain was rewound to block `number`."""
+
+    at: float
+    source: str
+    epoch: int
+    number: int
+
+
+class SealAnnounced(msgspec.Struct, frozen=True, tag="sealed"):
+    """A subscriber was notified that block `number` is sealed, as of leader epoch `epoch`."""
 
     at: float
     source: str
@@ -323,6 +337,7 @@ HistoryEvent = (
     | MessageUnreadable
     | GapAnnounced
     | RewindAnnounced
+    | SealAnnounced
     | ConnectionChanged
     | TransactionSent
     | TransactionAcknowledged

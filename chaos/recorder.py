@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import time
 from collections.abc import Coroutine, Sequence
 from typing import Any
@@ -16,6 +17,7 @@ from flashblocks.actors.cluster.endpoints import AccountEntry, Group
 from flashblocks.chaos.checking.evaluation import INCLUSION_DEADLINE_S, check_load_observed
 from flashblocks.chaos.checking.failover_causes import TRACE_S_MAX, to_traced_event
 from flashblocks.chaos.clients.load import LoadError, drill_load
+from flashblocks.chaos.clients.node import find_public_url
 from flashblocks.chaos.clients.rpc_observer import RpcObserver
 from flashblocks.chaos.clients.subscribers import Subscriber
 from flashblocks.chaos.history import (
@@ -24,6 +26,7 @@ from flashblocks.chaos.history import (
     HistoryEvent,
     ProcessReplaced,
     RewindAnnounced,
+    SealAnnounced,
     TransactionAcknowledged,
     TransactionIncluded,
 )
@@ -39,6 +42,10 @@ This exceeds the block time, because a component that flashblocks do not need ma
 sealed.
 """
 LOAD_S_MAX = 60.0
+STAKE_S_MAX = 6.5
+"""Three ordinary blocks. A load that is too thin to have a stake by then does not delay its test further."""
+STAKE_LEAD_S = 1.0
+"""How much of a block's time must remain, or else half of it, so that a fault that follows comes before the seal."""
 SETTLE_S_MAX = 60.0
 POLL_S = 0.01
 BACKLOG_POLL_S = 0.5
@@ -57,14 +64,25 @@ class StreamProgress:
         self.epoch_at = 0.0
         """Unix time at which the newest epoch was first seen."""
         self.counts: dict[str, int] = {}
+        self._sealed = -1
+        self._last_preconfirming = -1  # the newest block in which a user's transaction was seen
+
+    def index_with_stake(self) -> int | None:
+        """Return the newest flashblock's index if its block is unsealed and has a preconfirmed transaction."""
+        number, index = self._newest
+        return index if self._sealed < number == self._last_preconfirming else None
 
     def update(self) -> None:
         """Process the events appended to the history since the last update."""
         events = self._history[self._position :]
         self._position = len(self._history)
         for event in events:
+            if isinstance(event, SealAnnounced):
+                self._sealed = max(self._sealed, event.number)
             if not isinstance(event, FlashblockSeen) or not event.edge:
                 continue
+            if event.preconfirmed:
+                self._last_preconfirming = max(self._last_preconfirming, event.number)
             self.counts[event.source] = self.counts.get(event.source, 0) + 1
             if (event.number, event.index) > self._newest:
                 self._newest = (event.number, event.index)
@@ -104,12 +122,15 @@ class Recorder:
         self._stream = StreamProgress(self.history)
         self._background: list[asyncio.Task[Any]] = []
         self._sources: list[str] = []
+        self._public_urls: dict[str, str] = {}  # by each rpc-node's own URL
 
     async def start(self, accounts: Sequence[AccountEntry]) -> None:
         """Start the observers, and the load from `accounts`."""
         if self.header.tps and not accounts:
             raise DrillError("there is no funded account to send the load from; pass `accounts`, or set tps to 0")
         endpoints = msgspec.structs.replace(self._target.endpoints(), accounts=list(accounts))
+        urls = [node.http for node in endpoints.rpc_nodes]
+        self._public_urls = dict(zip(urls, await asyncio.gather(*map(find_public_url, urls)), strict=True))
         self._background = [asyncio.create_task(observer) for observer in self._create_observers()]
         self._background.append(asyncio.create_task(drill_load(endpoints, self.header.tps, self.history.append)))
         if not self.header.count:
@@ -144,12 +165,13 @@ class Recorder:
             for kind in ("text", "frames"):
                 name = f"proxy-{number} {kind}"
                 self._sources.append(name)
-                observers.append(Subscriber(name, [f"{url}?announce=true"], record, frames=kind == "frames").run())
+                subscriber = Subscriber(name, [f"{url}?announce=true"], record, frames=kind == "frames", seals=True)
+                observers.append(subscriber.run())
         for group in endpoints.groups:
-            url = group.conductor.ws
-            observers.append(Subscriber(f"{group.name}/conductor", [url], record, frames=True, edge=False).run())
+            name = f"{group.name}/conductor"
+            observers.append(Subscriber(name, [group.conductor.ws], record, frames=True, edge=False, seals=True).run())
         for node in endpoints.rpc_nodes:
-            observers.append(RpcObserver(node.name, node.http, node.ws, record).run())
+            observers.append(RpcObserver(node.name, self._public_urls.get(node.http, node.http), node.ws, record).run())
         return observers
 
     async def _record_replaced_processes(self) -> None:
@@ -224,6 +246,28 @@ class Recorder:
                 raise DrillError(f"{untested[0]}; check that the load's accounts are funded and not otherwise in use")
             await asyncio.sleep(10 * POLL_S)
 
+    async def wait_for_stake(self, phase: random.Random) -> None:
+        """Wait until a fault would put a preconfirmation at stake: early in an open block that has one.
+
+        Return at once if there is no load, or if every block is a single flashblock. The wait ends at a random moment
+        between two flashblocks, because the silence that a fault causes depends on that moment.
+        """
+        endpoints = self._target.endpoints()
+        block_s = endpoints.block_time_s
+        interval_s = endpoints.interval_ms / 1000
+        if not self.header.tps or block_s <= interval_s:
+            return
+        elapsed_s_max = max(block_s / 2, block_s - STAKE_LEAD_S)
+        deadline = time.monotonic() + STAKE_S_MAX
+        while time.monotonic() < deadline:
+            self._raise_background_error()
+            self._stream.update()
+            index = self._stream.index_with_stake()
+            if index is not None and index * interval_s + time.time() - self._stream.newest_seen_at < elapsed_s_max:
+                await asyncio.sleep(phase.uniform(0, interval_s))
+                return
+            await asyncio.sleep(POLL_S)
+
     def _raise_background_error(self) -> None:
         """Raise the exception of a crashed observer or load generator, which ends the drill."""
         for task in self._background:
@@ -255,4 +299,4 @@ class Recorder:
             for group in endpoints.groups
             for actor in ("fallback-el", "builder")
         ]
-        return nodes + [(node.name, node.http) for node in endpoints.rpc_nodes]
+        return nodes + [(node.name, self._public_urls.get(node.http, node.http)) for node in endpoints.rpc_nodes]

@@ -63,6 +63,8 @@ class DrillRunner:
                     since = len(report.history)
                     self._chain.wait_until_steady()
                 time.sleep(self._random.uniform(PAUSE_S_MIN, PAUSE_S_MAX))
+                if number == 1:  # the other faults come at any moment, so that some meet a seal
+                    self._chain.wait_for_stake(random.Random(self._options.seed))
                 if isinstance(fault, Scenario):
                     self._run_scenario(fault, number)
                 else:

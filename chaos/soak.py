@@ -34,7 +34,13 @@ from flashblocks.chaos.faults.process import (
 )
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.reports.result_store import ResultStore
-from flashblocks.chaos.reports.summary import format_pauses, format_preconfirmations, format_traces, print_result
+from flashblocks.chaos.reports.summary import (
+    format_findings,
+    format_pauses,
+    format_preconfirmations,
+    format_traces,
+    print_result,
+)
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.soak_resources import ResourceGrowth, ResourceMonitor, growth_table
 
@@ -101,16 +107,15 @@ def format_soak_result(soak_result: SoakResult) -> str:
     """Format a soak result as text."""
     result = soak_result.result
     lines = [
-        f"{result.verdict.upper()}: {result.kills} faults in {soak_result.minutes} minutes (seed {result.seed}): "
-        f"{result.flashblocks} flashblocks, {result.blocks} blocks",
+        f"{result.verdict.upper()}: {result.fault_count} faults in {soak_result.minutes} minutes (seed {result.seed}): "
+        f"{result.flashblocks} flashblocks, {result.blocks} blocks, on cluster {result.cluster}",
+        *format_findings(result),
         *format_pauses(result),
         f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}",
         format_preconfirmations(result),
         "faults: " + ", ".join(f"{name} {count}" for name, count in soak_result.faults.items()),
         f"next flashblock after the fault: p50 {result.gap_ms_p50:.0f} ms, p99 {result.gap_ms_p99:.0f} ms",
         *format_traces(result),
-        *(f"  violation: {text}" for text in result.violations[:20]),
-        *(f"  not checked: {text}" for text in result.doubts),
         growth_table(soak_result.growth),
     ]
     return "\n".join(lines)

@@ -24,7 +24,7 @@ from flashblocks.cli.up import START_ERRORS, STOP_SIGNALS
 from flashblocks.cli.view import StreamView
 from flashblocks.tracing import names
 from flashblocks.tracing.cluster_variables import EXPORT_S, check_variables
-from flashblocks.tracing.pause import format_cost
+from flashblocks.tracing.pause import explain_pause, format_silence
 from flashblocks.tracing.reader import Span, orphan_spans, read_files, root_span
 
 SECOND_NAME = "trace"
@@ -76,8 +76,11 @@ def _run(cluster: LocalClusterHandle) -> None:
     endpoints = load_endpoints(cluster.directory)
     assert endpoints.jaeger is not None
     failover, wait = _wait_for_delay(Path(endpoints.data_dir), Jaeger(endpoints.jaeger), epoch)
+    cost = "\n".join(
+        [format_silence(silence_ms, endpoints.interval_ms), *explain_pause(1000 * failover.seconds, silence_ms)]
+    )
     print_line(
-        f"\n{format_cost([1000 * failover.seconds], silence_ms, endpoints.interval_ms)}\n"
+        f"\n{cost}\n"
         "the failover, step by step:\n"
         f"  {endpoints.jaeger}/trace/{failover.trace_id}\n"
         "a transaction that waited for it:\n"
@@ -99,7 +102,7 @@ def _kill_leader_under_load(directory: RunDirectory) -> tuple[int, float]:
         leader = chain.kill_leader()
         print_line(f"{leader['group']} leads now, epoch {leader['epoch']}; waiting for the traces …")
     print_line("every preconfirmation was honoured" if report.passed else repr(report))
-    return int(leader["epoch"]), report.result.gap_ms_max
+    return int(leader["epoch"]), report.result.longest_silence_ms or 0.0
 
 
 def _wait_for_delay(data_dir: Path, jaeger: Jaeger, epoch: int) -> Delay:

@@ -16,7 +16,7 @@ from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoi
 from flashblocks.cli.last_failover import wait_for_last_failover
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.tracing.names import CAUSE_START
-from flashblocks.tracing.pause import PAUSE_MEANING, format_pause, format_silence
+from flashblocks.tracing.pause import explain_pause, format_silence
 
 if TYPE_CHECKING:
     from flashblocks.actors.cluster.client import ClusterClient
@@ -93,13 +93,16 @@ def _print_leader(leader: Mapping[str, Any], as_json: bool, verb: str, interval_
     if as_json:
         print_json(leader)
         return 0
-    if (pause_ms := leader.get("failover_pause_ms")) is not None:
-        print_line(f"{text}\n{format_pause(pause_ms)}, {PAUSE_MEANING}")
-    else:
-        print_line(text + (f", {leader['took_ms']:.0f} ms after the request" if "took_ms" in leader else ""))
-    if (silence_ms := leader.get("longest_silence_ms")) is not None:
+    pause_ms = leader.get("failover_pause_ms")
+    silence_ms = leader.get("longest_silence_ms")
+    if pause_ms is None and "took_ms" in leader:
+        text += f", {leader['took_ms']:.0f} ms after the request"
+    print_line(text)
+    if silence_ms is not None:
         print_line(format_silence(silence_ms, interval_ms))
-    elif pause_ms is not None:
+    if pause_ms is not None:
+        print_line("\n".join(explain_pause(pause_ms, silence_ms)))
+    if pause_ms is not None and silence_ms is None:
         print_line(f"flashblocks are normally {interval_ms:.0f} ms apart")
     return 0
 

@@ -227,23 +227,25 @@ def _save_reports(reports: list[Report], directory: Path) -> list[str]:
 
 
 def _jaeger_commands(test: _Test, directory: Path) -> list[str]:
-    """Return a command for each failover: those of the reports, and those that only the traces have."""
+    """Return a command for each trace that a report names, and for the failovers that only the files have."""
     from flashblocks.actors.component.own_programs import own_program
-    from flashblocks.chaos.reports.saved_traces import saved_failovers, trace_command
+    from flashblocks.chaos.reports.saved_traces import saved_failovers, trace_command, traces_in
+    from flashblocks.chaos.reports.summary import named_traces
     from flashblocks.tracing import names
 
     saved = {
-        root.trace_id: root.attributes[names.EPOCH]
+        root.trace_id: f"the failover to epoch {root.attributes[names.EPOCH]}"
         for root in saved_failovers(directory)
         if root.attributes.get(names.CAUSE) != names.CAUSE_START
     }
-    reported = {each.trace_id: each.epoch for report in test.reports for each in report.result.failovers}
+    reported = {each.trace_id: label for report in test.reports for label, each in named_traces(report.result)}
     option = f"--open {shlex.quote(test.jaeger)}" if test.jaeger else "--open"
     program = own_program("flashblocks")  # editors and CI run pytest without activating its environment
+    in_files = traces_in(directory, reported | saved)
     lines = []
-    for trace_id, epoch in (saved | reported).items():
-        command = trace_command(trace_id, directory if trace_id in saved else None, program)
-        lines += [f"to open the failover to epoch {epoch} in Jaeger:", f"  {command} {option}"]
+    for trace_id, label in (reported | saved).items():
+        command = trace_command(trace_id, directory if trace_id in in_files else None, program)
+        lines += [f"to open {label} in Jaeger:", f"  {command} {option}"]
     return lines or [
         "no failover was traced; to open a transaction in Jaeger:",
         f"  {trace_command('TXHASH', directory, program)} {option}",

@@ -34,6 +34,9 @@ LAST_FAILOVER = "last-failover"
 SUMMARY = "summary"
 HASH = r"0x[0-9a-fA-F]{64}"
 TRACE_ID = r"[0-9a-fA-F]{32}"
+NUMBER = r"\d+|0x[0-9a-fA-F]{1,16}"
+SUBJECT = re.compile("|".join((LAST_FAILOVER, SUMMARY, HASH, TRACE_ID, NUMBER)))
+SUBJECTS = f"a transaction hash, a block number or hash, a trace id, {LAST_FAILOVER}, or {SUMMARY}"
 LAST_S = 60.0
 POLL_S = 0.2
 EXPORT_S_MAX = 5.0
@@ -59,8 +62,9 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     )
     parser.add_argument(
         "what",
+        nargs="?",  # `--open` or `--jaeger` may have taken it
         metavar=f"TXHASH|BLOCK|{LAST_FAILOVER}|{SUMMARY}",
-        help=f"what to show: a transaction hash, a block number or hash, a trace id, {LAST_FAILOVER}, or {SUMMARY}",
+        help=f"what to show: {SUBJECTS}",
     )
     parser.add_argument(
         "--last",
@@ -81,7 +85,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         "--jaeger",
         nargs="?",
         const="",
-        type=url_argument,
+        type=lambda text: text if SUBJECT.fullmatch(text) else url_argument(text),
         metavar="URL",
         help=f"query Jaeger at this URL; without one, the cluster's own Jaeger or else {STANDARD_JAEGER} "
         "(default: read the trace files)",
@@ -116,8 +120,10 @@ def _parse_window(text: str) -> float:
 
 def run(options: argparse.Namespace) -> int:
     """Print the summary, or find the trace and print it. Exit with 1 if it is not found."""
-    from flashblocks.cli.trace_source import open_cached_failover, open_source
+    from flashblocks.cli.trace_source import open_cached_trace, open_source
 
+    if options.what is None:
+        _take_subject_from_option(options)
     if options.what == SUMMARY and options.open is not None:
         raise CommandError(f"--open shows one trace, so it does not apply to {SUMMARY}", status=2)
     if options.what == SUMMARY and options.save is not None:
@@ -125,13 +131,23 @@ def run(options: argparse.Namespace) -> int:
     if options.what != SUMMARY and "last" in options:
         raise CommandError(f"--last applies only to: flashblocks trace {SUMMARY}", status=2)
     names_no_source = options.name is None and options.data_dir is None and options.jaeger is None
-    if names_no_source and re.fullmatch(TRACE_ID, options.what) and (cached := open_cached_failover(options.what)):
+    if names_no_source and re.fullmatch(TRACE_ID, options.what) and (cached := open_cached_trace(options.what)):
         _show_trace(cached, None, options)
         return 0
     with open_source(options.name, options.data_dir, options.jaeger) as source:
         show = _show_summary if options.what == SUMMARY else _show_trace
         show(source, _running_cluster(options), options)
     return 0
+
+
+def _take_subject_from_option(options: argparse.Namespace) -> None:
+    """Undo that an option whose value may be left out took the subject for that, as in ``--open last-failover``."""
+    for name, without_value in (("open", JAEGER), ("jaeger", "")):
+        if SUBJECT.fullmatch(value := getattr(options, name) or ""):
+            options.what = value
+            setattr(options, name, without_value)
+            return
+    raise CommandError(f"name what to show: {SUBJECTS}", status=2)
 
 
 def _show_summary(source: Source, cluster: RunDirectory | None, options: argparse.Namespace) -> None:
@@ -306,7 +322,7 @@ def find_trace(source: Source, subject: str) -> list[Any]:
         if (sent := reader.newest_send_of_app(spans)) is None:
             return spans
         return reader.select_trace(source.by_id(sent), sent)
-    elif re.fullmatch(r"\d+|0x[0-9a-fA-F]{1,16}", subject):
+    elif re.fullmatch(NUMBER, subject):
         found = _find_block_span(source, names.BLOCK_NUMBER, str(int(subject, 0)))
     else:
         raise CommandError(

@@ -132,16 +132,16 @@ def open_source(name: str | None, data_dir: Path | None = None, jaeger: str | No
             yield HostFiles(Path(state.data_dir), traces)
 
 
-def open_cached_failover(trace_id: str) -> TraceFiles | None:
-    """Return a source with a failover that a report has named, or None. A cluster that still runs is preferred."""
-    from flashblocks.chaos.reports.saved_traces import cached_failover, saved_failovers
+def open_cached_trace(trace_id: str) -> TraceFiles | None:
+    """Return a source with a trace that a report has named, or None. A cluster that still runs is preferred."""
+    from flashblocks.chaos.reports.saved_traces import cached_trace, traces_in
 
     trace_id = trace_id.lower()
-    if (cached := cached_failover(trace_id)) is None:
+    if (cached := cached_trace(trace_id)) is None:
         return None
     states = (cluster.read_state() for cluster in running_clusters().values())
     running = (Path(state.data_dir) for state in states if state is not None)
-    having = (each for each in running if any(root.trace_id == trace_id for root in saved_failovers(each)))
+    having = (each for each in running if traces_in(each, [trace_id]))
     return TraceFiles(next(having, cached))
 
 

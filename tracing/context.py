@@ -62,15 +62,15 @@ class TraceContext(NamedTuple):
         return f"00-{self.trace_id:032x}-{self.span_id:016x}-{self.sampled:02x}"
 
 
-def block_root(chain_id: int, payload_id: bytes) -> TraceContext:
-    """Return the root context of the trace of the block with this payload id."""
-    return _derive_root(b"block", chain_id.to_bytes(8, "big") + payload_id)
+def block_root(chain_id: int, payload_id: bytes, run: bytes | None = None) -> TraceContext:
+    """Return the root context of the trace of the block with this payload id, by default in this process's run."""
+    return _derive_root(b"block", chain_id.to_bytes(8, "big") + payload_id, run)
 
 
 @lru_cache(TRANSACTION_ROOT_CACHE_SIZE)
-def transaction_root(tx_hash: bytes) -> TraceContext:
+def transaction_root(tx_hash: bytes, run: bytes | None = None) -> TraceContext:
     """Return the root context of a transaction's trace, which runs from submission to preconfirmation."""
-    return _derive_root(b"transaction", tx_hash)
+    return _derive_root(b"transaction", tx_hash, run)
 
 
 def failover_root(chain_id: int, epoch: int) -> TraceContext:
@@ -170,6 +170,7 @@ def parse_traceparent(text: str | None) -> TraceContext | None:
     return root if root.trace_id and root.span_id else None
 
 
-def _derive_root(kind: bytes, name: bytes) -> TraceContext:
-    trace_id = int.from_bytes(sha256(b"flashblocks " + kind + b"\0" + _Run.name + name).digest()[:16], "big")
+def _derive_root(kind: bytes, name: bytes, run: bytes | None = None) -> TraceContext:
+    run = _Run.name if run is None else run
+    trace_id = int.from_bytes(sha256(b"flashblocks " + kind + b"\0" + run + name).digest()[:16], "big")
     return TraceContext(trace_id, trace_id >> 64)

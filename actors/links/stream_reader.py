@@ -37,6 +37,7 @@ async def stream_messages(
     *,
     frames: bool = True,
     resume: bool = False,
+    heads: bool = False,
     on_link: Callable[[bool], None] = lambda up: None,
     on_error: Callable[[Exception], None] = lambda error: None,
     platform: Platform = REAL_PLATFORM,
@@ -50,6 +51,7 @@ async def stream_messages(
         frames: Whether to request binary frames. A server that does not support them sends JSON.
         resume: Whether a new connection continues after the last flashblock received. A server that sends JSON
             instead of the requested frames is another program, and is not asked to.
+        heads: Whether to yield the announcements of sealed blocks too, which only binary frames have.
         on_link: Called with True on connect, and with False on disconnect or a failed attempt.
         on_error: Called with the cause of a lost connection or a failed attempt.
     """
@@ -78,7 +80,7 @@ async def stream_messages(
                         if foreign is None or not frames:
                             position.advance(decoded)
                         is_progress = isinstance(decoded, FlashblockFrame) and not decoded.body  # of a filter
-                        if not is_progress and not isinstance(decoded, SealedFrame):
+                        if not is_progress and (heads or not isinstance(decoded, SealedFrame)):
                             yield decoded
         except (OSError, ConnectionClosed, InvalidHandshake, TimeoutError) as error:
             on_error(error)

@@ -10,6 +10,7 @@ from typing import Any, Final
 import orjson
 from aiohttp import web
 
+from flashblocks.actors.links.http.client import USER_AGENT
 from flashblocks.actors.links.injected_faults import NOT_AVAILABLE, InjectedFaults
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.operator_methods import Operators
@@ -78,7 +79,8 @@ class PublicEndpoint:
             key = caller.client_ip(self._trusted_proxies), request.query.get("client", ""), selection
             faults = self._faults_of(key) if request.method == "POST" else RpcFaults(selection)
         # Without a User-Agent, a receipt waits until ethers' cached nonce has expired.
-        agent = caller.user_agent if caller.user_agent.lower().startswith(NO_NONCE_CACHE_USER_AGENTS) else ""
+        is_known = caller.user_agent == USER_AGENT or caller.user_agent.lower().startswith(NO_NONCE_CACHE_USER_AGENTS)
+        agent = caller.user_agent if is_known else ""
         CALLER.set(Caller(caller.address, caller.forwarded_for, caller.traceparent, user_agent=agent, is_public=True))
         return PublicCalls(None if faults is None else partial(self._call_with_faults, faults))
 

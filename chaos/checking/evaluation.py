@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence, Set
 from itertools import pairwise
+from typing import NamedTuple
 
 import msgspec
 
@@ -22,13 +23,22 @@ from flashblocks.chaos.checking.checker import (
 from flashblocks.chaos.checking.evidence import Verdict, verdict_of
 from flashblocks.chaos.checking.failover_causes import check_failovers, measured_failovers, other_failovers
 from flashblocks.chaos.checking.fault_durations import FaultDuration, fault_durations, warn_of_brief_faults
+from flashblocks.chaos.checking.named_traces import (
+    TracedBlock,
+    TracedFailover,
+    TracedTransaction,
+    trace_block,
+    trace_failovers,
+    trace_transaction,
+)
+from flashblocks.chaos.checking.stakes import Stake, find_stakes
+from flashblocks.chaos.checking.waits import transaction_waits
 from flashblocks.chaos.expectation import MAY_PAUSE, RecoveryBound, StreamExpectation
 from flashblocks.chaos.history import (
     ActorRestored,
     DrillAborted,
     DrillStarted,
     EvidenceMissing,
-    FailoverTraced,
     FaultInjected,
     FaultLifted,
     FlashblockSeen,
@@ -57,6 +67,8 @@ INCLUSION_DEADLINE_S = 10.0
 """An accepted transaction must be in a block within this time; otherwise the ingress failed to resend it."""
 HALT_GRACE_S = 2.0
 """How long in-flight flashblocks may still arrive after the quorum is lost."""
+OUTAGE = "outage"
+"""The rule that `gap_ms_max` sets."""
 INTERRUPTED = "interrupted"
 """The reason of a drill that the user aborted."""
 
@@ -81,17 +93,6 @@ class FaultRun(msgspec.Struct, frozen=True, kw_only=True):
     silence_ms: float
     restored_ms: float
     failover_pauses_ms: list[float] = []
-
-
-class TracedFailover(msgspec.Struct, frozen=True, kw_only=True):
-    """A failover and its trace. `pause_ms` is None if its leader knew of no earlier one."""
-
-    epoch: int
-    pause_ms: float | None
-    trace_id: str
-    command: str
-    jaeger: str | None
-    """The trace's URL in the cluster's own Jaeger, if it has one."""
 
 
 class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -138,6 +139,32 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     faults: list[FaultDuration] = []
     warnings: list[str] = []
     """What makes the run prove less than it seems to. The verdict ignores it."""
+    cluster: str = ""
+    stakes: list[Stake] = []
+    """One for each failover. The verdict ignores them."""
+    wait_ms_p50: float | None = None
+    """The median time from a send of the load to its preconfirmation. None without load."""
+    wait_ms_max: float | None = None
+    slowest_transaction: TracedTransaction | None = None
+    silent_block: TracedBlock | None = None
+    """The block that was being built during the longest silence."""
+
+    @property
+    def fault_count(self) -> int:
+        """The number of faults. Unlike `kills`, it includes those whose observation was cut short."""
+        return max(self.kills, len(self.faults) + len(self.other_restarts))
+
+
+class Silence(NamedTuple):
+    """A time without a new flashblock, in Unix seconds."""
+
+    start: float
+    end: float
+
+    @property
+    def ms(self) -> float:
+        """The length in milliseconds."""
+        return round(1000 * (self.end - self.start), 1)
 
 
 class FirstSighting(msgspec.Struct, frozen=True):
@@ -156,7 +183,8 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
     report = check(history, needs_transactions=started is not None and (started.tps > 0 or started.needs_transactions))
     runs = list(fault_runs(history, expect))
     violations = [f"{violation.rule}: {violation.text}" for violation in report.violations]
-    silence_ms = window_silence_ms(history)
+    window = window_silence(history)
+    silence_ms = None if window is None else window.ms
     if silence_ms is None or expect in MAY_PAUSE:
         violations += check_expectation(history, runs, expect)
     else:
@@ -176,8 +204,10 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
     gaps = sorted(run.gap_ms for run in runs) or silences
     gap_ms_max = max([0.0, *gaps, *silences])
     if started is not None and started.gap_ms_max is not None and gap_ms_max > started.gap_ms_max:
-        violations.append(f"outage: no flashblock for {gap_ms_max:.0f} ms, at most {started.gap_ms_max:g} allowed")
+        violations.append(f"{OUTAGE}: no flashblock for {gap_ms_max:.0f} ms, at most {started.gap_ms_max:g} allowed")
     restarts = _other_restarts(history)
+    silence = window or _silence_since_first_fault(history)
+    waits = transaction_waits(history)
     return DrillResult(
         drill=started.drill if started is not None else "",
         verdict=verdict_of(violations, doubts),
@@ -197,37 +227,28 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         other_failovers=[] if started is None else other_failovers(history, started),
         doubts=doubts,
         failover_pauses_ms=[each.took_ms for each in measured_failovers(history)],
-        failovers=_traced_failovers(history, None if started is None else started.jaeger),
-        longest_silence_ms=_silence_since_first_fault_ms(history) if silence_ms is None else silence_ms,
+        failovers=trace_failovers(history, started),
+        longest_silence_ms=None if silence is None else silence.ms,
         interval_ms=(started.interval_ms if started is not None else None) or _median_interval_ms(history),
         faults=fault_durations(history),
         warnings=warn_of_brief_faults(history),
+        cluster=started.cluster if started is not None else "",
+        stakes=find_stakes(history, report.outcomes),
+        wait_ms_p50=percentile([each.ms for each in waits], 50) if waits else None,
+        wait_ms_max=waits[-1].ms if waits else None,
+        slowest_transaction=trace_transaction(waits[-1], started) if waits else None,
+        silent_block=None if silence is None else trace_block(history, *silence, started),
         **_counts(history, report),
     )
 
 
-def _traced_failovers(history: Sequence[HistoryEvent], jaeger: str | None) -> list[TracedFailover]:
-    measured = measured_failovers(history)
-    return [
-        TracedFailover(
-            epoch=event.epoch,
-            pause_ms=event.took_ms if event in measured else None,
-            trace_id=event.trace_id,
-            command=f"flashblocks trace {event.trace_id}",
-            jaeger=jaeger and f"{jaeger}/trace/{event.trace_id}",
-        )
-        for event in history
-        if isinstance(event, FailoverTraced) and event.trace_id
-    ]
-
-
-def _silence_since_first_fault_ms(history: Sequence[HistoryEvent]) -> float | None:
+def _silence_since_first_fault(history: Sequence[HistoryEvent]) -> Silence | None:
     """Return the longest silence until the last recovery. One that never ended counts until the drill was aborted."""
     since = next((event.at for event in history if isinstance(event, FaultInjected)), None)
     if since is None:
         return None
     ends = (event.at for event in history if isinstance(event, ObservationEnded | ActorRestored | DrillAborted))
-    return longest_silence_ms(_progress(history), since, max(ends, default=since))
+    return _longest_silence(_progress(history), since, max(ends, default=since))
 
 
 def _median_interval_ms(history: Sequence[HistoryEvent]) -> float | None:
@@ -298,17 +319,21 @@ def first_sightings(history: Sequence[HistoryEvent]) -> list[FirstSighting]:
 
 def longest_silence_ms(sightings: Sequence[FirstSighting], since: float, until: float) -> float:
     """Return the longest interval without a new flashblock that overlaps `since`..`until`, in milliseconds."""
-    longest = 0.0
+    return _longest_silence(sightings, since, until).ms
+
+
+def _longest_silence(sightings: Sequence[FirstSighting], since: float, until: float) -> Silence:
+    silences = [Silence(since, since)]
     last = since
     for event in sightings:
         if event.at > since and last < until:
-            longest = max(longest, event.at - last)
+            silences.append(Silence(last, event.at))
         if event.at <= until or last < until:
             last = event.at
-    return round(max(longest, until - last) * 1000, 1)
+    return max([*silences, Silence(last, until)], key=lambda each: each.end - each.start)
 
 
-def window_silence_ms(history: Sequence[HistoryEvent]) -> float | None:
+def window_silence(history: Sequence[HistoryEvent]) -> Silence | None:
     """Return the longest time without a new flashblock during a user's code and the recovery from it.
 
     A pause that never ended counts until the drill was aborted. Return None if the history has no such window.
@@ -318,7 +343,7 @@ def window_silence_ms(history: Sequence[HistoryEvent]) -> float | None:
         return None
     until = next((event.at for event in history if isinstance(event, WindowClosed | DrillAborted)), None)
     sightings = _sightings_by_epoch(history)
-    return longest_silence_ms(sightings, since, until or max([since, *(each.at for each in sightings)]))
+    return _longest_silence(sightings, since, until or max([since, *(each.at for each in sightings)]))
 
 
 def _progress(history: Sequence[HistoryEvent]) -> list[FirstSighting]:

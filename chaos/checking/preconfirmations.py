@@ -88,7 +88,7 @@ def format_outcomes(seen: int, honoured: int, broken: int, unchecked: int) -> st
     """Format the three outcomes of a run's preconfirmations."""
     if not seen:
         return "no preconfirmation was checked"
-    return f"{seen} preconfirmations: {honoured} honoured, {broken} broken, {unchecked} unchecked"
+    return f"{seen} preconfirmation{'s' * (seen > 1)}: {honoured} honoured, {broken} broken, {unchecked} unchecked"
 
 
 def total(outcomes: Iterable[BlockOutcome], last_block: int) -> Tally:

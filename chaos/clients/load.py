@@ -30,7 +30,7 @@ from flashblocks.chaos.clients.load_preparation import prepare_workload
 from flashblocks.chaos.clients.load_report import LoadReport, build_report, quantiles
 from flashblocks.chaos.clients.load_sender import CONCURRENT_SENDS_MAX, CONNECTIONS_MAX, LoadSender, Requests, Workload
 from flashblocks.chaos.clients.load_tracker import LoadTracker
-from flashblocks.chaos.clients.node import NodeClient
+from flashblocks.chaos.clients.node import NodeClient, find_public_url
 from flashblocks.chaos.history import HistoryEvent
 
 __all__ = [
@@ -48,6 +48,7 @@ __all__ = [
 ]
 
 SEND_S_MAX = 5.0
+READ_CONNECTIONS_MAX = CONCURRENT_RECEIPT_POLLS_MAX + 2  # with the readers of blocks and of gas
 SETTLE_S_MAX = 15.0
 SETTLE_POLL_S = 0.2
 
@@ -69,14 +70,16 @@ class LoadGenerator:
         self._target = target
         self._options = options
         self._record = record
-        connections_max = CONNECTIONS_MAX + CONCURRENT_RECEIPT_POLLS_MAX + 1
-        self._rpc = NodeClient(target.rpc_url, timeout_s=SEND_S_MAX, connections_max=connections_max)
+        self._rpc = NodeClient(target.rpc_url, timeout_s=SEND_S_MAX, connections_max=CONNECTIONS_MAX + 1)
+        self._reader = NodeClient(target.rpc_url, timeout_s=SEND_S_MAX, connections_max=READ_CONNECTIONS_MAX)
         self._requests = Requests()
         self._workload: Workload | None = None  # until `prepare`
 
     async def prepare(self) -> Workload:
         """Fetch the nonces, and deploy and fund what the mix needs. `run` does so unless this was called."""
-        self._workload = await prepare_workload(self._rpc, self._target, self._options)
+        if self._target.is_own_node:
+            self._reader.url = await find_public_url(self._target.rpc_url)
+        self._workload = await prepare_workload(self._reader, self._target, self._options)
         return self._workload
 
     async def run(self) -> LoadReport:
@@ -86,7 +89,7 @@ class LoadGenerator:
         try:
             workload = self._workload or await self.prepare()
             observer = self._create_observer(workload.first_head)
-            tracker = LoadTracker(rpc, streams, options, observer, workload.first_head)
+            tracker = LoadTracker(self._reader, streams, options, observer, workload.first_head)
             sender = LoadSender(rpc, options, workload, tracker, self._requests)
             if streams:
                 watchers.append(asyncio.create_task(tracker.watch_stream()))
@@ -98,17 +101,17 @@ class LoadGenerator:
                 watchers.append(asyncio.create_task(sender.resend_overdue()))
             duration_s = await sender.send_all()
             await self._settle(tracker)
-            return await build_report(rpc, sender, tracker, observer, tps=options.tps, duration_s=duration_s)
+            return await build_report(self._reader, sender, tracker, observer, tps=options.tps, duration_s=duration_s)
         finally:
             for task in watchers:
                 task.cancel()
             self._requests.cancel()
             await asyncio.gather(*watchers, *self._requests.tasks, return_exceptions=True)
-            await rpc.close()
+            await asyncio.gather(rpc.close(), self._reader.close())
 
     def _create_observer(self, first_head: int) -> LoadObserver:
         if self._record is not None:
-            return DrillObserver(self._record, self._rpc, self._requests.spawn, first_head)
+            return DrillObserver(self._record, self._reader, self._requests.spawn, first_head)
         if self._options.is_endless:
             return LoadObserver()
         return VerdictObserver(first_head, has_stream=bool(self._target.streams))

@@ -60,10 +60,13 @@ class LoadTarget(msgspec.Struct, frozen=True):
     fees: Fees = LOCAL_FEES
     has_free_ether: bool = False
     """Whether the load may fund throwaway accounts. Otherwise only `accounts` send swaps."""
+    is_own_node: bool = False
+    """Whether `rpc_url` is an rpc-node's root, so that the load can read at its public endpoint."""
 
     @classmethod
     def of(cls, endpoints: Endpoints) -> LoadTarget:
         """Return the target in one of our clusters. Raises LoadError if it has no rpc-node."""
         if endpoints.rpc is None:
             raise LoadError("the cluster has no rpc-node to send to")
-        return cls(endpoints.rpc.http, endpoints.stream, endpoints.chain_id, endpoints.accounts, has_free_ether=True)
+        url = endpoints.rpc.http
+        return cls(url, endpoints.stream, endpoints.chain_id, endpoints.accounts, has_free_ether=True, is_own_node=True)

@@ -1,15 +1,42 @@
-"""A JSON-RPC client for a URL that a user gave, which may contain a provider's key."""
+"""How the load and the observers reach a node: without showing a provider's key, and without changing its chain."""
 
 from __future__ import annotations
 
+from http import HTTPStatus
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.fork.failures import redact_secrets
 
+PROBE_S_MAX = 2.0
+
+
+def public_url(url: str) -> str:
+    """Return the public endpoint of one of our rpc-nodes, which is where an observer must read.
+
+    At `url` itself, a read of the head waits for the seal of a block from which any program at the same address has a
+    receipt. A development chain seals that block at once.
+    """
+    return f"{url}/public"
+
+
+async def find_public_url(url: str) -> str:
+    """Return `public_url`, or `url` for a node that has none, such as one of an early release."""
+    client = RpcClient(public_url(url), timeout_s=PROBE_S_MAX)
+    try:
+        await client.call("eth_chainId")
+    except RpcRejected as error:
+        if error.code in (HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED):
+            return url
+    except RpcNoResponse:
+        pass  # it may be restarting
+    finally:
+        await client.close()
+    return client.url
+
 
 class NodeClient(RpcClient):
-    """A client whose errors name only the scheme, host and port of its URL."""
+    """A client whose errors name only the scheme, host and port of its URL, which may contain a provider's key."""
 
     async def call(
         self, method: str, *params: Any, timeout_s: float | None = None, headers: dict[str, str] | None = None

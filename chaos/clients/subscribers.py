@@ -19,6 +19,7 @@ from flashblocks.chaos.history import (
     HistoryEvent,
     MessageUnreadable,
     RewindAnnounced,
+    SealAnnounced,
 )
 from flashblocks.fork.failures import redact_secrets
 from flashblocks.wire.engine import DEPOSIT_PREFIX
@@ -28,6 +29,7 @@ from flashblocks.wire.frames import (
     AnnounceGapFrame,
     FlashblockFrame,
     RewindFrame,
+    SealedFrame,
 )
 from flashblocks.wire.hexadecimal import WireError, data
 from flashblocks.wire.keccak import keccak256
@@ -47,6 +49,7 @@ class Subscriber:
         frames: bool,
         edge: bool = True,
         resumes: bool = True,
+        seals: bool = False,
         on_error: Callable[[str], None] = lambda text: None,
     ) -> None:
         self.name = name
@@ -55,6 +58,7 @@ class Subscriber:
         self._record = record
         self._frames = frames
         self._edge = edge
+        self._seals = seals
         self._resumes = resumes and edge
 
     async def run(self) -> None:
@@ -72,7 +76,7 @@ class Subscriber:
             self._on_error(redact_secrets(str(error) or "timed out", self._urls))
 
         messages = stream_messages(
-            self._urls, frames=self._frames, resume=self._resumes, on_link=on_link, on_error=on_error
+            self._urls, frames=self._frames, resume=self._resumes, heads=self._seals, on_link=on_link, on_error=on_error
         )
         async with aclosing(messages):
             async for message in messages:
@@ -91,6 +95,8 @@ class Subscriber:
             self._record(GapAnnounced(at, self.name, message.number, message.index_from, message.index_to))
         elif isinstance(message, RewindFrame):
             self._record(RewindAnnounced(at, self.name, message.epoch, message.number))
+        elif isinstance(message, SealedFrame):
+            self._record(SealAnnounced(at, self.name, message.epoch, message.number))
 
 
 def to_seen_event(at: float, source: str, message: ExternalFlashblock | FlashblockFrame, edge: bool) -> FlashblockSeen:

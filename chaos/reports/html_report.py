@@ -12,10 +12,17 @@ from flashblocks.chaos.checking.checker import check
 from flashblocks.chaos.checking.evaluation import DrillResult, FaultRun, guarantees_held
 from flashblocks.chaos.drills.definition import DrillEntry
 from flashblocks.chaos.history import DrillStarted, FlashblockSeen, HistoryEvent, PendingRead
-from flashblocks.chaos.reports.saved_traces import saved_failovers, trace_command
-from flashblocks.chaos.reports.summary import format_bound, format_ms, format_pause_figures
+from flashblocks.chaos.reports.saved_traces import trace_command, traces_in
+from flashblocks.chaos.reports.summary import (
+    format_bound,
+    format_experience,
+    format_ms,
+    format_pause_figures,
+    format_pauses,
+    named_traces,
+)
 from flashblocks.chaos.reports.timeline_svg import TimelineChart, gap_bars, stats_row
-from flashblocks.tracing.pause import PAUSE, format_cost
+from flashblocks.tracing.pause import PAUSE, format_silence
 
 CLOSE_UPS_MAX = 12
 VIOLATIONS_MAX = 50
@@ -45,7 +52,8 @@ def render_report(
     outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, DrillEntry], directory: Path | None = None
 ) -> str:
     """Return the HTML report. `catalogue` has the bounds of built-in drills, and `directory` the saved traces."""
-    saved = {} if directory is None else {root.trace_id: directory for root in saved_failovers(directory)}
+    named = {each.trace_id for _, _, result in outcomes for _, each in named_traces(result)}
+    saved = {} if directory is None else dict.fromkeys(traces_in(directory, named), directory)
     style = files("flashblocks.chaos.reports").joinpath("report.css").read_text()
     failed = sum(result.verdict == "fail" for _, _, result in outcomes)
     inconclusive = sum(result.verdict == "inconclusive" for _, _, result in outcomes)
@@ -59,12 +67,13 @@ def render_report(
         (event.at for _, history, _ in outcomes for event in history[:1] if isinstance(event, DrillStarted)), default=0
     )
     when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(started_at)) if started_at else "at an unknown time"
+    drills = "1 drill" if len(outcomes) == 1 else f"{len(outcomes)} drills"
     parts = [
         '<!doctype html><html lang="en"><head><meta charset="utf-8">',
         '<meta name="viewport" content="width=device-width, initial-scale=1">',
         f"<title>{escape(title)}</title><style>{style}</style></head><body>",
         f"<h1>{escape(title)}</h1>",
-        f'<p class="sub">{len(outcomes)} drills, started {when}. Evaluated from the recorded histories alone: '
+        f'<p class="sub">{drills}, started {when}. Evaluated from the recorded histories alone: '
         "the observations of stream subscribers and of RPC clients.</p>",
         _overview_table(outcomes, catalogue),
         *(_drill_section(*outcome, catalogue.get(outcome[2].drill), saved) for outcome in outcomes),
@@ -79,17 +88,27 @@ def _overview_table(outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, Dr
         drill = catalogue.get(result.drill)
         rows.append(
             f'<tr><td><a href="#{escape(name)}">{escape(name)}</a></td><td>{_badge(result.verdict)}</td>'
-            f'<td class="number">{result.kills}</td><td class="number">{format_pause_figures(result)[0]}</td>'
+            f'<td class="number">{result.fault_count}</td>'
+            f'<td class="number">{sum(each.unsealed for each in result.stakes)}</td>'
             f'<td class="number">{format_ms(result.longest_silence_ms)}</td>'
+            f'<td class="number">{format_ms(result.wait_ms_max)}</td>'
+            f'<td class="number">{format_pause_figures(result)[0]}</td>'
             f'<td class="number">{result.gap_ms_p50:.0f}</td>'
-            f'<td class="number">{result.gap_ms_p99:.0f}</td><td class="number">{result.gap_ms_max:.0f}</td>'
+            f'<td class="number">{result.gap_ms_p99:.0f}</td>'
             f"<td>{escape(format_bound(drill.bound if drill else None))}{_bound_mark(result.within_bound)}</td>"
             f'<td class="number">{result.lost}</td><td class="number">{result.duplicates}</td>'
-            f'<td class="number">{result.gaps}</td><td class="number">{result.flashblocks}</td>'
-            f'<td class="number">{result.acknowledged}</td><td class="number">{result.included}</td></tr>'
+            f'<td class="number">{result.gaps}</td><td class="number">{result.flashblocks}</td></tr>'
         )
-    heads = ("faults", f"{PAUSE}, p50 ms", "longest silence, ms", "next flashblock, p50 ms", "p99 ms", "worst ms")
-    more = ("lost", "duplicates", "gaps", "flashblocks", "tx accepted", "tx sealed")
+    heads = (
+        "faults",
+        "at stake",
+        "longest silence, ms",
+        "longest wait, ms",
+        f"{PAUSE}, p50 ms",
+        "next flashblock, p50 ms",
+        "p99 ms",
+    )
+    more = ("lost", "duplicates", "gaps", "flashblocks")
     header = "".join(f'<th class="number">{head}</th>' for head in heads) + "<th>bound p50 / p99</th>"
     header += "".join(f'<th class="number">{head}</th>' for head in more)
     return f'<div class="table"><table><tr><th>drill</th><th>verdict</th>{header}</tr>{"".join(rows)}</table></div>'
@@ -105,12 +124,15 @@ def _drill_section(
     header = next((event for event in history if isinstance(event, DrillStarted)), None)
     if header is not None and (title := header.title or (drill.title if drill is not None else "")):
         parts.append(f'<p class="sub">Fault: {escape(title)}. Expected stream behaviour: {header.expect}.</p>')
-    parts += [_stats_row(result), _guarantee_badges(result, history), _violation_list(result)]
+    if result.cluster:
+        parts.append(f'<p class="sub">Cluster: {escape(result.cluster)}.</p>')
+    parts.append(_violation_list(result))
     if result.verdict == "fail":
         parts.append(_broken_preconfirmations(history))
     parts += [f'<p class="sub">Not checked: {escape(text)}.</p>' for text in result.doubts]
     parts += [f'<p class="warning">Warning: {escape(text)}.</p>' for text in result.warnings]
-    parts.append(_failover_table(result, saved))
+    parts += [_paragraph(format_experience(result)), _guarantee_badges(result, history), _stats_row(result)]
+    parts += [_paragraph(format_pauses(result), "sub"), _trace_table(result, saved)]
     if result.runs or chart.sightings:
         parts += ["<h3>Timeline</h3>", f'<div class="picture">{chart.overview()}</div>', _legend()]
     if len(result.runs) > 1:
@@ -122,19 +144,17 @@ def _drill_section(
     return "".join(parts) + "</section>"
 
 
+def _paragraph(lines: Sequence[str], style: str = "experience") -> str:
+    return f'<p class="{style}">{"<br>".join(map(escape, lines))}</p>' if lines else ""
+
+
 def _stats_row(result: DrillResult) -> str:
-    silence = "longest silence" + (f", normally {result.interval_ms:.0f} ms" if result.interval_ms else "")
+    """Return the counts. The load's own counts are left out, because it is stopped with transactions under way."""
     entries = (
-        (f"{result.kills}", "faults"),
-        *([(f"{format_pause_figures(result)[0]} ms", f"{PAUSE}, p50")] if result.failover_pauses_ms else []),
-        *([] if result.longest_silence_ms is None else [(f"{result.longest_silence_ms:.0f} ms", silence)]),
-        (f"{result.gap_ms_p50:.0f} ms", "next flashblock, p50"),
-        (f"{result.gap_ms_max:.0f} ms", "worst"),
+        (f"{result.fault_count}", "faults"),
         (f"{result.flashblocks}", "flashblocks"),
         (f"{result.blocks}", "blocks"),
-        (f"{result.acknowledged}", "transactions accepted"),
-        (f"{result.preconfirmed}", "preconfirmed"),
-        (f"{result.included}", "sealed"),
+        (f"{result.preconfirmations}", "preconfirmations"),
         (f"{result.honoured} / {result.broken} / {result.unchecked}", "honoured / broken / unchecked"),
         (f"{result.seed}", "seed"),
     )
@@ -173,17 +193,14 @@ def _broken_preconfirmations(history: Sequence[HistoryEvent]) -> str:
     return f'<details><summary>{title}</summary><ul class="broken">{items}</ul></details>' if broken else ""
 
 
-def _failover_table(result: DrillResult, saved: Mapping[str, Path]) -> str:
+def _trace_table(result: DrillResult, saved: Mapping[str, Path]) -> str:
     rows = []
-    for each in result.failovers:
+    for label, each in named_traces(result):
         command = f"{trace_command(each.trace_id, saved.get(each.trace_id))} --open"
         link = f'<br><a href="{escape(each.jaeger)}">in the cluster’s Jaeger, while it runs</a>' if each.jaeger else ""
-        rows.append(
-            f"<tr><td>{each.epoch}</td><td>{'–' if each.pause_ms is None else each.pause_ms}</td>"
-            f'<td class="wide"><code>{escape(command)}</code>{link}</td></tr>'
-        )
-    header = f"<tr><th>epoch</th><th>{PAUSE}, ms</th><th>open its trace in Jaeger</th></tr>"
-    return f"<h3>Failovers</h3><table>{header}{''.join(rows)}</table>" if rows else ""
+        rows.append(f'<tr><td>{escape(label)}</td><td class="wide"><code>{escape(command)}</code>{link}</td></tr>')
+    header = "<tr><th>trace of</th><th>open it in Jaeger</th></tr>"
+    return f"<h3>Traces</h3><table>{header}{''.join(rows)}</table>" if rows else ""
 
 
 def _legend() -> str:
@@ -195,7 +212,7 @@ def _close_ups(chart: TimelineChart, runs: Sequence[FaultRun], interval_ms: floa
     parts = []
     for position, run in enumerate(runs):
         target = "/".join(filter(None, (run.group, run.actor)))
-        cost = format_cost(run.failover_pauses_ms, run.silence_ms, interval_ms)
+        cost = format_silence(run.silence_ms, interval_ms)
         title = f"fault {run.run}: {run.fault} {target}, {cost}, next flashblock after {run.gap_ms:.0f} ms"
         opened = " open" if position == 0 else ""
         drawn = chart.close_up(run)

@@ -9,23 +9,26 @@ from flashblocks.chaos.checking.evaluation import DrillResult, evaluate
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.reports.html_report import render_report
 from flashblocks.chaos.reports.result_store import REPORT_FILE, ResultStore
-from flashblocks.chaos.reports.saved_traces import cache_failovers
-from flashblocks.chaos.reports.summary import format_result
+from flashblocks.chaos.reports.saved_traces import cache_traces
+from flashblocks.chaos.reports.summary import format_result, named_traces
 
 
 class Report:
     """The checker's findings. Reading one before the `checked` block has ended raises RuntimeError."""
 
-    def __init__(self, history: list[HistoryEvent], data_dir: Path) -> None:
+    def __init__(self, history: list[HistoryEvent], data_dir: Path, *, is_multi_host: bool = False) -> None:
         self.history = history
         self.data_dir = data_dir
         self.started_at = time.time()
+        self._is_multi_host = is_multi_host
         self._result: DrillResult | None = None
 
     def conclude(self) -> None:
         """Evaluate the history, which must be complete, and keep the traces that the report names."""
         self._result = evaluate(self.history)
-        cache_failovers(self.data_dir, [each.trace_id for each in self._result.failovers])
+        # One process records a failover. Of the other traces, this host may have only a part.
+        traces = self._result.failovers if self._is_multi_host else [each for _, each in named_traces(self._result)]
+        cache_traces(self.data_dir, [each.trace_id for each in traces], self.started_at)
 
     @property
     def is_ready(self) -> bool:
@@ -53,6 +56,11 @@ class Report:
     def warnings(self) -> list[str]:
         """A warning for each fault that was lifted before it could act. The verdict ignores them."""
         return self.result.warnings
+
+    @property
+    def at_stake(self) -> int:
+        """The number of preconfirmed transactions that were unsealed at a failover. With 0, none could be lost."""
+        return sum(each.unsealed for each in self.result.stakes)
 
     @property
     def lost(self) -> int:

@@ -1,11 +1,12 @@
 """Copies of a cluster's traces that outlive it, and the commands that show them.
 
-A report names each failover's trace, but a temporary cluster has gone by the time it is read. Those traces, about 8 KB
-each, are therefore kept in the user's cache, where ``flashblocks trace ID`` finds them.
+A report names traces, but a temporary cluster has gone by the time it is read. Those traces, about 8 KB for a failover
+and 100 KB for a block, are therefore kept in the user's cache, where ``flashblocks trace ID`` finds them.
 """
 
 from __future__ import annotations
 
+import re
 import shlex
 import shutil
 from collections.abc import Collection, Iterable
@@ -17,13 +18,22 @@ import orjson
 from flashblocks.actors.execution.evm.engine_cache import cache_directory
 from flashblocks.tracing import names
 from flashblocks.tracing.otlp_json import FAILOVERS_SUFFIX, FAULTS_SUFFIX
-from flashblocks.tracing.reader import AROUND_S, Span, faults_between, read_files, select_trace, spans_to_otlp
+from flashblocks.tracing.reader import (
+    AROUND_S,
+    Span,
+    faults_between,
+    parse_line,
+    read_files,
+    select_trace,
+    spans_to_otlp,
+)
 from flashblocks.tracing.window import read_batches
 
 TRACE_DIRECTORY = "traces"
 FAILOVER_FILES = f"**/{TRACE_DIRECTORY}/*{FAILOVERS_SUFFIX}*"
 FAULT_FILES = f"**/{TRACE_DIRECTORY}/*{FAULTS_SUFFIX}*"
-CACHED_FAILOVERS_MAX = 1000
+CACHED_TRACES_MAX = 1000
+TRACE_ID = re.compile(rb'"traceId": ?"([0-9a-f]{32})"')
 
 
 def trace_command(trace_id: str, directory: Path | None = None, program: str = "flashblocks") -> str:
@@ -53,28 +63,43 @@ def saved_failovers(directory: Path) -> list[Span]:
     return sorted((span for span in spans if span.name == names.FAILOVER), key=lambda span: span.start)
 
 
-def cache_failovers(data_dir: Path, trace_ids: Collection[str]) -> None:
-    """Copy these failovers and the faults around them into the cache, if it is writable, and evict the oldest."""
+def cache_traces(data_dir: Path, trace_ids: Collection[str], since: float) -> None:
+    """Copy these traces, which ended after `since`, and the faults around them into the cache, if it is writable."""
     if not trace_ids:
         return
     with suppress(OSError, RuntimeError):
-        spans = read_files(data_dir, pattern=FAILOVER_FILES)
+        spans = _read_traces(data_dir, trace_ids, since)
         faults = read_files(data_dir, pattern=FAULT_FILES)
         for trace_id in trace_ids:
             if own := select_trace(spans, trace_id):
                 cache_directory().mkdir(mode=0o700, parents=True, exist_ok=True)
                 around = faults_between(faults, own[0].start - AROUND_S, own[0].end + AROUND_S)
                 save_failovers([*own, *around], _cache() / trace_id)
-        for old in sorted(_cache().iterdir(), key=lambda path: path.stat().st_mtime_ns)[:-CACHED_FAILOVERS_MAX]:
+        for old in sorted(_cache().iterdir(), key=lambda path: path.stat().st_mtime_ns)[:-CACHED_TRACES_MAX]:
             shutil.rmtree(old, ignore_errors=True)
 
 
-def cached_failover(trace_id: str) -> Path | None:
-    """Return the directory in the cache that has this failover's trace, or None."""
+def cached_trace(trace_id: str) -> Path | None:
+    """Return the directory in the cache that has this trace, or None."""
     with suppress(OSError, RuntimeError):
-        if saved_failovers(directory := _cache() / trace_id):
+        if read_files(directory := _cache() / trace_id):
             return directory
     return None
+
+
+def traces_in(directory: Path, trace_ids: Collection[str]) -> set[str]:
+    """Return those of the traces of which the files under `directory` have a span."""
+    return {span.trace_id for span in _read_traces(directory, trace_ids, 0.0)} if trace_ids else set()
+
+
+def _read_traces(directory: Path, trace_ids: Collection[str], since: float) -> list[Span]:
+    """Return the distinct spans of these traces. The files are read once, however many traces there are."""
+    wanted = {each.encode() for each in trace_ids}
+    lines = (line for _, batches in read_batches(directory, since) for line in batches)
+    spans = (span for line in lines if not wanted.isdisjoint(TRACE_ID.findall(line)) for span in parse_line(line))
+    return list(
+        {(each.trace_id, each.span_id, each.instance): each for each in spans if each.trace_id in trace_ids}.values()
+    )
 
 
 def _cache() -> Path:

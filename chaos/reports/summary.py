@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
 from flashblocks.actors.component.terminal import print_wrapped, wrap
-from flashblocks.chaos.checking.evaluation import DrillResult, FaultRun, percentile
-from flashblocks.chaos.checking.failover_causes import describe_failover, measured_failovers
+from flashblocks.chaos.checking.evaluation import OUTAGE, DrillResult, FaultRun, percentile
+from flashblocks.chaos.checking.failover_causes import describe_failover
+from flashblocks.chaos.checking.named_traces import NamedTrace
 from flashblocks.chaos.checking.preconfirmations import format_outcomes
+from flashblocks.chaos.checking.stakes import Stake
 from flashblocks.chaos.drills.definition import DrillEntry
 from flashblocks.chaos.expectation import RecoveryBound
 from flashblocks.chaos.faults.process import ACTORS
 from flashblocks.chaos.history import FailoverTraced
 from flashblocks.chaos.reports.result_store import pretty_json
-from flashblocks.tracing.pause import PAUSE, format_cost
+from flashblocks.tracing.pause import PAUSE, PAUSE_MEANING, explain_pause, format_silence, is_delay
 
 VIOLATIONS_SHOWN = 20
+VIOLATIONS_SHOWN_PER_RULE = 2
 WIDTH = 80
 
 
@@ -70,12 +74,14 @@ def results_table(results: Sequence[DrillResult]) -> str:
     for result in results:
         p50, longest = format_pause_figures(result)
         lines.append(
-            f"{result.drill:<{width}}  {result.verdict:<{verdict_width}} {result.kills:>6} {p50:>6} {longest:>6} "
+            f"{result.drill:<{width}}  {result.verdict:<{verdict_width}} {result.fault_count:>6} {p50:>6} {longest:>6} "
             f"{format_ms(result.longest_silence_ms):>7} {result.lost:>4} {result.duplicates:>3} {result.gaps:>4}"
         )
     if intervals := sorted({result.interval_ms for result in results if result.interval_ms}):
         normally = " or ".join(map(format_ms, intervals))
         lines.append(f"silence: the time without a flashblock at subscribers, normally {normally} ms")
+    if clusters := list(dict.fromkeys(result.cluster for result in results if result.cluster)):
+        lines.append(f"cluster: {', '.join(clusters)}")
     if slow := [result.drill for result in results if result.within_bound is False]:
         lines.append(f"above the bound for an idle machine (not part of the verdict): {', '.join(slow)}")
     for result in results:
@@ -98,71 +104,147 @@ def format_pause_figures(result: DrillResult) -> tuple[str, str]:
     return (f"{percentile(pauses, 50):.1f}", f"{pauses[-1]:.1f}") if pauses else ("–", "–")
 
 
-def format_pauses(result: DrillResult) -> list[str]:
-    """Return the lines on a drill's failover pauses and the subscribers' longest silence, as far as it has them."""
-    pauses_ms = result.failover_pauses_ms
+def format_findings(result: DrillResult) -> list[str]:
+    """Return the lines that follow the verdict: what was violated, what was at stake, and what users felt."""
+    return [
+        *_format_violations(result),
+        *(f"  not checked: {text}" for text in result.doubts),
+        *(f"  warning: {text}" for text in result.warnings),
+        *format_experience(result),
+    ]
+
+
+def _format_violations(result: DrillResult) -> list[str]:
+    """Return the first violations of each rule. One loss violates several rules, once for each transaction."""
+    counts = Counter[str]()
     lines = []
-    if len(pauses_ms) > 1:
-        p50, longest = format_pause_figures(result)
-        lines.append(f"{PAUSE}: p50 {p50} ms, max {longest} ms, in {len(pauses_ms)} failovers")
-    if cost := format_cost([] if lines else pauses_ms, result.longest_silence_ms, result.interval_ms):
-        lines.append(cost)
+    for text in result.violations:
+        rule = text.partition(":")[0]
+        counts[rule] += 1
+        if counts[rule] <= VIOLATIONS_SHOWN_PER_RULE:
+            block = result.silent_block if rule == OUTAGE else None
+            lines.append(f"  violation: {text}" + ("" if block is None else f", in block {block.number}"))
+    hidden = len(result.violations) - len(lines)
+    return [*lines, f"  … and {hidden} more of these kinds; see the history"] if hidden else lines
+
+
+def format_experience(result: DrillResult) -> list[str]:
+    """Return the lines on the stake, the subscribers' longest silence and the transactions' waits."""
+    lines = _format_stakes(result.stakes)
+    if (silence_ms := result.longest_silence_ms) is not None:
+        meaning = " between two flashblocks" if is_delay(silence_ms, result.interval_ms) else ""
+        lines.append(format_silence(silence_ms, result.interval_ms) + meaning)
+    if result.slowest_transaction is not None:
+        waiting = ", and still waiting" if result.slowest_transaction.is_waiting else ""
+        median, longest = map(format_ms, (result.wait_ms_p50, result.wait_ms_max))
+        lines.append(f"transactions waited for a preconfirmation: median {median} ms, longest {longest} ms{waiting}")
     return lines
 
 
+def _format_stakes(stakes: Sequence[Stake]) -> list[str]:
+    unsealed = sum(each.unsealed for each in stakes)
+    when = "at the failover" if len(stakes) == 1 else f"in {len(stakes)} failovers"
+    if not stakes:
+        return ["nothing was at stake: subscribers saw no failover"]
+    if not unsealed:
+        return [f"nothing was at stake: no preconfirmed transaction was unsealed {when}"]
+    kept = sum(each.kept for each in stakes)
+    broken = sum(each.broken for each in stakes)
+    counts = {"kept": kept, "NOT kept": broken, "not checked": unsealed - kept - broken}
+    outcome = (
+        "all kept" if kept == unsealed else ", ".join(f"{count} {word}" for word, count in counts.items() if count)
+    )
+    subject = "1 preconfirmed transaction was" if unsealed == 1 else f"{unsealed} preconfirmed transactions were"
+    lines = [f"at stake: {subject} unsealed {when}; {outcome}"]
+    if len(stakes) > 1:
+        each_one = (f"{each.unsealed}" + (f" ({each.broken} not kept)" if each.broken else "") for each in stakes)
+        lines.append(f"  in each failover: {', '.join(each_one)}")
+    return lines
+
+
+def format_pauses(result: DrillResult) -> list[str]:
+    """Return the lines on a drill's failover pauses, if it has any."""
+    pauses_ms = result.failover_pauses_ms
+    if not pauses_ms:
+        return []
+    first, *explanation = explain_pause(max(pauses_ms), result.longest_silence_ms)
+    if len(pauses_ms) == 1:
+        return [first, *explanation]
+    p50, longest = format_pause_figures(result)
+    return [
+        f"{PAUSE}: p50 {p50} ms, max {longest} ms, in {len(pauses_ms)} failovers",
+        f"  {PAUSE_MEANING}",
+        *explanation,
+    ]
+
+
+def named_traces(result: DrillResult) -> list[tuple[str, NamedTrace]]:
+    """Return the traces that explain a result, each with a label."""
+    found: list[tuple[str, NamedTrace]] = [(f"the failover to epoch {each.epoch}", each) for each in result.failovers]
+    is_outage = any(text.startswith(OUTAGE) for text in result.violations)
+    if result.silent_block is not None and (is_outage or is_delay(result.longest_silence_ms or 0, result.interval_ms)):
+        found.append((f"the silence in block {result.silent_block.number}", result.silent_block))
+    if result.slowest_transaction is not None:
+        found.append(("the slowest transaction", result.slowest_transaction))
+    return [(label, trace) for label, trace in found if trace.trace_id]
+
+
 def format_traces(result: DrillResult) -> list[str]:
-    """Return the command that shows each failover's trace, and its link if the cluster has a Jaeger."""
+    """Return the command that shows each of `named_traces`, and its link if the cluster has a Jaeger."""
     lines = []
-    for each in result.failovers:
-        pause = "" if each.pause_ms is None else f", {each.pause_ms:.1f} ms"
-        lines.append(f"  epoch {each.epoch}{pause}: {each.command}")
-        if each.jaeger:
-            lines.append(f"    while the cluster runs: {each.jaeger}")
-    return ["the failovers' traces; --open shows one in Jaeger:", *lines] if lines else []
+    for label, trace in named_traces(result):
+        lines.append(f"  {label}: {trace.command}")
+        if trace.jaeger:
+            lines.append(f"    while the cluster runs: {trace.jaeger}")
+    return ["traces; add --open to see one in Jaeger:", *lines] if lines else []
 
 
 def format_run(run: FaultRun, count: int, failovers: Sequence[FailoverTraced], interval_ms: float | None) -> str:
-    """Format one of a drill's `count` faults, and below it the cost, the new leader and the cause of each failover."""
+    """Format one of a drill's `count` faults, and below it the silence, the leader and the cause of each failover."""
     place = f"{run.run:3}/{count}  "
     actor = "" if set(run.actor.split("+")) == set(ACTORS) else run.actor
     fault = f"{run.fault} {'/'.join(filter(None, (run.group, actor)))}".rstrip()
-    cost = format_cost((each.took_ms for each in measured_failovers(failovers)), run.silence_ms, interval_ms)
+    verb = "still leads" if run.new_leader == run.leader and not failovers else "leads now"
     causes = "".join(f"; {describe_failover(each)}" for each in failovers)
     return (
-        f"{place}{fault}: in sync {run.restored_ms / 1000:.1f} s\n"
-        f"{' ' * len(place)}{cost}\n"
-        f"{' ' * len(place)}→ {run.new_leader}, epoch {run.epoch}{causes}"
+        f"{place}{fault}: recovered after {run.restored_ms / 1000:.1f} s\n"
+        f"{' ' * len(place)}{format_silence(run.silence_ms, interval_ms)}\n"
+        f"{' ' * len(place)}{run.new_leader} {verb}{causes}"
     )
 
 
+def format_verdict(result: DrillResult) -> str:
+    """Format a report's first line."""
+    faults = "1 fault" if result.fault_count == 1 else f"{result.fault_count} faults"
+    cluster = f", on cluster {result.cluster}" if result.cluster else ""
+    seed = f" (seed {result.seed})" if result.seed else ""
+    return f"{result.verdict.upper()}: {faults}, {result.flashblocks} flashblocks{seed}{cluster}"
+
+
 def format_result(result: DrillResult, bound: RecoveryBound | None = None) -> str:
-    """Format one drill's result as text."""
-    faults = "1 fault" if result.kills == 1 else f"{result.kills} faults"
-    lines = [
-        f"{result.verdict.upper()}: {faults}, {result.flashblocks} flashblocks (seed {result.seed})",
-        *format_pauses(result),
-        f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}",
-        format_preconfirmations(result),
-    ]
-    if (others := result.transactions - result.preconfirmations) > 0:
-        lines.append(f"{others} more transactions were deposits, or were streamed after the run")
-    if result.other_failovers:
-        lines.append(f"failovers with another cause: {'; '.join(result.other_failovers)}")
+    """Format one drill's result as text: the findings, the traces that explain them, and the other figures."""
+    paragraphs = [[format_verdict(result), *format_findings(result)], format_traces(result), _details(result, bound)]
+    return "\n\n".join("\n".join(lines) for lines in paragraphs if lines)
+
+
+def _details(result: DrillResult, bound: RecoveryBound | None) -> list[str]:
+    lines = []
+    if any(each.held_ms is not None for each in result.faults):
+        lines += [f"fault {each.run}: {each}" for each in result.faults]
     if result.other_restarts:
         lines.append(f"restarted by other means, such as ray.kill or a crash: {', '.join(result.other_restarts)}")
+    if result.other_failovers:
+        lines.append(f"failovers with another cause: {'; '.join(result.other_failovers)}")
+    lines += format_pauses(result)
     if result.runs:
         lines.append(f"next flashblock after the fault: p50 {result.gap_ms_p50:.0f} ms, p99 {result.gap_ms_p99:.0f} ms")
     if bound is not None and result.within_bound is not None:
         side = "within" if result.within_bound else "above"
         lines.append(f"  {side} an idle machine's bound of {format_bound(bound)} (not part of the verdict)")
-    if any(each.held_ms is not None for each in result.faults):
-        lines += [f"fault {each.run}: {each}" for each in result.faults]
-    lines += format_traces(result)
-    lines += [f"  warning: {text}" for text in result.warnings]
-    lines += [f"  violation: {text}" for text in result.violations[:VIOLATIONS_SHOWN]]
-    if len(result.violations) > VIOLATIONS_SHOWN:
-        lines.append(f"  … and {len(result.violations) - VIOLATIONS_SHOWN} more; see the history")
-    return "\n".join([*lines, *(f"  not checked: {text}" for text in result.doubts)])
+    lines.append(format_preconfirmations(result))
+    if result.preconfirmations and (others := result.transactions - result.preconfirmations) > 0:
+        lines.append(f"  {others} more transactions were deposits, or were streamed after the run")
+    return [*lines, f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}"]
 
 
 def format_preconfirmations(result: DrillResult) -> str:

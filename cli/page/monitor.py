@@ -16,6 +16,7 @@ from flashblocks.actors.hosts.remote_signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.stream_reader import stream_messages
+from flashblocks.chaos.clients.node import public_url
 from flashblocks.chaos.clients.rpc_observer import RpcObserver
 from flashblocks.chaos.clients.subscribers import to_seen_event
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -68,11 +69,11 @@ class GuaranteePoller:
         """Poll the nodes and publish guarantee changes until cancelled."""
         endpoints = self._target.endpoints()
         observers = [
-            RpcObserver(node.name, node.http, node.ws, self._guarantees.record, self._platform)
+            RpcObserver(node.name, public_url(node.http), node.ws, self._guarantees.record, self._platform)
             for node in endpoints.rpc_nodes
         ]
         nodes = {group.name: group.actors["fallback-el"].rpc for group in endpoints.groups}
-        nodes |= {node.name: node.http for node in endpoints.rpc_nodes}
+        nodes |= {node.name: public_url(node.http) for node in endpoints.rpc_nodes}
         try:
             while True:
                 await asyncio.sleep(GUARANTEE_POLL_INTERVAL_S)

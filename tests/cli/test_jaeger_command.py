@@ -62,7 +62,7 @@ def test_demo_needs_the_network_only_to_install_and_links_to_both_traces(wheel: 
         install_jaeger(tmp_path / "environment", str(tmp_path))
         demo = terminal.start("environment/bin/flashblocks jaeger demo")
         demo.wait_until(lambda: "Ctrl-C stops" in demo.output)
-        assert re.search(r"failover pause \S+ ms, longest silence \d+ ms \(normally 200 ms\)", demo.output)
+        assert re.search(r"longest silence \d+ ms.*200 ms.*\nfailover pause \S+ ms", demo.output)
         (tmp_path / "read_roots.py").write_text(READ_ROOTS)
         links = " ".join(re.findall(r"http://\S+/trace/\w+", demo.output))
         assert terminal.run(f"environment/bin/python read_roots.py {links}").split() == [names.FAILOVER, names.SEND]

@@ -241,7 +241,7 @@ def test_a_failed_test_leads_to_its_failover_in_jaeger(tmp_path, monkeypatch):
     (tmp_path / "test_app.py").write_text(REAL_TESTS)
     last_line, texts = run_pytest(tmp_path)
     assert last_line.startswith("1 failed, 2 passed")
-    assert "longest silence" in texts["test_pause"] and "(normally 200 ms)" in texts["test_pause"]
+    assert "longest silence" in texts["test_pause"] and "200 ms" in texts["test_pause"]
     shutil.rmtree(tmp_path / "cache")
 
     command = commands_in(texts["test_pause"])[0]

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from flashblocks.chaos.chain import Chain
-from flashblocks.chaos.checking.evaluation import UNAFFECTED_SILENCE_S_MAX, window_silence_ms
+from flashblocks.chaos.checking.evaluation import UNAFFECTED_SILENCE_S_MAX, window_silence
 from flashblocks.chaos.history import WindowClosed, WindowOpened
 from flashblocks.chaos.target import DrillTarget
 from flashblocks.wire.durable import write_file
@@ -106,5 +106,5 @@ def test_second_day_loses_no_preconfirmation(site: Deployment, tmp_path: Path) -
                 print(f"{title}, {time.time() - started_at:.0f} s", flush=True)
     MEASUREMENTS.append(f"second day: {report}")
     assert report.passed, report
-    assert window_silence_ms([*windows["rollout and back"], *report.history]) <= UNAFFECTED_SILENCE_S_MAX * 1000
+    assert window_silence([*windows["rollout and back"], *report.history]).ms <= UNAFFECTED_SILENCE_S_MAX * 1000
     assert steps.read_status(site.machines[HEAD])[0] == 0

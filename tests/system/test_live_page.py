@@ -36,7 +36,9 @@ async def test_a_click_kills_the_leader_and_the_next_one_is_shown(cluster: Clust
         assert await tab.wait_for(LEADER) in {group["name"] for group in cluster.endpoints["groups"]}
         await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('{killed}/conductor is healthy again')")
         assert await tab.evaluate("[...document.querySelectorAll('.guarantee.violated')].map(e => e.textContent)") == []
-        await tab.wait_for("document.querySelector('.stats').textContent.match(/[0-9][.][0-9] msfailover pause/)")
+        await tab.wait_for(
+            "document.querySelector('.stats').textContent.match(/[0-9] m?ssilence at the last failover/)"
+        )
         assert tab.errors == []
         assert {request.partition("://")[2].partition("/")[0] for request in tab.requests} == {url.partition("://")[2]}
 

@@ -22,6 +22,7 @@ LINE_END: Final = b"\r\n"
 HEAD_END: Final = b"\r\n\r\n"
 STATUSES_WITHOUT_BODY: Final = (204, 304)
 GZIP_WBITS: Final = 16 + zlib.MAX_WBITS
+USER_AGENT: Final = "flashblocks"
 HEAD_CACHE_SIZE: Final = 16
 IDLE_S_MAX: Final = 20.0
 """Idle time after which a connection is not reused.
@@ -303,7 +304,7 @@ class _BodyParser:
 @lru_cache(HEAD_CACHE_SIZE)
 def _encode_request_head(method: str, path: str, host: str, *headers: tuple[str, str]) -> bytes:
     """Encode the request line and headers, up to but excluding the value of Content-Length."""
-    fields = {"Host": host, "Accept": "*/*", "User-Agent": "flashblocks", **dict(headers)}
+    fields = {"Host": host, "Accept": "*/*", "User-Agent": USER_AGENT, **dict(headers)}
     head = "".join((f"{method} {path} HTTP/1.1\r\n", *(f"{name}: {value}\r\n" for name, value in fields.items())))
     if head.count("\n") > len(fields) + 1 or head.count("\r") > len(fields) + 1:
         raise ValueError("HTTP header contains a line break")

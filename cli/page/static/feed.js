@@ -2,7 +2,7 @@
 
 import { html, useState } from './vendor/preact.js';
 import { Strip, sizeOf } from './blocks.js';
-import { STATES, clock, count, ms, pause, silence } from './format.js';
+import { STATES, clock, count, ms, normally, pause } from './format.js';
 
 function explainFailover(model, epoch) {
   const cause = model.causeOf.get(epoch);
@@ -18,14 +18,15 @@ const DESCRIBE = {
     return {
       glyph: '⇄',
       text: html`<strong>${after} became leader</strong> in epoch ${entry.epoch}, ${before === after ? 'again' : `replacing ${before}`}.
-        ${entry.within ? ` Block ${count(entry.number)} continued at flashblock ${entry.index}` : ` It started with block ${count(entry.number)}`}, after a failover pause of <strong>${pause(model, entry)}</strong> (${silence(model, entry)}).${explainFailover(model, entry.epoch)}`,
+        ${entry.within ? ` Block ${count(entry.number)} continued at flashblock ${entry.index}` : ` It started with block ${count(entry.number)}`}.${' '}
+        The longest silence was <strong>${ms(entry.silenceS)}</strong> (${normally(model, entry)}); the failover pause between the leaders' commits was ${pause(model, entry)}.${explainFailover(model, entry.epoch)}`,
       more: entry.within && block && html`<${Strip} model=${model} block=${block} size=${sizeOf(model, block)} />`,
     };
   },
   earlier: (model, entry) => ({
     glyph: '⇄',
     text: html`While no page was open, <strong>${model.groupOf.get(entry.epoch) ?? 'a group'} became leader</strong> in epoch ${entry.epoch},
-      after a failover pause of <strong>${pause(model, entry)}</strong> (${silence(model, entry)}).${explainFailover(model, entry.epoch)}`,
+      after a failover pause of <strong>${pause(model, entry)}</strong> (${normally(model, entry)}).${explainFailover(model, entry.epoch)}`,
   }),
   stall: (model, entry) => ({ glyph: '…', text: `No flashblock for ${ms(entry.idleS)}, until flashblock ${entry.index} of block ${count(entry.number)}.` }),
   gap: (model, entry) => ({ glyph: '✕', bad: true, text: `Flashblocks ${entry.index_from}–${entry.index_to} of block ${count(entry.number)} are unavailable.` }),

@@ -7,10 +7,11 @@ export const pause = (model, { epoch, idleS }) => {
   const measured = model.causeOf.get(epoch)?.took_ms;
   return measured ? `${measured.toFixed(1)} ms` : `about ${ms(idleS)}`;
 };
-/** Format what subscribers saw of a failover, if this page saw it too, and the normal time between flashblocks. */
-export const silence = ({ cluster }, { silenceS }) => {
-  const normally = `normally ${cluster.block_time_s < 1 ? 1000 * cluster.block_time_s : cluster.flashblock_time_ms} ms`;
-  return silenceS ? `longest silence ${ms(silenceS)}, ${normally}` : normally;
+/** Compare the longest silence of a failover, if this page saw it, with the time between two flashblocks. */
+export const normally = ({ cluster }, { silenceS }) => {
+  const intervalMs = cluster.block_time_s < 1 ? 1000 * cluster.block_time_s : cluster.flashblock_time_ms;
+  if (!silenceS) return `flashblocks are ${intervalMs} ms apart`;
+  return Math.round(1000 * silenceS) > intervalMs ? `normally ${intervalMs} ms` : 'no delay for subscribers';
 };
 export const clock = (at) => new Date(at * 1000).toLocaleTimeString('en-GB');
 export const gas = (value) => (value >= 1e6 ? `${(value / 1e6).toFixed(1)}\u00a0M` : value >= 1e3 ? `${(value / 1e3).toFixed(0)}\u00a0k` : `${value}`);

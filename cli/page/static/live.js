@@ -7,7 +7,7 @@ import { ComponentMenu, Drills, FaultControls } from './faults.js';
 import { EventFeed } from './feed.js';
 import { Guarantees } from './guarantees.js';
 import { Hops } from './hops.js';
-import { count, ms, pause, silence } from './format.js';
+import { count, ms, normally, pause } from './format.js';
 
 const SPANS = { '20 s': 20, '1 min': 60, '5 min': 300 };
 const RATE_WINDOW_S = 10;
@@ -44,7 +44,8 @@ function Stats({ model, now, page }) {
     [model.leader() ?? '–', 'leader', model.last && `epoch ${model.last.epoch}`],
     [transactions ? ms(mean / 1000) : '–', 'send-to-preconfirmation latency', transactions ? 'mean of the last 10 s' : page ? html`<${SendLoad} connection=${page.connection} />` : 'no transactions sent'],
     [(users / RATE_WINDOW_S).toFixed(users ? 1 : 0), 'transactions per second', 'over the last 10 s'],
-    [failover ? pause(model, failover) : '–', 'failover pause', failover ? silence(model, failover) : 'none since the cluster started'],
+    failover?.silenceS ? [ms(failover.silenceS), 'silence at the last failover', normally(model, failover)]
+      : [failover ? pause(model, failover) : '–', 'failover pause', failover ? normally(model, failover) : 'none since the cluster started'],
     [count(model.gaps), 'gaps in the stream', 'while monitored'],
   ];
   return html`<dl class="stats">${stats.map(([value, name, more]) => html`<div key=${name}><dd>${value}</dd><dt>${name}<small>${more}</small></dt></div>`)}</dl>`;

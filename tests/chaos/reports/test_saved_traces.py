@@ -16,7 +16,7 @@ from flashblocks.chaos.reports import saved_traces
 from flashblocks.chaos.reports.report import Report
 from flashblocks.cli.main import main
 from flashblocks.cli.trace import find_trace
-from flashblocks.cli.trace_source import open_cached_failover
+from flashblocks.cli.trace_source import open_cached_trace
 from flashblocks.cli.trace_viewer import _around
 from flashblocks.tracing.reader import read_files
 from tests.chaos.histories import failover
@@ -58,7 +58,7 @@ def test_a_cached_failover_opens_with_the_faults_that_overlap_its_time(tmp_path)
     overlapping = {write_fault(data, now - 1, now), write_fault(data, now - 400, now + 400)}
     (traced,) = conclude(data).result.failovers
     shutil.rmtree(data)
-    source = open_cached_failover(traced.trace_id)
+    source = open_cached_trace(traced.trace_id)
     assert {span.trace_id for span in _around(source, find_trace(source, "last-failover"))} == overlapping
 
 
@@ -77,11 +77,11 @@ def test_a_saved_report_has_the_traces_of_its_own_time(tmp_path, capsys):
 
 
 def test_the_cache_keeps_only_the_newest_failovers(tmp_path, monkeypatch):
-    monkeypatch.setattr(saved_traces, "CACHED_FAILOVERS_MAX", 1)
+    monkeypatch.setattr(saved_traces, "CACHED_TRACES_MAX", 1)
     old = conclude(tmp_path / "data", epoch=4).result.failovers[0].trace_id
-    os.utime(saved_traces.cached_failover(old), (0, 0))  # file times are coarse
+    os.utime(saved_traces.cached_trace(old), (0, 0))  # file times are coarse
     new = conclude(tmp_path / "data", epoch=6).result.failovers[0].trace_id
-    assert saved_traces.cached_failover(old) is None and saved_traces.cached_failover(new)
+    assert saved_traces.cached_trace(old) is None and saved_traces.cached_trace(new)
 
 
 def test_a_cache_that_cannot_be_written_does_not_affect_the_report(tmp_path):
@@ -91,7 +91,15 @@ def test_a_cache_that_cannot_be_written_does_not_affect_the_report(tmp_path):
 
 @pytest.mark.parametrize(
     ("arguments", "status", "message"),
-    [("summary --open", 2, "--open shows one trace"), ("last-failover --open missing", 1, "--open: missing: program")],
+    [
+        ("summary --open", 2, "--open shows one trace"),
+        ("--open summary", 2, "--open shows one trace"),
+        ("--open", 2, "name what to show"),
+        ("--open missing", 2, "name what to show"),
+        ("--open 7", 1, "no trace of 7"),
+        ("last-failover --open missing", 1, "--open: missing: program"),
+        ("--open missing last-failover", 1, "--open: missing: program"),
+    ],
 )
 def test_open_says_what_is_wrong(arguments, status, message, tmp_path, capsys):
     write_failover(tmp_path, 4, time.time())

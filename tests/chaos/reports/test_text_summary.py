@@ -1,4 +1,4 @@
-"""A drill's text begins with the failover pause, explains its other figures, and fits 80 columns."""
+"""A drill's text begins with what users felt, explains its other figures, and fits 80 columns."""
 
 import msgspec
 import pytest
@@ -13,6 +13,8 @@ from flashblocks.chaos.history import (
     FaultLifted,
     ObservationEnded,
     RewindAnnounced,
+    SealAnnounced,
+    TransactionSent,
 )
 from flashblocks.chaos.reports.summary import catalogue_table, format_result, format_run, results_table
 from tests.chaos.histories import drill_started, failover, stream
@@ -22,11 +24,11 @@ KILLED = FailoverTraced(
 )
 
 
-def test_every_form_has_the_pause_and_fits():
+def test_a_result_has_the_pause_and_every_form_fits():
     longest_name = max((drill.name for drill in DRILLS), key=len)
     result = msgspec.structs.replace(evaluate([*failover(), KILLED]), drill=longest_name, within_bound=True)
     texts = [format_run(result.runs[0], 10, [KILLED], 200), format_result(result, BOUND_SLOW), results_table([result])]
-    assert all("failover pause" in text and "1192.8" in text for text in texts)
+    assert all("failover pause" in text and "1192.8" in text for text in texts[1:])
     assert [line for text in (*texts, catalogue_table(DRILLS)) for line in text.splitlines() if len(line) > 80] == []
 
 
@@ -34,9 +36,58 @@ def test_every_form_has_the_longest_silence_beside_a_short_pause():
     brief = msgspec.structs.replace(KILLED, took_ms=94.0)
     header = msgspec.structs.replace(drill_started(), interval_ms=250)
     result = evaluate([*failover(header, silence_s=0.5), brief])
-    beside = "failover pause 94.0 ms, longest silence 600 ms (normally 250 ms)"
-    assert beside in format_result(result) and beside in format_run(result.runs[0], 1, [brief], 250)
+    silence = "longest silence 600 ms (normally 250 ms)"
+    assert silence in format_run(result.runs[0], 1, [brief], 250)
+    assert format_result(result).index(silence) < format_result(result).index("failover pause 94.0 ms")
     assert "94.0     600 " in results_table([result]) and "normally 250 ms" in results_table([result])
+
+
+def test_a_pause_that_exceeds_the_silence_is_explained():
+    explanation = "the silence is shorter: a flashblock was still on its way"
+    assert explanation in format_result(evaluate([*failover(), KILLED]))
+    assert explanation not in format_result(evaluate([*failover(silence_s=2), KILLED]))
+
+
+def test_a_silence_within_the_interval_is_no_delay():
+    text = format_result(evaluate(failover(msgspec.structs.replace(drill_started(), interval_ms=500))))
+    assert "longest silence 450 ms: no delay for subscribers (flashblocks are 500 ms apart)\n" in text
+
+
+def test_the_verdict_is_followed_by_the_violations_the_stake_the_silence_and_the_waits():
+    header = msgspec.structs.replace(drill_started(), gap_ms_max=250, cluster="test-7")
+    history = [*failover(header), TransactionSent(103.2, "t2.6"), KILLED]
+    assert format_result(evaluate(history)).split("\n\n")[0].splitlines() == [
+        "FAIL: 1 fault, 50 flashblocks (seed 7), on cluster test-7",
+        "  violation: outage: no flashblock for 351 ms, at most 250 allowed, in block 2",
+        "at stake: 5 preconfirmed transactions were unsealed at the failover; all kept",
+        "longest silence 450 ms (normally 200 ms) between two flashblocks",
+        "transactions waited for a preconfirmation: median 251 ms, longest 251 ms",
+    ]
+    assert "cluster: test-7" in results_table([evaluate(history)])
+
+
+def test_many_violations_of_one_rule_hide_neither_another_rule_nor_the_stake():
+    violations = [*(f"equivocation: {number}" for number in range(50)), "lost transaction: 1"]
+    lines = format_result(msgspec.structs.replace(evaluate(failover()), violations=violations)).splitlines()
+    assert lines[3:5] == ["  violation: lost transaction: 1", "  … and 48 more of these kinds; see the history"]
+
+
+def test_a_fault_whose_observation_was_cut_short_is_counted():
+    result = evaluate([each for each in failover() if not isinstance(each, ObservationEnded)])
+    assert format_result(result).startswith("INCONCLUSIVE: 1 fault, ")
+
+
+@pytest.mark.parametrize(("sealed_at", "block"), [(101.9, 2), (102.7, 1)], ids=["a late start", "a late seal"])
+def test_a_silence_between_two_blocks_belongs_to_the_one_that_was_being_built(sealed_at, block):
+    history = [
+        drill_started(),
+        *stream(100.0, range(1, 2), 1, "sequencer-0/conductor"),
+        FaultInjected(101.85, 1, "hang", "builder", "sequencer-0", 1),
+        SealAnnounced(sealed_at, "proxy-0 frames", 1, 1),
+        *stream(102.8, range(2, 3), 1, "sequencer-0/conductor"),
+        ObservationEnded(104.0, 1),
+    ]
+    assert evaluate(history).silent_block.number == block
 
 
 def test_without_a_configured_interval_the_median_is_normal():
@@ -66,7 +117,7 @@ def test_the_blocks_that_are_built_again_after_a_rewind_are_no_silence():
 def test_each_failover_has_its_command_and_with_jaeger_its_link():
     header = msgspec.structs.replace(drill_started(), jaeger="http://127.0.0.1:16686")
     text = format_result(evaluate([*failover(header), KILLED]))
-    assert f"epoch 12, 1192.8 ms: flashblocks trace {KILLED.trace_id}\n" in text
+    assert f"the failover to epoch 12: flashblocks trace {KILLED.trace_id}\n" in text
     assert f"http://127.0.0.1:16686/trace/{KILLED.trace_id}" in text
     of_an_earlier_release = msgspec.structs.replace(KILLED, trace_id="")
     assert "flashblocks trace" not in format_result(evaluate([*failover(), of_an_earlier_release]))

@@ -123,9 +123,16 @@ async def test_failover_shows_a_silence_that_preceded_it(tmp_path):
             const model = new m.ClusterModel({ block_time_s: 2, flashblock_time_ms: 200 });
             [[10, 1], [10.2, 1], [10.8, 1], [10.9, 2]].forEach(
                 ([at, epoch], index) => model.add({ kind: 'flashblock', at, epoch, number: 1, index }));
-            return f.silence(model, model.lastFailover());
+            const failover = model.lastFailover();
+            const comparisons = [failover, { silenceS: 0.138 }, {}].map(each => f.normally(model, each));
+            return [f.ms(failover.silenceS), ...comparisons];
         })"""
-        assert await tab.evaluate(hung_builder) == "longest silence 600 ms, normally 200 ms"
+        assert await tab.evaluate(hung_builder) == [
+            "600 ms",
+            "normally 200 ms",
+            "no delay for subscribers",
+            "flashblocks are 200 ms apart",
+        ]
 
 
 async def test_200_ms_blocks_start_with_recent_rows(tmp_path):
