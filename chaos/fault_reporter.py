@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
+from typing import Any
 
 import msgspec
 
 from flashblocks.actors.cluster.client import ClusterClient, ClusterError
+from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.tracing.fault_spans import RECORD_FAULT_METHOD, FaultRecord
 
@@ -28,9 +32,19 @@ class FaultReporter:
         self._cluster = cluster
         self._deliveries: set[asyncio.Task[None]] = set()
         self._is_flushing = False
+        self._guards: dict[str, Undo] = {}  # by trace id
+
+    def guard(self, fault: FaultRecord) -> None:
+        """Have a fault that is in effect reported if this process is killed, which ends the fault too."""
+        paths = [str(each.absolute()) for each in (self._cluster.endpoints_path, self._cluster.secret_path) if each]
+        undo = self._guards[fault.trace_id] = Undo()
+        with suppress(OSError):
+            undo.arm(report_ended_now, msgspec.to_builtins(fault), *paths)
 
     def report(self, fault: FaultRecord) -> None:
         """Start delivering a fault's span. Never waits, and never raises."""
+        if (undo := self._guards.pop(fault.trace_id, None)) is not None:
+            undo.dismiss()
         delivery = asyncio.create_task(self._deliver(fault))
         self._deliveries.add(delivery)
         delivery.add_done_callback(self._deliveries.discard)
@@ -97,6 +111,19 @@ class FaultReporter:
             await self._cluster.client(url).call(
                 RECORD_FAULT_METHOD, msgspec.to_builtins(fault), timeout_s=RECORD_S_MAX
             )
+
+
+def report_ended_now(fault: dict[str, Any], endpoints_path: str, secret_path: str = "") -> None:
+    """Report the fault of an injector that was killed."""
+
+    async def report() -> None:
+        cluster = ClusterClient(Path(endpoints_path), Path(secret_path) if secret_path else None)
+        reporter = FaultReporter(cluster)
+        reporter.report(msgspec.convert(fault | {"end": time.time()}, FaultRecord))
+        await reporter.flush()
+        await cluster.close()
+
+    asyncio.run(report())
 
 
 async def _cancel(tasks: Sequence[asyncio.Task[object]]) -> None:

@@ -6,9 +6,9 @@ import asyncio
 import secrets
 import time
 from collections import defaultdict
-from collections.abc import Sequence
 
-from flashblocks.chaos.faults.process import ACTORS, Fault, Victim
+from flashblocks.chaos.faults.network import NetworkPartition
+from flashblocks.chaos.faults.process import ACTORS, Fault
 from flashblocks.chaos.target import DrillTarget
 from flashblocks.tracing.fault_spans import ABANDONED, FAILED, OK, TEXT_CHARACTERS_MAX, FaultRecord
 
@@ -21,6 +21,7 @@ class FaultSpan:
     def __init__(self, target: DrillTarget, fault: Fault) -> None:
         self._target = target
         self._fault = fault
+        self._trace_id = secrets.token_hex(16)
         self._started_at = 0.0
         self._ended_at: float | None = None
 
@@ -32,7 +33,9 @@ class FaultSpan:
         except BaseException as error:
             self.report(FAILED if isinstance(error, Exception) else ABANDONED)
             raise
-        if not self._fault.hold_s and type(self._fault).lift is Fault.lift:
+        if self._fault.hold_s or type(self._fault).lift is not Fault.lift:
+            self._target.fault_reporter.guard(self._record(ABANDONED))
+        else:
             self._ended_at = time.time()
 
     def report_after(self, lifting: asyncio.Future[object]) -> None:
@@ -43,24 +46,28 @@ class FaultSpan:
 
     def report(self, outcome: str = OK) -> None:
         """End the span now, and start its delivery to the cluster."""
-        record = FaultRecord(
-            trace_id=secrets.token_hex(16),
+        self._target.fault_reporter.report(self._record(outcome))
+
+    def _record(self, outcome: str) -> FaultRecord:
+        return FaultRecord(
+            trace_id=self._trace_id,
             kind=str(self._fault.kind)[:TEXT_CHARACTERS_MAX],
-            target=_describe(self._fault.victims)[:TEXT_CHARACTERS_MAX],
+            target=_describe_target(self._fault)[:TEXT_CHARACTERS_MAX],
             start=self._started_at,
             end=self._ended_at or time.time(),
             outcome=OK if self._ended_at else outcome,
         )
-        self._target.fault_reporter.report(record)
 
 
-def _describe(victims: Sequence[Victim]) -> str:
+def _describe_target(fault: Fault) -> str:
     """Return the victims as the chaos API names them: ``sequencer-0``, ``sequencer-1/builder`` or ``proxy-0``."""
     by_instance = defaultdict[str, dict[str, None]](dict)
-    for each in victims:
+    for each in fault.victims:
         by_instance[each.group][each.actor] = None
     names = []
     for instance, actors in by_instance.items():
-        is_whole = actors.keys() >= set(ACTORS) or actors.keys().isdisjoint(ACTORS)
+        is_whole = (
+            isinstance(fault, NetworkPartition) or actors.keys() >= set(ACTORS) or actors.keys().isdisjoint(ACTORS)
+        )
         names += [instance] if is_whole else [f"{instance}/{actor}" for actor in actors]
     return ", ".join(names) or WHOLE_CLUSTER

@@ -432,7 +432,7 @@ def render_trace(spans: Sequence[Any], link: str | None, width: int, source_opti
     spans = reader.outline(spans)
     aligned = align(spans[0], spans)
     parts: list[Any] = [_title(spans), waterfall(reader.outline(aligned.spans), width)]
-    if len(spans) > 2 * len(reader.summarize_stages(spans)):  # otherwise the totals would repeat the waterfall
+    if len(spans) > max(1, 2 * len(reader.summarize_stages(spans))):  # otherwise the totals would repeat the waterfall
         parts.append(stage_table(spans))
     phases = reader.phase_durations(spans)
     if spans[0].name == names.SEND:

@@ -49,7 +49,7 @@ class ClusterClient:
     ) -> None:
         self.endpoints_path = endpoints_path
         self._rpc_client = rpc_client
-        self._secret_path = secret_path
+        self.secret_path = secret_path
         self._clients: dict[str, RpcClient] = {}
 
     def endpoints(self) -> Endpoints:
@@ -73,7 +73,7 @@ class ClusterClient:
         """Return the cluster's JWT secret, or None if this user cannot read it and commands work on the local host
         only.
         """
-        return find_secret(self.endpoints(), self.endpoints_path, self._secret_path)
+        return find_secret(self.endpoints(), self.endpoints_path, self.secret_path)
 
     async def status(self, url: str, component: str = "", engine_url: str = "") -> Status | None:
         """Return a component's status, or None if it does not respond.

@@ -25,6 +25,9 @@ class NotedSpans(list):
 
     report = list.append
 
+    def guard(self, fault):
+        pass
+
     async def flush(self):
         pass
 

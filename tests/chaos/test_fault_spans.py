@@ -3,7 +3,11 @@
 import asyncio
 import contextlib
 import math
+import signal
+import subprocess
+import sys
 import time
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -26,6 +30,14 @@ from tests.endpoints import write_endpoints
 from tests.waiting import wait_until
 
 INSTANCES = {"sequencer-0": "conductor", "sequencer-1": "conductor", "rpc-0": "rpc-node"}
+KILLED_INJECTOR = """
+import os, pathlib, sys, msgspec
+from tests.chaos.scripted_cluster import Chain, DrillTarget, NotedFault
+
+target = DrillTarget(pathlib.Path(sys.argv[1]))
+Chain("test", msgspec.to_builtins(target.endpoints()), target).inject(NotedFault())
+os.kill(os.getpid(), 9)
+"""
 
 
 class Recorders:
@@ -108,6 +120,14 @@ def test_abandoned_and_failed_faults_have_their_spans_when_the_chain_is_closed(c
         ("abandoned", None),
         ("failed", "failed"),
     ]
+
+
+@pytest.mark.extended
+def test_a_killed_injector_leaves_the_span_of_its_fault(cluster):
+    command = [sys.executable, "-c", KILLED_INJECTOR, cluster.chain.target.endpoints_path]
+    assert subprocess.run(command, cwd=Path(__file__).parents[2], check=False).returncode == -signal.SIGKILL
+    (span,) = wait_until(cluster.spans)
+    assert (span.name, span.attributes[names.OUTCOME]) == ("fault noted", "abandoned")
 
 
 def test_a_fault_does_not_wait_for_hung_conductors_and_is_recorded_once_when_one_resumes(cluster):
