@@ -149,6 +149,11 @@ class SendTrace:
                 attributes[names.TX_HASH] = "0x" + tx_hash.hex()
             self._record_root(new_trace(), sent, end, attributes, error)
 
+    def on_rejected_early(self, tx_hash: bytes, now: float, traceparent: str, error: str) -> None:
+        """Record a transaction that an rpc-node rejects without forwarding it, if its sender asked for a trace."""
+        if self._create_entry(tx_hash, now, now, traceparent).is_requested:
+            self.on_rejected(tx_hash, now, now, traceparent, error)
+
     def on_included(
         self, context_text: str, number: int, index: int | None, hashes: Iterable[bytes], arrived: float, now: float
     ) -> None:

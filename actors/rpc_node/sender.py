@@ -259,6 +259,7 @@ class RpcSender:
             transaction = decode_for_pool(encoded)
             _ = transaction.sender
         except InvalidTransaction as rejected:
+            self._trace.on_rejected_early(b"", time.time(), CALLER.get().traceparent, str(rejected))
             raise RpcError(SERVER_ERROR, str(rejected)) from None
         return transaction, self._now() - arrived_at
 
@@ -374,6 +375,7 @@ class RpcSender:
                 return
             if self._now() > deadline:
                 text = f"The transaction was rejected due to a nonce gap: the next nonce is {expected}."
+                self._trace.on_rejected_early(transaction.hash, time.time(), CALLER.get().traceparent, text)
                 raise RpcError(SYNC_NONCE_GAP, text, quantity(expected))
             await asyncio.sleep(GAP_POLL_S)
 

@@ -109,6 +109,14 @@ def test_a_rejected_send_is_found_among_many_rejections():
     assert {span.links[0][0] for span in spans if span.trace_id == APP} == tagged
 
 
+@pytest.mark.parametrize(("header", "ratio", "count"), [(SAMPLED, 0.1, 1), ("", 1.0, 0), (SAMPLED, 0.0, 0)])
+def test_a_send_that_is_never_forwarded_is_traced_only_on_request(header, ratio, count):
+    harness = TracerHarness(ratio)
+    SendTrace(harness.stages, names.SEND).on_rejected_early(b"", 1.0, header, "invalid signature")
+    found = [(span.error, span.attributes[names.CALLER_TRACE_ID]) for span in roots(harness.spans())]
+    assert found == [("invalid signature", APP)] * count
+
+
 def test_a_client_that_names_one_of_our_traces_does_not_hide_it(tmp_path):
     block = block_root(901, PAYLOAD)
     tracer = create_tracer("conductor", "0", tmp_path, {})
