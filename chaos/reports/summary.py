@@ -180,7 +180,10 @@ def format_pauses(result: DrillResult) -> list[str]:
 
 def named_traces(result: DrillResult) -> list[tuple[str, NamedTrace]]:
     """Return the traces that explain a result, each with a label."""
-    found: list[tuple[str, NamedTrace]] = [(f"the failover to epoch {each.epoch}", each) for each in result.failovers]
+    found: list[tuple[str, NamedTrace]] = [
+        ("the failover" if len(result.failovers) == 1 else f"failover {number}", each)
+        for number, each in enumerate(result.failovers, 1)
+    ]
     is_outage = any(text.startswith(OUTAGE) for text in result.violations)
     if result.silent_block is not None and (is_outage or is_delay(result.longest_silence_ms or 0, result.interval_ms)):
         found.append((f"the silence in block {result.silent_block.number}", result.silent_block))

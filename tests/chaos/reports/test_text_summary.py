@@ -117,7 +117,7 @@ def test_the_blocks_that_are_built_again_after_a_rewind_are_no_silence():
 def test_each_failover_has_its_command_and_with_jaeger_its_link():
     header = msgspec.structs.replace(drill_started(), jaeger="http://127.0.0.1:16686")
     text = format_result(evaluate([*failover(header), KILLED]))
-    assert f"the failover to epoch 12: flashblocks trace {KILLED.trace_id}\n" in text
+    assert f"the failover: flashblocks trace {KILLED.trace_id}\n" in text
     assert f"http://127.0.0.1:16686/trace/{KILLED.trace_id}" in text
     of_an_earlier_release = msgspec.structs.replace(KILLED, trace_id="")
     assert "flashblocks trace" not in format_result(evaluate([*failover(), of_an_earlier_release]))
