@@ -221,7 +221,9 @@ def apply_without_fees(
     if tx.gas_limit < min_gas:
         raise InvalidTransaction(f"intrinsic gas too low: have {tx.gas_limit}, want {min_gas}")
     if tx.to is None and len(tx.data) > INITCODE_SIZE_LIMIT_BYTES:
-        raise InvalidTransaction(f"max initcode size exceeded: code size {len(tx.data)}")
+        raise InvalidTransaction(
+            f"max initcode size exceeded: code size {len(tx.data)} limit {INITCODE_SIZE_LIMIT_BYTES}"
+        )
     state.begin_transaction(warm)
     nonce = state.get_nonce(sender)
     state.increment_nonce(sender)

@@ -14,7 +14,6 @@ from eth.exceptions import (
     InsufficientFunds,
     InvalidInstruction,
     OutOfGas,
-    ReservedBytesInCode,
     VMError,
     WriteProtection,
 )
@@ -29,7 +28,7 @@ from eth.vm.opcode import as_opcode
 from eth.vm.stack import Stack
 
 from flashblocks.execution.chain_spec import ALL_RULES, Rules
-from flashblocks.execution.errors import CallCannotStart, geth_error_text
+from flashblocks.execution.errors import CODE_SIZE_LIMIT_BYTES, CallCannotStart, geth_error_text, rejected_code_text
 from flashblocks.execution.evm import interpreter, precompiles
 from flashblocks.execution.evm.gas_costs import expand_memory
 from flashblocks.execution.evm.message import TRANSFER_ADDRESS, TRANSFER_TOPIC, EvmCall, EvmResult
@@ -48,7 +47,6 @@ GAS_CALL_VALUE = 9_000
 GAS_CALL_STIPEND = 2_300
 GAS_NEW_ACCOUNT = 25_000
 GAS_CODE_DEPOSIT_BYTE = 200
-CODE_SIZE_LIMIT_BYTES = 24_576  # EIP-170
 INITCODE_SIZE_LIMIT_BYTES = 49_152  # EIP-3860
 
 GAS_SELFDESTRUCT = 5_000
@@ -320,16 +318,12 @@ class Frame(PragueComputation):  # type: ignore[misc]
             state.revert(checkpoint)
             return frame
         deployed = frame._output
-        try:
-            if len(deployed) > CODE_SIZE_LIMIT_BYTES:
-                raise OutOfGas("contract code above the EIP-170 limit")
-            if deployed[:1] == b"\xef":
-                raise ReservedBytesInCode("contract code begins with 0xEF (EIP-3541)")
-            frame._gas_meter.consume_gas(GAS_CODE_DEPOSIT_BYTE * len(deployed), "code deposit")
-        except VMError as error:
-            frame.fail(error)
+        gas = GAS_CODE_DEPOSIT_BYTE * len(deployed)
+        if len(deployed) > CODE_SIZE_LIMIT_BYTES or deployed[:1] == b"\xef" or gas > frame._gas_meter.gas_remaining:
+            frame.fail(VMError(rejected_code_text(deployed)))
             state.revert(checkpoint)
             return frame
+        frame._gas_meter.gas_remaining -= gas
         if deployed:
             state.set_code(message.storage_address, deployed)
         return frame

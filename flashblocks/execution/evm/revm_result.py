@@ -5,6 +5,7 @@ The encoded result describes the call completely, so a node that receives it can
 
 from struct import Struct
 
+from flashblocks.execution.errors import rejected_code_text
 from flashblocks.execution.evm.assembler import opcode_name
 from flashblocks.execution.evm.message import EvmResult
 from flashblocks.execution.primitives.receipt import Log
@@ -23,6 +24,7 @@ _LOG_HEADS = tuple(Struct(f"<20sx{'32s' * count}I") for count in range(5))  # by
 _number = int.from_bytes
 
 # Status codes of a call, and geth's error message for each.
+_REVERTED = 1
 _UNKNOWN_OPCODE = 10
 _ERRORS = (
     None,
@@ -34,7 +36,6 @@ _ERRORS = (
     "stack limit reached 1024 (1023)",
     "return data out of bounds",
     "contract address collision",
-    "invalid code: must not begin with 0xef",
 )
 
 
@@ -58,7 +59,12 @@ def apply_result(
     status, opcode, gas_left, refund, _, size = _RESULT.unpack_from(result, at)
     at += _RESULT.size + size
     output = result[at - size : at]
-    error = f"invalid opcode: {opcode_name(opcode)}" if status == _UNKNOWN_OPCODE else _ERRORS[status]
+    error: str | None
+    if status > _REVERTED and output:  # the code that a creation returned
+        error = rejected_code_text(output)
+        output = b""
+    else:
+        error = f"invalid opcode: {opcode_name(opcode)}" if status == _UNKNOWN_OPCODE else _ERRORS[status]
     (count,) = _SIZE.unpack_from(result, at)
     at += 4
     logs = []

@@ -9,12 +9,12 @@ from eth.exceptions import (
     ContractCreationCollision,
     InsufficientFunds,
     OutOfGas,
-    ReservedBytesInCode,
     Revert,
     StackDepthLimit,
     VMError,
 )
 
+from flashblocks.execution.errors import rejected_code_text
 from flashblocks.execution.evm import opcodes as op
 from flashblocks.execution.evm.frame import frame_class
 from flashblocks.execution.evm.opcode_failure import FailedStep, failure_text
@@ -24,18 +24,16 @@ from flashblocks.execution.state.block_state import BlockState
 
 ENTER, LEAVE, LOG, FAILURE, SUBCALL_LOGS, DISCARDED = range(6)
 
-# How a call ended. An outcome that is not named here is a lack of gas, or follows a FAILURE event.
+# How a call ended. An outcome that is not named here is a lack of gas, follows a FAILURE event, or has rejected code.
 SUCCEEDED = 0
 REVERTED = 1
 COLLIDED = 8
-RESERVED_CODE = 9
 TOO_DEEP = 11
 OUT_OF_FUNDS = 12
 PRECOMPILE_FAILED = 13
 
 _ERROR_TYPES = {
     COLLIDED: ContractCreationCollision,
-    RESERVED_CODE: ReservedBytesInCode,
     OUT_OF_FUNDS: InsufficientFunds,
 }
 _ENTER_RECORD = Struct("<B20s20sQ32sI")
@@ -85,7 +83,7 @@ def _replay_calls(trace: bytes, state: BlockState) -> None:
                 error = _precompile_error(state, to, data, gas)
             elif outcome != SUCCEEDED and error is None:
                 error = _call_error(outcome, output)
-            tracer.on_exit(gas_used, output, error)
+            tracer.on_exit(gas_used, output if outcome <= REVERTED else b"", error)
             error = None
         elif event == LOG:
             head = _LOG_RECORDS[trace[at + 20]]
@@ -105,6 +103,8 @@ def _replay_calls(trace: bytes, state: BlockState) -> None:
 def _call_error(outcome: int, output: bytes) -> VMError:
     if outcome == REVERTED:
         return Revert(output)
+    if output:
+        return VMError(rejected_code_text(output))
     if outcome == TOO_DEEP:
         return StackDepthLimit("max call depth exceeded")
     return _ERROR_TYPES.get(outcome, OutOfGas)("")

@@ -119,8 +119,8 @@ OUTCOMES = [
     (create("stop", value=6), 100_000, "insufficient balance for transfer"),
     (create("stop", salt=1) + " " + create("stop", salt=1), 200_000, "contract address collision"),
     (create("0xef push0 mstore8 1 push0 return"), 100_000, "invalid code: must not begin with 0xef"),
-    (create("1000 push0 return"), 100_000, "out of gas"),
-    (create("24577 push0 return"), 6_000_000, "out of gas"),
+    (create("1000 push0 return"), 100_000, "contract creation code storage out of gas"),
+    (create("24577 push0 return"), 6_000_000, "max code size exceeded: code size 24577 limit 24576"),
     ("49153 push0 push0 create", 100_000, "out of gas: max initcode size exceeded: code size 49153 limit 49152"),
     (f"{LOG} 0x99 selfdestruct", 50_000, None),
     ("address selfdestruct", 50_000, None),
@@ -248,7 +248,7 @@ def test_block_with_deposits_and_delegations() -> None:
         1: invalid,
         2: "failed deposit transaction",
         6: invalid,
-        7: "out of gas",
+        7: "contract creation code storage out of gas",
         8: "blake2f: input must be 213 bytes",
     }
     assert traces[DIFF][-1]["post"][data(OUTER)] == {"storage": {f"0x{1:064x}": f"0x{3:064x}"}}

@@ -2,12 +2,13 @@
 
 from typing import Any
 
+from flashblocks.execution.errors import CODE_STORAGE_ERROR
 from flashblocks.execution.rpc.tracers.call_tree import CallTracer
 
 TRACE_ADDRESS_ITEM_BYTES = 8  # memory per element of a traceAddress
 
 _PRECOMPILES = {*range(1, 0x12), 0x100}
-_ERRORS = {"execution reverted": "Reverted", "out of gas": "Out of gas"}
+_ERRORS = {"execution reverted": "Reverted", "out of gas": "Out of gas", CODE_STORAGE_ERROR: "Out of gas"}
 
 
 class FlatCallTracer(CallTracer):

@@ -160,11 +160,9 @@ impl Tracer {
                 InstructionResult::PrecompileError => PRECOMPILE_FAILED,
                 _ => message::reason(ended),
             };
-            if ended.is_halt() {
-                self.write_leave(outcome, gas.limit(), &[]);
-            } else {
-                self.write_leave(outcome, gas.limit() - gas.remaining(), result.output().data());
-            }
+            let gas_used = gas.limit() - if ended.is_halt() { 0 } else { gas.remaining() };
+            // A halt has an output only if that is a creation's code, which was rejected.
+            self.write_leave(outcome, gas_used, result.output().data());
             self.logs = logs;
         } else if self.depth == 2 && self.wants(LOGS) && logs > self.logs {
             self.trace.push(SUBCALL_LOGS);
