@@ -6,6 +6,7 @@ clients.
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Callable
 
@@ -20,6 +21,12 @@ def strip_exception(exception: BaseException | None) -> None:
         before = exception.__context__ or exception.__cause__
         exception.__traceback__ = exception.__context__ = exception.__cause__ = None
         exception = before
+
+
+def abort_transport(transport: asyncio.Transport | None) -> None:
+    """Abort a connection, if there is one, without a closing handshake."""
+    if transport is not None:
+        transport.abort()
 
 
 class Reservation:

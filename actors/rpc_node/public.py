@@ -123,7 +123,7 @@ class PublicCalls:
             return await serve(request.method, request.params)
         return await self._call_with_faults(request, serve, self._injected)
 
-    def finish(self, response: web.Response, *, is_batch: bool) -> None:
+    def finish(self, response: web.StreamResponse, *, is_batch: bool) -> None:
         """Name the injected faults in the response. As with proxyd, a batch has status 200 whatever its errors."""
         if self._injected:
             response.headers[HEADER] = ", ".join(sorted(self._injected))

@@ -8,8 +8,10 @@ from flashblocks.actors.execution.rpc.call_executor import CallExecutor
 from flashblocks.actors.execution.rpc.calls import run_with_timeout
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
+from flashblocks.actors.links.jsonrpc.response_budget import Allowance
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.rpc_node.simulate import infer_block_time_s, parse_simulation, simulate
+from flashblocks.wire.jsonrpc import RESPONSE_TOO_LARGE, RpcError
 
 SAMPLED_BLOCKS = 8  # for inferring the block time
 
@@ -32,6 +34,16 @@ class RpcSimulation:
         header, state = await self._view.state(block)
         hashes = self._view.block_hashes(header)
         block_time_s = self._block_time_s or self._infer_block_time_s(header.number)
+        allowance = Allowance(self._limits.answer_size_bytes_max)
+        total_bytes = 0
+
+        def on_call(size_bytes: int) -> None:
+            nonlocal total_bytes
+            total_bytes += size_bytes
+            if total_bytes > self._limits.answer_size_bytes_max:
+                raise RpcError(RESPONSE_TOO_LARGE, "response too large")
+            allowance.check(total_bytes)
+
         return await run_with_timeout(
             self._background,
             self._limits.call_s_max,
@@ -45,6 +57,7 @@ class RpcSimulation:
                 gas_max=self._limits.call_gas_max,
                 deadline=deadline,
                 clock=clock,
+                on_call=on_call,
             ),
         )
 

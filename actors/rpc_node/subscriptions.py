@@ -14,6 +14,7 @@ from flashblocks.actors.execution.rpc.reads import RpcReads
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.notifications import Notifications
 from flashblocks.actors.links.jsonrpc.parsing import encode_bounded
+from flashblocks.actors.links.jsonrpc.response_budget import claim_room
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.jsonrpc.session import RpcSession
 from flashblocks.actors.links.memory_budget import MemoryBudget, Reservation, SharedReservation
@@ -189,7 +190,7 @@ class RpcSubscriptions:
     def _client_address(self) -> str:
         return CALLER.get().client_ip(self._trusted_proxies)
 
-    async def filter_changes(self, filter_id: Any) -> list[Any]:
+    async def filter_changes(self, filter_id: Any) -> orjson.Fragment:
         """eth_getFilterChanges.
 
         If the caller has a receipt from the open block, wait for the seal to include its logs.
@@ -197,7 +198,8 @@ class RpcSubscriptions:
         if self._filters.follows_sealed_blocks(filter_id):
             await self._reads.block_number()
         await self._wait_until_published()  # a block becomes readable shortly before its updates are published
-        return self._filters.poll(filter_id, self._now())
+        claim_room(self._filters.poll_size_bytes(filter_id))
+        return orjson.Fragment(b"[%b]" % b",".join(self._filters.poll(filter_id, self._now())))
 
     async def filter_logs(self, filter_id: Any) -> list[Any]:
         """eth_getFilterLogs."""

@@ -15,7 +15,7 @@ import msgspec
 from flashblocks.execution.chain.block import BlockSummary
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import EMPTY_ROOT, Header
-from flashblocks.execution.primitives.receipt import Log, Receipt, bloom_bits
+from flashblocks.execution.primitives.receipt import Log, LogTotals, Receipt, bloom_bits
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, recover_sender
 from flashblocks.execution.state.ordered_trie import ordered_root
 from flashblocks.execution.state.world import WorldState
@@ -82,6 +82,11 @@ class L1Block(msgspec.Struct, frozen=True):
     def log_counts(self) -> list[int]:
         """The number of logs of each transaction."""
         return [len(receipt.logs) for receipt in self.receipts]
+
+    @property
+    def log_totals(self) -> LogTotals:
+        """The number and size of the logs."""
+        return LogTotals.of_receipts(self.receipts)
 
     @property
     def listing(self) -> BlockSummary:

@@ -84,8 +84,8 @@ class FilterRegistry:
         while self._size_bytes > CHANGES_BYTES_MAX:
             self.uninstall(max(self._filters, key=lambda filter_id: self._filters[filter_id].size_bytes))
 
-    def poll(self, filter_id: Any, now: float) -> list[Any]:
-        """Return the filter's results since the last poll, and keep those that do not fit a response for the next.
+    def poll(self, filter_id: Any, now: float) -> list[bytes]:
+        """Return the encoded results since the last poll, and keep those that do not fit a response for the next.
 
         Raises:
             RpcError: If the filter does not exist, or has a result that no response can hold. That ends the filter.
@@ -93,14 +93,14 @@ class FilterRegistry:
         self._drop_idle(now)
         found = self._find(filter_id)
         found.polled_at = now
-        changes: list[Any] = []
+        changes: list[bytes] = []
         room_bytes = self._poll_bytes_max - ENVELOPE_BYTES_MAX
         while found.changes:
             results = self._pop_oldest(found).results()
             for position, result in enumerate(results):
                 room_bytes -= len(result) + len(b",")
                 if room_bytes >= 0:
-                    changes.append(orjson.loads(result))
+                    changes.append(result)
                 elif changes:
                     found.changes.appendleft(ResultBatch(results[position:]))
                     self._hold(found, found.changes[0])
@@ -109,6 +109,10 @@ class FilterRegistry:
                     self.uninstall(filter_id)
                     raise RpcError(RESPONSE_TOO_LARGE, "response too large")
         return changes
+
+    def poll_size_bytes(self, filter_id: Any) -> int:
+        """Return about how much JSON a poll would return. Raise RpcError if the filter does not exist."""
+        return min(self._poll_bytes_max, sum(batch.json_bytes for batch in self._find(filter_id).changes))
 
     def discard_idle_changes(self, now: float) -> None:
         """Free the changes that no poll can return any more. A client may still use such a filter's criteria."""

@@ -3,7 +3,7 @@
 from flashblocks.execution.chain.block import BlockSummary
 from flashblocks.execution.chain.flashblock_executor import FollowedBlock
 from flashblocks.execution.primitives.header import ZERO_HASH, Header
-from flashblocks.execution.primitives.receipt import Receipt
+from flashblocks.execution.primitives.receipt import LogTotals, Receipt
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.state.world import WorldState
 
@@ -17,7 +17,9 @@ class PendingSnapshot:
     """
 
     __slots__ = (
+        "_listing",
         "_log_counts",
+        "_log_totals",
         "_positions",
         "first_new_position",
         "header",
@@ -38,6 +40,8 @@ class PendingSnapshot:
         self.receipts: tuple[Receipt, ...] = sealed.receipts[: len(self.transactions)]
         self.first_new_position: int = len(self.transactions) - len(followed.flashblock(index).diff.transactions)
         self._log_counts: list[int] | None = None
+        self._log_totals: LogTotals | None = None
+        self._listing: BlockSummary | None = None
         shared = before is not None and (before.payload_id, before.index + 1) == (self.payload_id, index)
         self._positions: dict[bytes, int] = before._positions if shared and before is not None else {}
         for position in range(len(self._positions), len(self.transactions)):
@@ -66,9 +70,18 @@ class PendingSnapshot:
         return self._log_counts
 
     @property
+    def log_totals(self) -> LogTotals:
+        """The number and size of the logs so far."""
+        if self._log_totals is None:
+            self._log_totals = LogTotals.of_receipts(self.receipts)
+        return self._log_totals
+
+    @property
     def listing(self) -> BlockSummary:
         """The transaction listing of the block so far."""
-        return BlockSummary.from_transactions(self.header, self.transactions)
+        if self._listing is None:
+            self._listing = BlockSummary.from_transactions(self.header, self.transactions)
+        return self._listing
 
     def find(self, tx_hash: bytes) -> int | None:
         """Return the position of a transaction in the block, or None."""

@@ -26,7 +26,7 @@ from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.evm.message import TRANSFER_ADDRESS, TRANSFER_TOPIC
 from flashblocks.execution.primitives.header import EMPTY_REQUESTS_HASH, Header
 from flashblocks.execution.primitives.keccak import keccak256
-from flashblocks.execution.primitives.receipt import Log, Receipt, bloom_bits
+from flashblocks.execution.primitives.receipt import Log, LogTotals, Receipt, bloom_bits
 from flashblocks.execution.primitives.rlp import RlpItem, encode, minimal_bytes
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import (
@@ -43,7 +43,7 @@ from flashblocks.execution.rpc.calls import (
     effective_price,
 )
 from flashblocks.execution.rpc.reverts import revert_error
-from flashblocks.execution.rpc.serialization import block_json, receipts_json
+from flashblocks.execution.rpc.serialization import block_json, logs_json_bytes_min, receipts_json
 from flashblocks.execution.state.block_state import BlockState, Environment
 from flashblocks.execution.state.ordered_trie import ordered_root
 from flashblocks.execution.state.world import WorldState
@@ -151,11 +151,13 @@ def simulate(
     gas_max: int = GAS_CAP_DEFAULT,
     deadline: float | None = None,
     clock: Callable[[], float] | None = None,
+    on_call: Callable[[int], None] = lambda size_bytes: None,
 ) -> list[dict[str, Any]]:
     """Simulate the requested blocks on top of `base`, and return them as JSON.
 
     Blocks are `block_time_s` apart, or 200 ms under Denim. All calls together may use at most `gas_max` gas. Execution
-    is aborted with an exception when `clock()` reaches `deadline`.
+    is aborted with an exception when `clock()` reaches `deadline`. `on_call` gets the least size of each call's
+    result as JSON, and may raise.
 
     Raises:
         RpcError: If one of the blocks or calls is invalid.
@@ -186,7 +188,7 @@ def simulate(
         except InvalidTransaction as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
         working.logs_transfers = simulation.trace_transfers
-        results = _run_calls(spec, working, header, block.calls, gas_left, simulation.validation)
+        results = _run_calls(spec, working, header, block.calls, gas_left, simulation.validation, on_call)
         state = working.world_state()
         transactions = [tx for tx, _, _ in results]
         receipts = [receipt for _, receipt, _ in results]
@@ -250,6 +252,7 @@ def _run_calls(
     calls: Sequence[SimulatedCall],
     gas_left: int,
     validation: bool,
+    on_call: Callable[[int], None],
 ) -> CallResults:
     results: CallResults = []
     used = 0
@@ -266,6 +269,7 @@ def _run_calls(
         if working.logs_transfers and outcome.success and tx.value and not outcome.logs and tx.to is not None:
             # A plain transfer runs no code, so no call frame has logged it.
             outcome.logs = (_transfer_log(tx.sender, tx.to, tx.value),)
+        on_call(2 * len(outcome.output) + logs_json_bytes_min(LogTotals.of(outcome.logs)))
         used += outcome.gas_used
         results.append((tx, _receipt(tx, outcome, used), outcome))
     return results

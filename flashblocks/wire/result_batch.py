@@ -20,19 +20,20 @@ class ResultBatch:
 
     Attributes:
         count: The number of results.
+        json_bytes: Their total size.
         stored_bytes: The memory that they take.
     """
 
-    __slots__ = ("_chunks", "_json_bytes", "count", "stored_bytes")
+    __slots__ = ("_chunks", "count", "json_bytes", "stored_bytes")
 
     def __init__(self, results: Iterable[bytes]) -> None:
-        self.count = self._json_bytes = 0
+        self.count = self.json_bytes = 0
         self.stored_bytes = OVERHEAD_BYTES
         self._chunks: list[tuple[bytes, bool]] = []  # each with whether it is compressed
         chunk = bytearray()
         for result in results:
             self.count += 1
-            self._json_bytes += len(result)
+            self.json_bytes += len(result)
             if chunk and len(chunk) + len(result) > CHUNK_BYTES:
                 self._store(chunk)
             for start in range(0, len(result), CHUNK_BYTES):
@@ -54,7 +55,7 @@ class ResultBatch:
 
     def _store(self, chunk: bytearray) -> None:
         """Move the content of `chunk` to the end of the batch."""
-        is_compressed = self._json_bytes > UNCOMPRESSED_BYTES_MAX and _is_repetitive(chunk[:SAMPLE_BYTES])
+        is_compressed = self.json_bytes > UNCOMPRESSED_BYTES_MAX and _is_repetitive(chunk[:SAMPLE_BYTES])
         stored = zlib.compress(chunk, 1) if is_compressed else bytes(chunk)
         self._chunks.append((stored, is_compressed))
         self.stored_bytes += len(stored)

@@ -89,7 +89,7 @@ class CallQueue:
         if self._startable([address], now):
             self._start(call, now)
         else:
-            with request.queued():
+            with request.waiting():
                 await self._wait(call)
         request.waiting_since = None
         return call

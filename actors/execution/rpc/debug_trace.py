@@ -16,6 +16,7 @@ from flashblocks.actors.execution.rpc.call_executor import CallExecutor
 from flashblocks.actors.execution.rpc.calls import RpcCalls, run_with_timeout, timeout_error
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
+from flashblocks.actors.links.jsonrpc.response_budget import CLAIM_FACTOR, Allowance, claim_room
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain_spec import ChainSpec
@@ -24,7 +25,7 @@ from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.post_exec import block_refunds
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import parse_block_id
-from flashblocks.execution.rpc.serialization import RpcBlock
+from flashblocks.execution.rpc.serialization import RpcBlock, receipts_json_bytes
 from flashblocks.execution.rpc.tracers.options import TraceOptions, parse_trace_options
 from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget, TraceTooLarge
 from flashblocks.execution.state.world import WorldState
@@ -117,11 +118,12 @@ class RpcDebugTrace:
         size_bytes_max = self._limits.answer_size_bytes_max
         if len(transactions) - first > 1:
             size_bytes_max = min(BLOCK_TRACE_SIZE_FACTOR * size_bytes_max, self._limits.block_answer_size_bytes_max)
+        allowance = Allowance(size_bytes_max)
 
         def work(deadline: float, clock: Callable[[], float]) -> Any:
             from flashblocks.execution.rpc.tracers.reexecution import TransactionTimeout, trace_block
 
-            size_budget = TraceSizeBudget(size_bytes_max)
+            size_budget = TraceSizeBudget(allowance.size_bytes)
             try:
                 traces = trace_block(
                     opened(),
@@ -137,7 +139,7 @@ class RpcDebugTrace:
                 raise timeout_error(self._timeout_s(options)) from None
             return _encode_json(shape(traces))
 
-        return await _report_size_error(run_with_timeout(self._executor, self._limits.trace_s_max, work))
+        return await _report_size_error(allowance, run_with_timeout(self._executor, self._limits.trace_s_max, work))
 
     async def _block_opener(self, block: RpcBlock) -> Callable[[], OpenBlock]:
         """Return a function that opens the block as it was before its first transaction."""
@@ -147,6 +149,8 @@ class RpcDebugTrace:
         if parent is None:
             self._view.check_not_pruned(block.number - 1, block.number - 1)
             raise RpcError(SERVER_ERROR, f"parent {data(block.header.parent_hash)} not found")
+        stored = filter(self._view.is_from_disk, (block, parent))  # they stay in memory while the trace is queued
+        claim_room(sum(each.listing.size_bytes + receipts_json_bytes(each) for each in stored) // CLAIM_FACTOR)
         state, hashes = await self._view.state_after(parent), self._view.block_hashes(block.header)
         spec = self._view.spec
         refunds = block_refunds([tx.raw for tx in block.transactions])
@@ -169,16 +173,17 @@ class RpcDebugTrace:
             assert found is not None, "the block exists, because its state was found"
             header, state = found.header, await self._state_before(found, to_int(index, "txIndex"))
         await asyncio.to_thread(backend.load_interpreter)
+        allowance = Allowance(self._limits.answer_size_bytes_max)
 
         def work(spec: ChainSpec, call_header: Header, call_state: WorldState, **call: Any) -> Any:
             from flashblocks.execution.rpc.tracers.reexecution import trace_call
 
-            size_budget = TraceSizeBudget(self._limits.answer_size_bytes_max)
+            size_budget = TraceSizeBudget(allowance.size_bytes)
             return _encode_json(trace_call(spec, call_header, call_state, options.create_tracer, size_budget, **call))
 
         overrides = more.get("stateOverrides"), more.get("blockOverrides")
         return await _report_size_error(
-            self._calls.execute(work, header, state, message, *overrides, timeout_s=self._timeout_s(options))
+            allowance, self._calls.execute(work, header, state, message, *overrides, timeout_s=self._timeout_s(options))
         )
 
     async def _state_before(self, block: RpcBlock, position: int) -> WorldState:
@@ -197,10 +202,11 @@ class RpcDebugTrace:
         return limit_s if options.timeout_s is None else min(limit_s, options.timeout_s)
 
 
-async def _report_size_error(tracing: Awaitable[Any]) -> Any:
+async def _report_size_error(allowance: Allowance, tracing: Awaitable[Any]) -> Any:
     try:
         return await tracing
     except TraceTooLarge as error:
+        allowance.check(allowance.size_bytes + 1)
         raise RpcError(RESPONSE_TOO_LARGE, str(error)) from None
 
 

@@ -73,7 +73,7 @@ class EthRpc:
             **self._reads.methods(),
             **calls.methods(),
             **self._fork_loader.wrap_methods(RpcDebugTrace(self._view, self._executor, limits, calls)).methods(),
-            **RpcDebugRaw(self._view).methods(),
+            **RpcDebugRaw(self._view, run_in_slices).methods(),
             "web3_clientVersion": _constant_method(f"flashblocks/v{package_version()}/python"),
             "net_peerCount": _constant_method(quantity(len(self._backfill.peers.urls))),
             "eth_sendRawTransaction": self.send_raw_transaction,

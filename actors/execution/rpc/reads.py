@@ -7,11 +7,21 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from contextlib import suppress
+from functools import lru_cache, partial
+from typing import Any
 
+from flashblocks.actors.execution.rpc.formatting import (
+    INLINE_TRANSACTIONS_MAX,
+    collect_in_steps,
+    format_block,
+    format_receipt,
+    is_small,
+)
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.execution.time_slicing import StepRunner, Steps, as_single_step
 from flashblocks.actors.links.jsonrpc.limits import ANSWER_SIZE_BYTES_DEFAULT
+from flashblocks.actors.links.jsonrpc.response_budget import Allowance, claim_room
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.block.fees import next_base_fee
 from flashblocks.execution.primitives.keccak import keccak256
@@ -32,6 +42,7 @@ from flashblocks.execution.rpc.fee_history import (
     FEE_HISTORY_BLOCKS_MAX,
     TIP_WEI_DEFAULT,
     TIP_WEI_MAX,
+    BlockFees,
     fee_history,
     read_percentiles,
     suggested_tip,
@@ -40,21 +51,24 @@ from flashblocks.execution.rpc.proofs import STORAGE_KEYS_MAX, account_proof
 from flashblocks.execution.rpc.serialization import (
     RpcBlock,
     block_json,
+    block_json_bytes,
+    each_receipt_json,
     header_json,
     included_transaction_json,
     logs_json,
-    receipt_json,
-    receipts_json,
+    logs_json_by_transaction,
+    logs_json_bytes_min,
+    matching_log_totals,
+    receipts_json_bytes,
     transaction_json,
 )
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int, to_object
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, LIMIT_EXCEEDED, RESPONSE_TOO_LARGE, SERVER_ERROR, RpcError
-from flashblocks.wire.sizes import LOG_JSON_BYTES_MIN
-
-T = TypeVar("T")
+from flashblocks.wire.sizes import BLOCK_JSON_BYTES_MAX
 
 HASHED_BYTES_MAX = 128 * 1024
-INLINE_FORMAT_TRANSACTIONS_MAX = 32
+FEES_CACHED_MAX = 2 * FEE_HISTORY_BLOCKS_MAX
+FEE_JSON_BYTES = 14  # about, of one value
 LOGS_MAX = 20_000  # in a range of several blocks
 LOGS_S_MAX = 5.0
 
@@ -92,6 +106,7 @@ class RpcReads:
         self._pooled_transaction = pooled_transaction
         self._overload_tip = overload_tip
         self._cached_tip = (b"", 0)
+        self._cached_fees = lru_cache(FEES_CACHED_MAX)(self._load_fees)
 
     def methods(self) -> dict[str, Method]:
         """Return the handlers by RPC method name."""
@@ -232,7 +247,7 @@ class RpcReads:
     async def fee_history(self, count: Any, newest: Any = "latest", percentiles: Any = None) -> dict[str, Any]:
         """eth_feeHistory. If the last block is the open one, its gas usage so far is reported."""
         wanted = count if isinstance(count, int) and not isinstance(count, bool) else to_int(count)
-        values = read_percentiles(percentiles)
+        values = tuple(read_percentiles(percentiles))
         name = parse_block_id(newest)
         self._view.check_not_before_genesis(name)
         found = await self._view.find_state_block(name)
@@ -241,20 +256,41 @@ class RpcReads:
         if wanted == 0:
             return {"oldestBlock": "0x0", "gasUsedRatio": None}
         first = max(self._view.chain.earliest_number, found.number - min(max(wanted, 1), FEE_HISTORY_BLOCKS_MAX) + 1)
-        if first == found.number and found.transaction_count <= INLINE_FORMAT_TRANSACTIONS_MAX:
-            return fee_history(self._view.spec, [found], values)  # as clients ask before each transaction
+        if first == found.number and found.transaction_count <= INLINE_TRANSACTIONS_MAX:
+            return fee_history(self._view.spec, [BlockFees.of(found, values)])  # as clients ask before each transaction
+        earlier, last = range(first, found.number), self._reference(found)
+        del found
+        claim_room((len(earlier) + 1) * (len(values) + 4) * FEE_JSON_BYTES)
 
         def steps() -> Steps[dict[str, Any]]:
-            blocks: list[RpcBlock] = []
-            for number in range(first, found.number):
-                block = self._view.chain.by_number(number)
-                if block is not None:
-                    blocks.append(block)
+            fees: list[BlockFees] = []
+            for number in earlier:
+                with suppress(LookupError):  # it has been pruned meanwhile
+                    fees.append(self._cached_fees(self._view.chain.canonical_hash(number), values))
                 yield None
-            return fee_history(self._view.spec, [*blocks, found], values)
+            return fee_history(self._view.spec, [*fees, BlockFees.of(last(), values)])
 
         result: dict[str, Any] = await self._run(steps())
         return result
+
+    def _load_fees(self, block_hash: bytes | None, percentiles: tuple[float, ...]) -> BlockFees:
+        block = None if block_hash is None else self._view.chain.block(block_hash)
+        if block is None:
+            raise LookupError
+        return BlockFees.of(block, percentiles)
+
+    def _reference(self, block: RpcBlock) -> Callable[[], RpcBlock]:
+        """Return a function that returns the block. A read that waits in a queue must not keep one from the disk."""
+        if not self._view.is_from_disk(block):
+            return lambda: block
+        block_hash = block.hash
+
+        def load() -> RpcBlock:
+            if (found := self._view.chain.block(block_hash)) is None:
+                raise RpcError(SERVER_ERROR, "unknown block")
+            return found
+
+        return load
 
     def _head_number(self) -> int:
         return self._view.chain.head.number
@@ -263,13 +299,17 @@ class RpcReads:
 
     async def block_by_number(self, number: Any, full: bool = False) -> dict[str, Any] | None:
         """eth_getBlockByNumber; the pending block has a hash of zeros."""
-        found = await self._view.block(number)
-        return None if found is None else await self._format_block(found, lambda: block_json(found, full=full))
+        return await self._format_block(await self._view.block(number), full=full)
 
     async def block_by_hash(self, block_hash: str, full: bool = False) -> dict[str, Any] | None:
         """eth_getBlockByHash. The open block has no hash yet and is not found."""
-        found = self._view.chain.block(to_bytes(block_hash, 32))
-        return None if found is None else await self._format_block(found, lambda: block_json(found, full=full))
+        return await self._format_block(self._view.chain.block(to_bytes(block_hash, 32)), full=full)
+
+    async def _format_block(self, block: RpcBlock | None, *, full: bool) -> dict[str, Any] | None:
+        if block is None:
+            return None
+        steps = as_single_step(partial(block_json, block, full=full))
+        return await format_block(self._run_formatting, block, block_json_bytes(block, full=full), steps)
 
     async def header_by_number(self, number: Any) -> dict[str, Any] | None:
         """geth's eth_getHeaderByNumber."""
@@ -298,16 +338,12 @@ class RpcReads:
     async def block_receipts(self, number: Any) -> list[dict[str, Any]] | None:
         """eth_getBlockReceipts, pending included."""
         found = await self._view.block(number)
-        if found is not None and found.transactions:
+        if found is None:
+            return None
+        if found.number > self._head_number() and found.transactions:
             self._view.find_transaction_for_caller(found.transactions[-1].hash)
-        return None if found is None else await self._format_block(found, lambda: receipts_json(found))
-
-    async def _format_block(self, block: RpcBlock, to_json: Callable[[], T]) -> T:
-        """Format a small block inline, and a large one through `run`, where it is scheduled fairly with other calls."""
-        if block.transaction_count <= INLINE_FORMAT_TRANSACTIONS_MAX:
-            return to_json()
-        result: T = await self._run_formatting(as_single_step(to_json))
-        return result
+        steps = collect_in_steps(each_receipt_json(found))
+        return await format_block(self._run_formatting, found, receipts_json_bytes(found), steps)
 
     # Transactions
 
@@ -350,7 +386,7 @@ class RpcReads:
     async def receipt(self, tx_hash: str) -> dict[str, Any] | None:
         """eth_getTransactionReceipt: return the sealed receipt, or else the preconfirmed one."""
         location = self._view.find_transaction_for_caller(to_bytes(tx_hash, 32))
-        return None if location is None else receipt_json(*location)
+        return None if location is None else format_receipt(*location)
 
     # Accounts
 
@@ -428,7 +464,12 @@ class RpcReads:
             found = self._view.chain.block(wanted.block_hash)
             if found is None:
                 raise RpcError(SERVER_ERROR, "unknown block")
-            return await self._format_block(found, lambda: logs_json(found, wanted))
+            if is_small(found, size_bytes := receipts_json_bytes(found)):
+                claim_room(size_bytes)
+                return logs_json(found, wanted)
+            steps = _block_logs(self._reference(found), wanted, Allowance(BLOCK_JSON_BYTES_MAX))
+            del found
+            return list(await self._run_formatting(steps))
         first, last = await self._view.find_block(wanted.from_block), await self._view.find_block(wanted.to_block)
         heights = range(self._view.chain.genesis_number, self._head_number() + 1)
         start = _height(first, wanted.from_block, heights)
@@ -443,32 +484,51 @@ class RpcReads:
         if last is None:
             text = f"block range extends beyond current head block: requested {end}, head {self._head_number()}"
             raise RpcError(INVALID_PARAMS, text)
-        result: list[dict[str, Any]] = await self._run(self._collect_logs(wanted, start, last))
+        allowance = Allowance(BLOCK_JSON_BYTES_MAX if start == end else self._logs_bytes_max)
+        steps = self._collect_logs(wanted, start, end, self._reference(last), allowance)
+        del first, last
+        result: list[dict[str, Any]] = await self._run(steps)
         return result
 
-    def _collect_logs(self, wanted: LogFilter, start: int, last: RpcBlock) -> Steps[list[dict[str, Any]]]:
-        self._view.check_not_pruned(start, last.number)
+    def _collect_logs(
+        self, wanted: LogFilter, start: int, end: int, last: Callable[[], RpcBlock], allowance: Allowance
+    ) -> Steps[list[dict[str, Any]]]:
+        self._view.check_not_pruned(start, end)
         began = self._clock()
         collected = list[dict[str, Any]]()
-        size_bytes = 0  # at least
-        for number in self._view.chain.heights_with_logs(wanted.addresses, start, last.number):
-            block = last if number == last.number else self._view.by_number(number)
+        log_count = size_bytes = 0
+        for number in self._view.chain.heights_with_logs(wanted.addresses, start, end):
+            if start == end:
+                return (yield from _block_logs(last, wanted, allowance))
+            block = last() if number == end else self._view.by_number(number)
             if block is None:
                 raise RpcError(SERVER_ERROR, "unknown block")
-            logs = logs_json(block, wanted)
-            if start == last.number:
-                return logs
-            collected += logs
-            if len(collected) > LOGS_MAX:
+            totals = matching_log_totals(block, wanted)
+            log_count += totals.log_count
+            size_bytes += logs_json_bytes_min(totals)
+            if log_count > LOGS_MAX:
                 text = f"query returned more than {LOGS_MAX} results"
                 raise RpcError(LIMIT_EXCEEDED, text + _suggested_range(start, max(start, number - 1)))
-            size_bytes += sum(LOG_JSON_BYTES_MIN + len(log["data"]) + sum(map(len, log["topics"])) for log in logs)
-            if self._clock() - began > LOGS_S_MAX and number < last.number:
+            if size_bytes > self._logs_bytes_max:
+                collected.clear()  # the scan continues, because the errors that suggest a range are more useful
+            elif totals.log_count:
+                allowance.check(size_bytes)
+                collected += logs_json(block, wanted)
+            del block
+            if self._clock() - began > LOGS_S_MAX and number < end:
                 raise RpcError(LIMIT_EXCEEDED, "query timeout exceeded" + _suggested_range(start, number))
             yield None
         if size_bytes > self._logs_bytes_max:
             raise RpcError(RESPONSE_TOO_LARGE, "response too large")
         return collected
+
+
+def _block_logs(load: Callable[[], RpcBlock], wanted: LogFilter, allowance: Allowance) -> Steps[list[dict[str, Any]]]:
+    block = load()
+    totals = matching_log_totals(block, wanted)
+    allowance.check(logs_json_bytes_min(totals), is_final=True)
+    by_transaction = yield from collect_in_steps(logs_json_by_transaction(block, wanted) if totals.log_count else ())
+    return [log for logs in by_transaction for log in logs]
 
 
 def _suggested_range(first: int, last: int) -> str:

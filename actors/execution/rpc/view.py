@@ -66,6 +66,10 @@ class ChainView:
         self.check_not_pruned(number, number)
         return self.chain.by_number(number)
 
+    def is_from_disk(self, block: RpcBlock) -> bool:
+        """Return whether a block was loaded for the running request alone."""
+        return block.hash != ZERO_HASH and self.chain.block_in_memory(block.hash) is None
+
     async def find_block(self, name: BlockId) -> RpcBlock | None:
         """Return the block, or None if it does not exist. Raises RpcError if `safe` or `finalized` is unset."""
         if name.hash is not None:

@@ -43,6 +43,8 @@ class PostResponse(msgspec.Struct, frozen=True):
     content_type: str = "application/msgpack"
     status: int = 200
     is_gzip: bool = False
+    release: Callable[[], None] | None = None
+    """Set if the body already counts in a memory budget, and called when it has been written or discarded."""
 
     @staticmethod
     def text(status: int, text: str) -> PostResponse:
@@ -209,7 +211,11 @@ class FastPostProtocol(asyncio.Protocol):
         try:
             response = await handler(body)
             reservation.shrink()
-            await self._write(response, ("Connection: close",) if closes else ())
+            try:
+                await self._write(response, ("Connection: close",) if closes else ())
+            finally:
+                if response.release is not None:
+                    response.release()
             if closes and self.transport is not None:
                 self.transport.close()
         except (TimeoutError, asyncio.CancelledError) as error:
@@ -241,7 +247,7 @@ class FastPostProtocol(asyncio.Protocol):
         if self._drained is None and len(body) <= WRITE_BYTES_MAX:
             return
         unread = self._service.response_budget.reserve(self._address, self._cancel_and_abort)
-        unread.grow(len(body))
+        unread.grow(len(body) if response.release is None else 0)
         try:
             async with asyncio.timeout(self._service.response_s_max):
                 for start in range(WRITE_BYTES_MAX, len(body), WRITE_BYTES_MAX):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
@@ -48,7 +48,19 @@ class RequestState:
     first_queued_at: float = math.inf
     is_reading: bool = False
     queued: Callable[[], AbstractContextManager[None]] = nullcontext
-    """Entered while the request waits in a queue of expensive reads."""
+    """Makes room for another message of the request's WebSocket."""
+    waited_s: float = 0.0
+
+    @contextmanager
+    def waiting(self) -> Iterator[None]:
+        """Enter this while the request waits in a queue of expensive reads, or for room for its response."""
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        try:
+            with self.queued():
+                yield
+        finally:
+            self.waited_s += loop.time() - began
 
 
 REQUEST: ContextVar[RequestState | None] = ContextVar("request", default=None)

@@ -62,7 +62,11 @@ class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
     request_s_max: Annotated[float, Meta(description="Seconds allowed for a request body to arrive")] = 30.0
     batch_calls_max: Annotated[int, Meta(description="Maximum number of calls in one JSON-RPC batch")] = 1_000
     batch_s_max: Annotated[
-        float, Meta(description="Seconds allowed for a batch; calls not started by then fail with -32002, as in geth")
+        float,
+        Meta(
+            description="Seconds allowed for a batch, not counting its waits in queues; calls not started by then fail "
+            "with -32002, as in geth"
+        ),
     ] = 30.0
     answer_size_bytes_max: Annotated[
         int,
@@ -77,8 +81,8 @@ class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
     unread_bytes_max: Annotated[
         int,
         Meta(
-            description="Maximum total bytes of responses not yet read by clients; beyond it the largest "
-            "response of the heaviest client is aborted"
+            description="Maximum total bytes of large responses that are being built or not yet read; beyond it reads "
+            "wait, and clients that do not read are disconnected. Notifications and other responses get as much again"
         ),
     ] = 256 * 1024 * 1024
     calls_at_once_max: Annotated[
@@ -92,7 +96,7 @@ class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
         int,
         Meta(
             description="Maximum bytes of unread responses and notifications per WebSocket, besides those of one "
-            "block; a slower client is closed with code 1013"
+            "block and large responses to reads; a slower client is closed with code 1013"
         ),
     ] = 32 * 1024 * 1024
 

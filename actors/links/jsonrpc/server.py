@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
 from functools import partial
@@ -20,25 +20,33 @@ from typing import Any, NamedTuple, Protocol, cast
 import orjson
 from aiohttp import HttpVersion11, WSCloseCode, WSMsgType, web
 from aiohttp.log import server_logger
-from prometheus_client import CollectorRegistry, Counter
+from prometheus_client import CollectorRegistry, Counter, Gauge
 
 from flashblocks.actors.component.open_files import fit_connection_limits
 from flashblocks.actors.component.version import versioned
 from flashblocks.actors.links.http.admission import ConnectionLimiter, check_origin_and_host, same_origin
 from flashblocks.actors.links.http.aiohttp_internals import HalfCloseHandler
-from flashblocks.actors.links.http.compression import COMPRESSED_BYTES_MIN, GZIP_HEADERS, accepts_gzip, compress
+from flashblocks.actors.links.http.compression import (
+    COMPRESSED_BYTES_MIN,
+    GZIP_HEADERS,
+    INLINE_BYTES_MAX,
+    accepts_gzip,
+    compress,
+)
 from flashblocks.actors.links.http.cors import cors_headers
-from flashblocks.actors.links.http.fast_path import Headers, PostHandler, PostResponse, PostService
+from flashblocks.actors.links.http.fast_path import WRITE_BYTES_MAX, Headers, PostHandler, PostResponse, PostService
 from flashblocks.actors.links.http.half_close import is_client_gone
 from flashblocks.actors.links.http.websocket_limits import LimitedWebSocket
-from flashblocks.actors.links.jsonrpc.abandoned_reads import REQUEST, ReadCanceller, RequestState
+from flashblocks.actors.links.jsonrpc.abandoned_reads import READ_PREFIXES, REQUEST, ReadCanceller, RequestState
 from flashblocks.actors.links.jsonrpc.caller import CALLER, EARLIER_CALLS, caller_from_request
 from flashblocks.actors.links.jsonrpc.limits import BLOCK_METHOD_PREFIXES, ServerLimits
 from flashblocks.actors.links.jsonrpc.parsing import HttpLogFilter, accepts_params, calls_only, parse_json, read_body
-from flashblocks.actors.links.jsonrpc.session import RpcSession, abort_transport
+from flashblocks.actors.links.jsonrpc.read_pacer import PACED_PREFIXES, ReadPacer
+from flashblocks.actors.links.jsonrpc.response_budget import SHARE, NoRoomError, ResponseBudget, ResponseShare
+from flashblocks.actors.links.jsonrpc.session import RpcSession
 from flashblocks.actors.links.jsonrpc.session_calls import QueuedReads, SessionCalls
 from flashblocks.actors.links.listening import listen_addresses
-from flashblocks.actors.links.memory_budget import MemoryBudget, strip_exception
+from flashblocks.actors.links.memory_budget import MemoryBudget, abort_transport, strip_exception
 from flashblocks.tracing.exposition import encoder_for
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.chain_identity import CHAIN_HEADER, UNKNOWN_CHAIN, ChainIdentity
@@ -69,6 +77,9 @@ SHUTDOWN_S_MAX = 1.0
 LINGER_S_MAX = 1.0
 """How long to keep reading an already rejected request, so that the client receives the response."""
 
+WAITING_PREFIXES = tuple(prefix for prefix in READ_PREFIXES if not prefix.startswith(("flashblocks_sync", "ingress_")))
+"""The reads that wait for room for a large response. Those with which components sync never wait."""
+CONSUMING_READ = "eth_getFilterChanges"  # its result cannot be computed again
 REQUEST_ID_TYPES = int | float | str | None
 DEFAULT_LIMITS = ServerLimits()
 TOO_LARGE_ERROR = RpcError(RESPONSE_TOO_LARGE, "response too large")
@@ -119,7 +130,7 @@ class CallFilter(Protocol):
     async def call(self, request: Request, forward: Callable[[str, list[Any]], Awaitable[Any]]) -> Any:
         """Return the result of a call, which `forward` passes to the server's methods."""
 
-    def finish(self, response: web.Response, *, is_batch: bool) -> None:
+    def finish(self, response: web.StreamResponse, *, is_batch: bool) -> None:
         """Change an HTTP response before it is sent."""
 
 
@@ -165,6 +176,8 @@ class Access:
     cors_origins: str | None = None
     check_query: Callable[[web.Request], None] | None = None
     """Called with each request whose URL has a query; raises an HTTP error to reject it."""
+    trusted_proxies: Container[str] = ()
+    """The proxies whose clients each count as an address when they wait for room for a response."""
 
 
 DEFAULT_RULES = CallRules()
@@ -182,9 +195,11 @@ class RpcDispatcher:
         self._fallback = rules.fallback
         self._admit = rules.admit
 
-    async def call(self, method: str, params: list[Any], session: RpcSession | None = None) -> Any:
-        """Run one method as if a client had called it; raise RpcError on failure."""
-        if self._admit is not None and (admission := self._admit(method)) is not None:
+    async def call(
+        self, method: str, params: list[Any], session: RpcSession | None = None, *, is_repeat: bool = False
+    ) -> Any:
+        """Run one method as if a client had called it; raise RpcError on failure. A repeat is not admitted again."""
+        if self._admit is not None and not is_repeat and (admission := self._admit(method)) is not None:
             await admission
         handler = self.methods.get(method)
         try:
@@ -270,8 +285,17 @@ class RpcServer(RpcDispatcher):
         self._last_valid_host = "\n"  # matches no real Host header
         self._request_budget = MemoryBudget(limits.arriving_bytes_max)
         self._queued_reads = QueuedReads(limits.connections_max)  # as many as HTTP clients can have
-        self._response_budget = MemoryBudget(limits.unread_bytes_max)
+        self._unread_budget = MemoryBudget(limits.unread_bytes_max)
+        self._response_budget = budget = ResponseBudget(
+            limits.unread_bytes_max, self._unread_budget, limits.answer_s_max, access.trusted_proxies
+        )
+        waiting = Gauge(
+            "flashblocks_rpc_waiting_reads", "Reads that wait for room for their response", registry=self.registry
+        )
+        waiting.set_function(lambda: budget.waiting_count)
+        self._waiting_prefixes = WAITING_PREFIXES if self._secret is None else ()  # the Engine API never waits
         self._reads = ReadCanceller()
+        self._pacer = ReadPacer()
 
     def _create_app(self) -> web.Application:
         app = web.Application(
@@ -317,7 +341,7 @@ class RpcServer(RpcDispatcher):
         service = PostService(
             self._find_post_handler,
             self._request_budget,
-            self._response_budget,
+            self._unread_budget,
             *(limits.idle_s_max, limits.request_s_max, limits.answer_s_max),
             headers=tuple(f"{name}: {value}" for name, value in cors_headers(self._origins, {}).items()),
             reuses_handlers=self._secret is None,  # a JWT expires
@@ -352,29 +376,34 @@ class RpcServer(RpcDispatcher):
         """The server's HTTP address."""
         return f"http://{self.host}:{self.port}"
 
-    async def _handle_call(self, obj: Any, session: RpcSession | None) -> dict[str, Any] | None:
+    async def _handle_call(
+        self, obj: Any, session: RpcSession | None, is_repeat: bool = False
+    ) -> dict[str, Any] | None:
         identifier = obj.get("id") if isinstance(obj, dict) else None
         if not isinstance(identifier, REQUEST_ID_TYPES):
             identifier = None  # do not echo an invalid id
         try:
             request = read_request(obj)
             if (call_filter := _FILTER.get()) is None:
-                call = partial(self.call, request.method, request.params, session)
+                call = partial(self.call, request.method, request.params, session, is_repeat=is_repeat)
             else:
-                call = partial(call_filter.call, request, partial(self.call, session=session))
+                call = partial(call_filter.call, request, partial(self.call, session=session, is_repeat=is_repeat))
             result = await self._reads.run(request.method, call)
             return None if request.notification else result_response(request.id, result)
         except RpcError as error:
             self._errors.labels(str(error.code)).inc()
+            strip_exception(error)  # a read that fails for its size has collected much
             return error_response(identifier, error)
-        except asyncio.CancelledError:
+        except (asyncio.CancelledError, NoRoomError):
             raise
         except Exception as error:
             self._errors.labels(str(INTERNAL_ERROR)).inc()
             self._log.error("rpc handler failed", rpc=self._name, method=str(obj.get("method")), exc_info=error)
             return error_response(identifier, RpcError(INTERNAL_ERROR, f"internal error: {type(error).__name__}"))
 
-    async def _handle_body(self, raw: bytes, session: RpcSession | None, state: RequestState) -> bytes | None:
+    async def _handle_body(
+        self, raw: bytes, session: RpcSession | None, state: RequestState, share: ResponseShare
+    ) -> bytes | None:
         REQUEST.set(state)
         try:
             obj = parse_json(raw, self._limits.request_values_max)
@@ -382,45 +411,97 @@ class RpcServer(RpcDispatcher):
             self._errors.labels(str(error.code)).inc()
             return orjson.dumps(error_response(None, error))
         if not isinstance(obj, list):
-            single = await self._handle_call(obj, session)
-            return None if single is None else self._encode_response(obj, single, 0, may_exceed=True)
+            single = await self._respond(obj, session, state, share, 0, may_exceed=True)
+            if share.rank or len(single) > INLINE_BYTES_MAX:  # a smaller one goes to its socket without a pause
+                share.hold(len(single))
+            return single or None
         calls_max = self._limits.batch_calls_max
         if not obj or len(obj) > calls_max:
             text = "empty batch" if not obj else f"batch too large: {len(obj)} calls, at most {calls_max}"
             return orjson.dumps(error_response(None, RpcError(INVALID_REQUEST, text)))
-        return await self._handle_batch(obj, session, state.is_disconnected)
+        return await self._handle_batch(obj, session, state, share)
 
     async def _handle_batch(
-        self, calls: list[Any], session: RpcSession | None, is_disconnected: Callable[[], bool]
+        self, calls: list[Any], session: RpcSession | None, state: RequestState, share: ResponseShare
     ) -> bytes | None:
-        encoded: list[bytes] = []
+        body = bytearray()
         size_bytes = 0
         may_exceed = True
-        deadline = time.monotonic() + self._limits.batch_s_max
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + self._limits.batch_s_max
         for group in self._group_calls(calls):
-            if session is None and is_disconnected():  # a session cancels its calls when it ends
+            if session is None and state.is_disconnected():  # a session cancels its calls when it ends
                 return None
-            responses: Iterable[dict[str, Any] | None]
-            is_late = time.monotonic() > deadline
+            parts: Iterable[bytes]
+            is_late = loop.time() - state.waited_s >= deadline
             if is_late or size_bytes > self._limits.answer_size_bytes_max:
                 why = TIMED_OUT_ERROR if is_late else TOO_LARGE_ERROR
-                responses = [
-                    error_response(call["id"], why) if isinstance(call, dict) and "id" in call else None
+                parts = [
+                    orjson.dumps(error_response(call["id"], why))
                     for call in group
+                    if isinstance(call, dict) and "id" in call
                 ]
             elif len(group) == 1:
-                responses = [await self._handle_call(group[0], session)]
-                await asyncio.sleep(0)  # let other tasks run between calls
+                parts = [await self._respond(group[0], session, state, share, size_bytes, may_exceed=may_exceed)]
             else:
                 responses = await self._handle_concurrently(group, session)
-            for call, one in zip(group, responses, strict=True):
-                if one is not None:
-                    encoded.append(self._encode_response(call, one, size_bytes, may_exceed=may_exceed))
-                    if may_exceed and size_bytes + len(encoded[-1]) > self._limits.answer_size_bytes_max:
-                        may_exceed = False  # it is not counted, so that the later calls keep their room
-                    else:
-                        size_bytes += len(encoded[-1])
-        return b"[" + b",".join(encoded) + b"]" if encoded else None
+                parts = (  # each is encoded when the loop below has counted the one before
+                    self._encode_response(call, one, size_bytes, may_exceed=may_exceed)
+                    for call, one in zip(group, responses, strict=True)
+                )
+            for part in filter(None, parts):
+                body += b"," if body else b"["
+                body += part
+                if may_exceed and size_bytes + len(part) > self._limits.answer_size_bytes_max:
+                    may_exceed = False  # it is not counted, so that the later calls keep their room
+                else:
+                    size_bytes += len(part)
+            parts, part = (), b""
+            share.hold(len(body))
+            if len(group) == 1 and not is_late:
+                await asyncio.sleep(0)  # let other tasks run between calls
+        return b"".join((body, b"]")) if body else None
+
+    async def _respond(
+        self,
+        call: Any,
+        session: RpcSession | None,
+        state: RequestState,
+        share: ResponseShare,
+        before_bytes: int,
+        *,
+        may_exceed: bool,
+    ) -> bytes:
+        """Return the encoded response to a call, which is empty for a notification. A read may wait for room."""
+        method = call.get("method") if isinstance(call, dict) else None
+        if not isinstance(method, str) or not method.startswith(self._waiting_prefixes):
+            return self._encode_response(
+                call, await self._handle_call(call, session), before_bytes, may_exceed=may_exceed
+            )
+        token = SHARE.set(share)
+        is_repeat = False
+        try:
+            while True:
+                if method.startswith(PACED_PREFIXES):
+                    await self._pacer.wait()
+                try:
+                    one = await self._handle_call(call, session, is_repeat)
+                    encoded = self._encode_response(call, one, before_bytes, may_exceed=may_exceed)
+                    if not share.claimed_bytes and method != CONSUMING_READ:
+                        share.claim(len(encoded))
+                    return encoded
+                except NoRoomError as error:
+                    wanted_bytes = error.size_bytes
+                    strip_exception(error)
+                one, encoded = None, b""
+                with state.waiting():
+                    await self._reads.run(method, partial(share.wait_for_room, wanted_bytes))
+                state.waiting_since = None
+                is_repeat = True
+        except RpcError:
+            return b""  # the caller has left
+        finally:
+            SHARE.reset(token)
 
     async def _handle_concurrently(self, calls: list[Any], session: RpcSession | None) -> list[dict[str, Any] | None]:
         tasks: list[asyncio.Task[dict[str, Any] | None]] = []
@@ -430,11 +511,13 @@ class RpcServer(RpcDispatcher):
             tasks.append(asyncio.create_task(self._handle_call(call, session), context=context))
         return await asyncio.gather(*tasks)
 
-    def _encode_response(self, call: Any, one: dict[str, Any], before_bytes: int, *, may_exceed: bool) -> bytes:
+    def _encode_response(self, call: Any, one: dict[str, Any] | None, before_bytes: int, *, may_exceed: bool) -> bytes:
         """Encode one response, or a "response too large" error if it would take the batch over the size limit.
 
         With `may_exceed`, a response about one block may do so.
         """
+        if one is None:
+            return b""
         limits = self._limits
         encoded = orjson.dumps(one)
         if before_bytes + len(encoded) <= limits.answer_size_bytes_max or "error" in one:
@@ -468,12 +551,22 @@ class RpcServer(RpcDispatcher):
             CALLER.set(caller)
             if post is not None:
                 return await post(body)
-            response = await self._handle_body(body, None, RequestState(partial(is_client_gone, transport))) or b""
-            if self._should_compress(response, headers):
-                return PostResponse(await compress(response), "application/json", is_gzip=True)
-            return PostResponse(response, "application/json")
+            return await self._handle_post(body, transport, headers)
 
         return handle
+
+    async def _handle_post(self, raw: bytes, transport: asyncio.Transport | None, headers: Headers) -> PostResponse:
+        share = ResponseShare(self._response_budget, transport)
+        try:
+            body = await self._handle_body(raw, None, RequestState(partial(is_client_gone, transport)), share) or b""
+            if is_gzip := self._should_compress(body, headers):
+                body = await compress(body)
+                if share.held_bytes:
+                    share.hold(len(body))
+        except BaseException:
+            share.release()
+            raise
+        return PostResponse(body, "application/json", 200, is_gzip, share.release if share.finish() else None)
 
     def _is_misdirected(self, chain_header: str | None) -> bool:
         """Return whether a request is meant for another chain."""
@@ -506,29 +599,34 @@ class RpcServer(RpcDispatcher):
             open_methods = self._access.open_methods
             if TOKEN_ERROR_KEY in request and not calls_only(raw, open_methods, limits.request_values_max):
                 return web.Response(status=401, text=request[TOKEN_ERROR_KEY])
-            transport = request.transport
-            body = await self._handle_body(raw, None, RequestState(partial(is_client_gone, transport))) or b""
-            is_gzip = self._should_compress(body, request.headers)
-            if is_gzip:
-                body = await compress(body)
+            posted = await self._handle_post(raw, request.transport, request.headers)
         except TimeoutError:
             return web.Response(status=408, text="timed out reading the request body\n")
         finally:
             reservation.shrink()
-        response = web.Response(body=body, content_type="application/json", headers=GZIP_HEADERS if is_gzip else None)
-        if (call_filter := _FILTER.get()) is not None:
-            call_filter.finish(response, is_batch=raw.lstrip().startswith(b"["))
-        unread = self._response_budget.reserve(address, abort)
-        unread.grow(len(body))
+        body = posted.body
+        is_whole = len(body) <= WRITE_BYTES_MAX
+        headers = {"Content-Type": posted.content_type, **(GZIP_HEADERS if posted.is_gzip else {})}
+        unread = self._unread_budget.reserve(address, abort)
         try:
+            unread.grow(len(body) if posted.release is None else 0)
+            response = web.Response(body=body, headers=headers) if is_whole else web.StreamResponse(headers=headers)
+            if (call_filter := _FILTER.get()) is not None:
+                call_filter.finish(response, is_batch=raw.lstrip().startswith(b"["))
             async with asyncio.timeout(limits.answer_s_max):
+                if not is_whole:
+                    response.content_length = len(body)
                 await response.prepare(request)
+                for start in () if is_whole else range(0, len(body), WRITE_BYTES_MAX):
+                    await response.write(body[start : start + WRITE_BYTES_MAX])
                 await response.write_eof()
         except (ConnectionError, TimeoutError) as gone:
             abort_transport(request.transport)  # the client disconnected or is not reading
             strip_exception(gone)
         finally:
             unread.shrink()
+            if posted.release is not None:
+                posted.release()
         return response
 
     async def _handle_binary_post(self, request: web.Request) -> web.Response:
@@ -578,7 +676,7 @@ class RpcServer(RpcDispatcher):
         return websocket
 
     async def _serve_session(self, websocket: LimitedWebSocket, request: web.Request) -> None:
-        session = RpcSession(websocket, request, self._limits, self._response_budget)
+        session = RpcSession(websocket, request, self._limits, self._unread_budget)
         writer = asyncio.create_task(session.write_loop())
         calls = SessionCalls(self._limits.calls_at_once_max, self._queued_reads)
         authorization = authenticate(self._secret, request.headers.get("Authorization"), time.time())
@@ -602,11 +700,19 @@ class RpcServer(RpcDispatcher):
         raw = message.encode() if isinstance(message, str) else message
         reservation = self._request_budget.reserve(session.address, session.abort)
         reservation.grow(len(raw))
+        share = ResponseShare(self._response_budget, session.transport)
         try:
-            text = await self._handle_body(raw, session, state)
+            text = await self._handle_body(raw, session, state, share)
+        except BaseException:
+            share.release()
+            raise
         finally:
             reservation.shrink()
-        if text is not None:
+        if text is None:
+            share.release()
+        elif share.finish():
+            session.send_admitted(text, share)
+        else:
             session.send(text)
 
     async def _handle_link(self, request: web.Request) -> web.StreamResponse:

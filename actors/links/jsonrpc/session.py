@@ -5,15 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import orjson
-from aiohttp import WSCloseCode, web
+from aiohttp import WSCloseCode, WSMsgType, web
 
 from flashblocks.actors.links.http.websocket_limits import LimitedWebSocket
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.notifications import Notifications
-from flashblocks.actors.links.memory_budget import MemoryBudget, strip_exception
+from flashblocks.actors.links.jsonrpc.response_budget import ResponseShare
+from flashblocks.actors.links.memory_budget import MemoryBudget, abort_transport, strip_exception
 from flashblocks.wire.forwarded_for import rate_limit_key
 from flashblocks.wire.sizes import BLOCK_JSON_BYTES_MAX
 
@@ -23,10 +24,12 @@ COPY_BYTES_MAX = 4096
 """Messages up to this size are copied before queueing, because orjson's result pins a larger buffer."""
 
 
-def abort_transport(transport: asyncio.Transport | None) -> None:
-    """Abort a connection, if there is one, without a closing handshake."""
-    if transport is not None:
-        transport.abort()
+class _AdmittedResponse(NamedTuple):
+    text: bytes
+    share: ResponseShare
+
+
+_Queued = bytes | Notifications | _AdmittedResponse
 
 
 class RpcSession:
@@ -34,6 +37,7 @@ class RpcSession:
 
     However fast a client is, a block's notifications or a response arrive at once. The largest such burst in the queue
     therefore does not count against the limit on unread bytes. Notifications count with the memory that they take.
+    A response that has got room in the port's `ResponseBudget` counts only there.
     """
 
     def __init__(
@@ -46,12 +50,12 @@ class RpcSession:
         self.remote = request.remote or ""
         self.address = rate_limit_key(self.remote)
         self._limits = limits
-        self._transport = request.transport
+        self.transport = request.transport
         # Passing self.abort would create a reference cycle that keeps all received data alive until garbage collection.
-        self._reservation = response_budget.reserve(self.address, partial(abort_transport, self._transport))
+        self._reservation = response_budget.reserve(self.address, partial(abort_transport, self.transport))
         self.on_close: list[Callable[[], None]] = []
         self._websocket = websocket
-        self._queue: asyncio.Queue[bytes | Notifications] = asyncio.Queue()
+        self._queue: asyncio.Queue[_Queued] = asyncio.Queue()
         self._writer = request.writer
         self._unread_bytes = 0
         self._exempt_bytes = 0
@@ -69,6 +73,13 @@ class RpcSession:
         if self._admit(len(text), None):
             self._queue.put_nowait(text if len(text) > COPY_BYTES_MAX else bytes(memoryview(text)))
             self._reservation.grow(len(text) + QUEUED_OVERHEAD_BYTES)
+
+    def send_admitted(self, text: bytes, share: ResponseShare) -> None:
+        """Queue a response that counts in `share`, which is released when the response is written or discarded."""
+        if self._closing is not None or self._is_released:
+            share.release()
+        else:
+            self._queue.put_nowait(_AdmittedResponse(text, share))
 
     def send_each(self, notifications: Notifications, block: int | None) -> None:
         """Queue notifications. Consecutive calls with the same `block`, other than None, are about the same block."""
@@ -98,11 +109,13 @@ class RpcSession:
         while not self._websocket.closed:
             queued = await self._queue.get()
             try:
-                if isinstance(queued, bytes):
-                    async with asyncio.timeout(self._limits.answer_s_max):
-                        await self._websocket.send_str(queued.decode())
-                else:
+                if isinstance(queued, Notifications):
                     await self._write_notifications(queued)
+                else:
+                    async with asyncio.timeout(self._limits.answer_s_max):
+                        await self._websocket.send_frame(
+                            queued if isinstance(queued, bytes) else queued.text, WSMsgType.TEXT
+                        )
             except (ConnectionError, TimeoutError) as gone:
                 self.abort()  # the client disconnected or is not reading
                 strip_exception(gone)
@@ -113,7 +126,7 @@ class RpcSession:
 
     async def _write_notifications(self, notifications: Notifications) -> None:
         """Write a chunk at a time, so that a client which does not read has no copy of the rest."""
-        transport = self._transport
+        transport = self.transport
         for position, frames in enumerate(notifications.frames()):
             if position:
                 await asyncio.sleep(0)  # a fast client never fills its socket
@@ -124,8 +137,10 @@ class RpcSession:
                 async with asyncio.timeout(self._limits.answer_s_max):
                     await self._writer.drain()
 
-    def _release(self, queued: bytes | Notifications) -> None:
-        if isinstance(queued, bytes):
+    def _release(self, queued: _Queued) -> None:
+        if isinstance(queued, _AdmittedResponse):
+            queued.share.release()
+        elif isinstance(queued, bytes):
             self._unread_bytes -= len(queued)
             self._reservation.shrink(len(queued) + QUEUED_OVERHEAD_BYTES)
         else:
@@ -136,11 +151,11 @@ class RpcSession:
 
     def is_disconnected(self) -> bool:
         """Return whether the client has left, even if some of its messages have not been read yet."""
-        return self._transport is None or self._transport.is_closing() or self._websocket.backlog.has_close_frame
+        return self.transport is None or self.transport.is_closing() or self._websocket.backlog.has_close_frame
 
     def abort(self) -> None:
         """Abort the connection without a closing handshake."""
-        abort_transport(self._transport)
+        abort_transport(self.transport)
 
     def release(self) -> None:
         """Return the memory reserved for queued messages to the budget once the session has ended."""

@@ -8,6 +8,7 @@ from itertools import count
 from typing import Any
 
 from flashblocks.actors.execution.rpc.reads import RpcReads
+from flashblocks.actors.links.jsonrpc.response_budget import claim_room
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.dev.cluster_queues import ClusterQueues
 from flashblocks.actors.rpc_node.dev.sealer import Sealer
@@ -96,6 +97,7 @@ class RpcPool:
     async def _by_sender(self) -> dict[bytes, dict[int, Transaction]]:
         """Return the transactions by sender and nonce. Of two with one nonce, the replacement has the higher fee."""
         raws = (await self._queues.read()).transactions
+        claim_room(2 * sum(map(len, raws)))
         known = {raw: self._sent.get(keccak256(raw)) for raw in raws if not self._sent.drop_reason(keccak256(raw))}
 
         def group() -> dict[bytes, dict[int, Transaction]]:

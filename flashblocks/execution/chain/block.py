@@ -11,7 +11,7 @@ from flashblocks.execution.chain.store import StoreCorrupt, StoredBlock
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import Block, Header
 from flashblocks.execution.primitives.keccak import keccak256
-from flashblocks.execution.primitives.receipt import Receipt, log_addresses, pack_receipt, unpack_receipt
+from flashblocks.execution.primitives.receipt import LogTotals, Receipt, log_addresses, pack_receipt, unpack_receipt
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, set_trusted_sender
 from flashblocks.execution.state.world import StateDiff, WorldState
 from flashblocks.wire.base_time import read_millis_part
@@ -52,7 +52,17 @@ class ChainBlock:
     `evict_body`.
     """
 
-    __slots__ = ("_decoded", "_emitters", "_listing", "_read", "_senders", "header", "state", "transaction_count")
+    __slots__ = (
+        "_decoded",
+        "_emitters",
+        "_listing",
+        "_log_totals",
+        "_read",
+        "_senders",
+        "header",
+        "state",
+        "transaction_count",
+    )
 
     def __init__(
         self,
@@ -68,6 +78,7 @@ class ChainBlock:
         self._read: Callable[[bytes], EncodedBody]  # loads the body by block hash when it is not decoded
         self._senders = b""  # concatenated addresses, if known: sender recovery costs more than decoding
         self._listing: BlockSummary | None = None
+        self._log_totals: LogTotals | None = None
         self._emitters: Collection[bytes] | None = None
 
     @staticmethod
@@ -133,6 +144,16 @@ class ChainBlock:
     def log_counts(self) -> list[int]:
         """The number of logs of each transaction."""
         return [len(receipt.logs) for receipt in self.receipts]
+
+    @property
+    def log_totals(self) -> LogTotals:
+        """The number and approximate size of the logs. The body is not decoded for this."""
+        if self._log_totals is None:
+            decoded = self._decoded
+            self._log_totals = (
+                LogTotals.of_receipts(decoded.receipts) if decoded else LogTotals.of_packed(self.body().receipts)
+            )
+        return self._log_totals
 
     @property
     def listing(self) -> BlockSummary:

@@ -31,6 +31,8 @@ BLOCK_NUMBERS_CACHED_MAX = 8
 DECODED_TRANSACTIONS_MAX = 1_024
 """Blocks stay decoded, from the head down, up to this many transactions. Older ones are reloaded on demand."""
 DECODED_BYTES_MAX = 32 << 20
+RELOADED_FRACTION_MAX = 0.25
+"""Evicted blocks that reads have decoded again stay so up to this fraction of those limits."""
 EVICTIONS_PER_LIMIT = 32
 """An eviction visits every block in memory, so it waits until new blocks amount to this fraction of a limit."""
 GAS_PER_DECODED_BYTE = 8  # no transaction, call data or log takes much more memory for its gas
@@ -115,6 +117,7 @@ class Chain:
         """Canonical hashes by number, up to the head. Storage removes the older ones once it has written them."""
         self.restored_states = 0
         self._state_bytes: dict[bytes, int] = {}  # by block hash
+        self._reloaded: list[ChainBlock] = []  # newest last; replaced, never changed, because any thread may reload
         self._growth = 0.0  # since the last eviction, as a fraction of the memory limits
         # Without storage: transaction hash → number of its canonical block, oldest first.
         self._transactions = OrderedDict[bytes, int]()
@@ -397,15 +400,29 @@ class Chain:
             self._growth += sum(map(self._fraction_of_limits, change.added or (head,)))  # its state may be rebuilt
             if self._growth * EVICTIONS_PER_LIMIT >= 1:
                 self._growth = 0.0
-                self._evict_stored(self.storage)
+                self._evict_stored()
         self._prune_old_blocks()
 
     def _fraction_of_limits(self, block: ChainBlock) -> float:
+        return max(self._decoded_fraction(block), self._state_bytes.get(block.hash, 0) / (STATE_BYTES_MAX or 1))
+
+    def _decoded_fraction(self, block: ChainBlock) -> float:
         return max(
             block.transaction_count / min(self.decoded_transactions_max, TRANSACTIONS_IN_MEMORY_MAX),
             block.header.gas_used / (GAS_PER_DECODED_BYTE * DECODED_BYTES_MAX),
-            self._state_bytes.get(block.hash, 0) / (STATE_BYTES_MAX or 1),
         )
+
+    def _reload_body(self, block_hash: bytes) -> EncodedBody:
+        """Load an evicted body, and evict those reloaded earlier, so that a read of a range does not keep them all."""
+        assert self.storage is not None
+        if (block := self._blocks.get(block_hash)) is not None:
+            reloaded = [*(each for each in self._reloaded if each is not block), block]
+            fraction = sum(map(self._decoded_fraction, reloaded))
+            while fraction > RELOADED_FRACTION_MAX and len(reloaded) > 1:
+                fraction -= self._decoded_fraction(reloaded[0])
+                reloaded.pop(0).evict_body(self._reload_body)
+            self._reloaded = reloaded
+        return self.storage.load_body(block_hash)
 
     def _index_transactions(self, change: HeadChange) -> None:
         index = self._transactions
@@ -433,10 +450,9 @@ class Chain:
             del self._blocks[block_hash]
             self._state_bytes.pop(block_hash, None)
 
-    def _evict_stored(self, storage: ChainStorage) -> None:
+    def _evict_stored(self) -> None:
         """Release the bodies, states and blocks that exceed their memory limits, from the head down."""
         head = self.head
-        read = storage.load_body
         transactions = gas = state_bytes = 0
         for number in sorted(self._by_number, key=lambda number: abs(head.number - number)):
             is_near = abs(head.number - number) < STATES_IN_MEMORY_MIN
@@ -447,7 +463,7 @@ class Chain:
                 state_bytes += self._state_bytes.get(block_hash, 0)
                 is_over = transactions > self.decoded_transactions_max or gas > GAS_PER_DECODED_BYTE * DECODED_BYTES_MAX
                 if is_over and block is not head:
-                    block.evict_body(read)
+                    block.evict_body(self._reload_body)
                 if state_bytes > STATE_BYTES_MAX and not is_near:
                     block.state = None
             if transactions > TRANSACTIONS_IN_MEMORY_MAX and not is_near:

@@ -1,7 +1,8 @@
 """Transaction receipts, their consensus encoding and their storage encoding."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
+from typing import NamedTuple
 
 import msgspec
 
@@ -10,6 +11,7 @@ from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.rlp import encode_bytes, encode_uint, wrap_list
 
 DEPOSIT_RECEIPT_VERSION = 1  # Canyon
+PACKED_EMPTY_LOG_BYTES = 64
 BLOOM_CACHE_ENTRIES = 1_024  # contract addresses and event signatures repeat often
 
 
@@ -24,6 +26,30 @@ class Log(msgspec.Struct, frozen=True, gc=False):
         """Encode the log as RLP: [address, topics, data]."""
         topics = b"\xa0".join((b"", *self.topics))
         return wrap_list(b"\x94" + self.address + wrap_list(topics) + encode_bytes(self.data))
+
+
+class LogTotals(NamedTuple):
+    """The number of some logs, and the size of their data and topics. A topic counts 33 bytes, as in RLP."""
+
+    log_count: int
+    content_bytes: int
+
+    @staticmethod
+    def of(logs: Iterable[Log]) -> "LogTotals":
+        """Add up logs."""
+        sizes = [len(log.data) + 33 * len(log.topics) for log in logs]
+        return LogTotals(len(sizes), sum(sizes))
+
+    @staticmethod
+    def of_receipts(receipts: Iterable["Receipt"]) -> "LogTotals":
+        """Add up the logs of receipts."""
+        return LogTotals.of(log for receipt in receipts for log in receipt.logs)
+
+    @staticmethod
+    def of_packed(packed: Sequence[bytes]) -> "LogTotals":
+        """Estimate the totals of packed receipts without decoding them. The size is somewhat too high."""
+        log_count = sum(each.count(b'"address"') for each in packed)
+        return LogTotals(log_count, (sum(map(len, packed)) - log_count * PACKED_EMPTY_LOG_BYTES) * 3 // 4)
 
 
 class Receipt(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):

@@ -1,10 +1,11 @@
 """Fee suggestions: eth_feeHistory, and the priority fee needed for inclusion in the next block."""
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from flashblocks.execution.block.fees import next_base_fee
 from flashblocks.execution.chain_spec import ChainSpec
+from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.rpc.serialization import RpcBlock
 from flashblocks.wire.hexadecimal import WireError, quantity
 
@@ -30,13 +31,25 @@ def read_percentiles(value: Any) -> list[float]:
     return percentiles
 
 
-def fee_history(spec: ChainSpec, blocks: Sequence[RpcBlock], percentiles: Sequence[float]) -> dict[str, Any]:
+class BlockFees(NamedTuple):
+    """What a fee history needs of one block: its header, and the tip at each of the requested percentiles."""
+
+    header: Header
+    rewards: list[int]
+
+    @staticmethod
+    def of(block: RpcBlock, percentiles: Sequence[float]) -> "BlockFees":
+        """Reduce a block."""
+        return BlockFees(block.header, _rewards(block, percentiles) if percentiles else [])
+
+
+def fee_history(spec: ChainSpec, blocks: Sequence[BlockFees]) -> dict[str, Any]:
     """Build the eth_feeHistory result for one or more consecutive `blocks`, oldest first.
 
     The last base fee in the result is that of the block after them.
     """
     response: dict[str, Any] = {
-        "oldestBlock": quantity(blocks[0].number),
+        "oldestBlock": quantity(blocks[0].header.number),
         "baseFeePerGas": [
             *(quantity(block.header.base_fee_per_gas) for block in blocks),
             quantity(next_base_fee(spec, blocks[-1].header)),
@@ -45,8 +58,8 @@ def fee_history(spec: ChainSpec, blocks: Sequence[RpcBlock], percentiles: Sequen
         "baseFeePerBlobGas": ["0x1"] * (len(blocks) + 1),
         "blobGasUsedRatio": [block.header.blob_gas_used / block.header.gas_limit for block in blocks],
     }
-    if percentiles:
-        response["reward"] = [[quantity(tip) for tip in _rewards(block, percentiles)] for block in blocks]
+    if blocks[0].rewards:
+        response["reward"] = [[quantity(tip) for tip in block.rewards] for block in blocks]
     return response
 
 

@@ -11,7 +11,7 @@ from typing import Any, Protocol
 from flashblocks.execution.chain.block import HASH_BYTES, BlockSummary
 from flashblocks.execution.primitives.header import EMPTY_UNCLES_HASH, Block, Header
 from flashblocks.execution.primitives.post_exec import POST_EXEC_TYPE
-from flashblocks.execution.primitives.receipt import Log, Receipt
+from flashblocks.execution.primitives.receipt import Log, LogTotals, Receipt
 from flashblocks.execution.primitives.rlp import decode_list
 from flashblocks.execution.primitives.transaction import (
     LEGACY_TYPE,
@@ -24,8 +24,13 @@ from flashblocks.execution.rpc.arguments import LogFilter
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.base_time import read_millis_part
 from flashblocks.wire.hexadecimal import data, quantity
+from flashblocks.wire.sizes import LOG_JSON_BYTES_MAX, LOG_JSON_BYTES_MIN
 
 Json = dict[str, Any]
+
+HASH_JSON_BYTES = 69
+TRANSACTION_JSON_BYTES = 600  # about, besides its encoding in hex
+RECEIPT_JSON_BYTES = 1400  # about, without logs
 
 
 class RpcBlock(Protocol):
@@ -58,6 +63,10 @@ class RpcBlock(Protocol):
     @property
     def log_counts(self) -> list[int]:
         """The number of logs of each transaction."""
+
+    @property
+    def log_totals(self) -> LogTotals:
+        """The number and approximate size of the logs, available without decoding them."""
 
     @property
     def listing(self) -> BlockSummary:
@@ -124,7 +133,9 @@ def block_json(block: RpcBlock, *, full: bool) -> Json:
     hashes, size_bytes, part_ms = block.listing
     listed: list[Any] = []
     if full:
-        listed = [included_transaction_json(block, index) for index in range(len(block.transactions))]
+        # Another thread may evict the body meanwhile, and each access would decode it again.
+        decoded = block.transactions, block.receipts, _time_ms(block.header, part_ms)
+        listed = [_included_json(block, index, *decoded) for index in range(block.transaction_count)]
     elif hashes:
         listed = ("0x" + hashes.hex(" ", HASH_BYTES).replace(" ", " 0x")).split()
     return {
@@ -136,6 +147,13 @@ def block_json(block: RpcBlock, *, full: bool) -> Json:
     }
 
 
+def block_json_bytes(block: RpcBlock, *, full: bool) -> int:
+    """Return the approximate size of `block_json` as JSON."""
+    if full:
+        return block.transaction_count * TRANSACTION_JSON_BYTES + 2 * block.listing.size_bytes
+    return block.transaction_count * HASH_JSON_BYTES
+
+
 def raw_block(block: RpcBlock) -> bytes:
     """Return the block's RLP encoding."""
     return Block(block.header, tuple(tx.raw for tx in block.transactions)).rlp()
@@ -143,15 +161,25 @@ def raw_block(block: RpcBlock) -> bytes:
 
 def included_transaction_json(block: RpcBlock, index: int) -> Json:
     """Serialize a block's transaction at `index`. In an open block the block hash is zeros, as in the receipt."""
+    return _included_json(block, index, block.transactions, block.receipts, block_time_ms(block))
+
+
+def _included_json(
+    block: RpcBlock,
+    index: int,
+    transactions: tuple[Transaction, ...],
+    receipts: tuple[Receipt, ...],
+    time_ms: int | None,
+) -> Json:
     return transaction_json(
-        block.transactions[index],
-        block.receipts[index],
+        transactions[index],
+        receipts[index],
         block_hash=block.hash,
         number=block.number,
         index=index,
         base_fee=block.header.base_fee_per_gas,
         timestamp=block.header.timestamp,
-        time_ms=block_time_ms(block),
+        time_ms=time_ms,
     )
 
 
@@ -293,7 +321,30 @@ def _receipt_json(tx: Transaction, receipt: Receipt, location: Json, first_log_i
 
 def receipts_json(block: RpcBlock, first: int = 0, end: int | None = None) -> list[Json]:
     """Serialize the receipts of the block's transactions `first` to `end` (exclusive). Log indices are block-wide."""
-    return [_receipt_json(*each) for each in _located_receipts(block, first, end)]
+    return list(each_receipt_json(block, first, end))
+
+
+def each_receipt_json(block: RpcBlock, first: int = 0, end: int | None = None) -> Iterator[Json]:
+    """Like `receipts_json`, one at a time."""
+    for each in _located_receipts(block, first, end):
+        yield _receipt_json(*each)
+
+
+def receipts_json_bytes(block: RpcBlock) -> int:
+    """Return the approximate size of a block's receipts as JSON."""
+    log_count, content_bytes = block.log_totals
+    return block.transaction_count * RECEIPT_JSON_BYTES + log_count * LOG_JSON_BYTES_MAX + 2 * content_bytes
+
+
+def logs_json_bytes_min(totals: LogTotals) -> int:
+    """Return the least size of these logs as JSON."""
+    return totals.log_count * (LOG_JSON_BYTES_MIN + len("0x")) + 2 * totals.content_bytes
+
+
+def matching_log_totals(block: RpcBlock, log_filter: LogFilter) -> LogTotals:
+    """Add up the logs of a block that match a filter."""
+    receipts = block.receipts if log_filter.may_match(block.header.logs_bloom) else ()
+    return LogTotals.of(log for receipt in receipts for log in receipt.logs if log_filter.matches(log))
 
 
 def receipt_json(block: RpcBlock, index: int) -> Json:
@@ -303,14 +354,17 @@ def receipt_json(block: RpcBlock, index: int) -> Json:
 
 def logs_json(block: RpcBlock, log_filter: LogFilter, first: int = 0, end: int | None = None) -> list[Json]:
     """Serialize the logs that match `log_filter` in the block's transactions `first` to `end` (exclusive)."""
-    if not log_filter.may_match(block.header.logs_bloom):
-        return []
-    return [
-        _log_json(log, location, index)
-        for _, receipt, location, first_log_index in _located_receipts(block, first, end, log_filter)
-        for index, log in enumerate(receipt.logs, first_log_index)
-        if log_filter.matches(log)
-    ]
+    return [log for logs in logs_json_by_transaction(block, log_filter, first, end) for log in logs]
+
+
+def logs_json_by_transaction(
+    block: RpcBlock, log_filter: LogFilter, first: int = 0, end: int | None = None
+) -> Iterator[list[Json]]:
+    """Like `logs_json`, one transaction at a time."""
+    if log_filter.may_match(block.header.logs_bloom):
+        for _, receipt, location, first_log_index in _located_receipts(block, first, end, log_filter):
+            numbered = enumerate(receipt.logs, first_log_index)
+            yield [_log_json(log, location, index) for index, log in numbered if log_filter.matches(log)]
 
 
 def _located_receipts(

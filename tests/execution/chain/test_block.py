@@ -9,6 +9,7 @@ from flashblocks.execution.chain.block import ChainBlock, EncodedBody
 from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore, StoreCorrupt
 from flashblocks.execution.primitives import transaction
+from flashblocks.execution.primitives.receipt import Log, LogTotals, Receipt, pack_receipt
 from flashblocks.execution.rpc.serialization import block_json, receipts_json
 
 
@@ -67,3 +68,21 @@ def test_undecodable_body_raises_store_corrupt(block_factory):
     block = ChainBlock.from_encoded(block_factory.block.header, EncodedBody((b"\2\xc0",), (b"{}",)), None)
     with pytest.raises(StoreCorrupt, match="block 0 does not decode"):
         _ = block.receipts
+
+
+def test_reading_a_range_does_not_keep_its_blocks_decoded(stored_chain):
+    chain, expected, read = stored_chain
+    for _ in range(2):
+        assert [rpc_views(chain.by_number(number)) for number in range(1, 5)] == expected[:4]
+    assert read.call_count == 8
+    rpc_views(chain.by_number(4))
+    assert read.call_count == 8
+
+
+def test_logs_are_measured_without_decoding():
+    logs = Log(bytes(20), (), b""), Log(bytes(20), (bytes(32),) * 4, b'"address"' * 1000)
+    receipt = Receipt(2, 1, 0, 0, logs * 50, b"", b"", contract_address=bytes(20))
+    exact, estimated = LogTotals.of(receipt.logs), LogTotals.of_packed([pack_receipt(receipt)])
+    assert exact == (100, 50 * (4 * 33 + 9000))
+    assert estimated.log_count == 100
+    assert exact.content_bytes <= estimated.content_bytes < 1.01 * exact.content_bytes

@@ -7,7 +7,13 @@ import pytest
 
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.primitives.transaction import decode_transaction
-from flashblocks.execution.rpc.fee_history import TIP_WEI_DEFAULT, fee_history, read_percentiles, suggested_tip
+from flashblocks.execution.rpc.fee_history import (
+    TIP_WEI_DEFAULT,
+    BlockFees,
+    fee_history,
+    read_percentiles,
+    suggested_tip,
+)
 from flashblocks.wire.hexadecimal import WireError
 
 
@@ -31,21 +37,21 @@ def blocks_with_tips(forge: Any, tips: list[list[int]]) -> list[ChainBlock]:
 
 def test_history(block_factory: Any) -> None:
     blocks = blocks_with_tips(block_factory, [[5, 1, 3, 2, 4], []])
-    response = fee_history(block_factory.spec, blocks, [0, 20, 50, 100])
+    response = fee_history(block_factory.spec, [BlockFees.of(each, [0, 20, 50, 100]) for each in blocks])
     assert response["oldestBlock"] == "0x1"
     assert response["reward"] == [["0x1", "0x1", "0x3", "0x5"], ["0x0"] * 4]
     assert len(response["baseFeePerGas"]) == 3
     fees = [int(fee, 16) for fee in response["baseFeePerGas"]]
     assert fees[:2] == [block.header.base_fee_per_gas for block in blocks] and fees[2] < fees[1]
     assert response["gasUsedRatio"] == [block.header.gas_used / block.header.gas_limit for block in blocks]
-    assert "reward" not in fee_history(block_factory.spec, blocks, [])
+    assert "reward" not in fee_history(block_factory.spec, [BlockFees.of(each, []) for each in blocks])
 
 
 def test_percentiles_are_weighted_by_gas(block_factory: Any) -> None:
     (block,) = blocks_with_tips(block_factory, [[1, 9]])
     heavy = msgspec.structs.replace(block.receipts[2], gas_used=210_000)
     weighted = ChainBlock(block.header, block.transactions, (*block.receipts[:2], heavy), None)
-    assert fee_history(block_factory.spec, [weighted], [9, 10])["reward"] == [["0x1", "0x9"]]
+    assert fee_history(block_factory.spec, [BlockFees.of(weighted, [9, 10])])["reward"] == [["0x1", "0x9"]]
 
 
 def test_suggested_tip_rises_only_when_block_is_full(block_factory: Any) -> None:

@@ -124,7 +124,7 @@ LARGE_RESULT_CALL = b'{"jsonrpc":"2.0","id":1,"method":"much"}'
 async def test_unread_response_times_out():
     server = await serve({"much": large_result}, answer_s_max=0.1)
     reader, writer = await request_without_reading(server, LARGE_RESULT_CALL)
-    await until(lambda: not server._response_budget.size_bytes, "the unread response is dropped")
+    await until(lambda: not server._unread_budget.size_bytes, "the unread response is dropped")
     with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
         await reader.readexactly(20_000_000)
     writer.close()
@@ -135,7 +135,7 @@ async def test_response_budget_evicts_clients_that_do_not_read():
     server = await serve({"add": add, "much": large_result}, unread_bytes_max=25_000_000)
     flood = [await request_without_reading(server, LARGE_RESULT_CALL) for _ in range(3)]
     assert (await post(server, ADD))[1] == 200
-    assert server._response_budget.size_bytes <= 25_000_000
+    assert server._unread_budget.size_bytes <= 25_000_000
     for _, writer in flood:
         writer.transport.abort()
     await server.close()

@@ -1,0 +1,40 @@
+"""Spreads a burst of reads over iterations of the event loop, so that other requests are served in between."""
+
+from __future__ import annotations
+
+import asyncio
+
+PACED_PREFIXES = (
+    "debug_",
+    "eth_feeHistory",
+    "eth_getBlock",
+    "eth_getFilter",
+    "eth_getHeader",
+    "eth_getLogs",
+    "eth_getRaw",
+    "eth_getTransactionBy",
+    "eth_getTransactionReceipt",
+    "trace_",
+    "txpool_",
+)
+"""The reads that may load or decode a whole block on the event loop."""
+SLICE_S = 0.020
+
+
+class ReadPacer:
+    """Lets reads start during the first `SLICE_S` of their work in each iteration of the event loop."""
+
+    def __init__(self) -> None:
+        self._began_at: float | None = None
+
+    async def wait(self) -> None:
+        """Wait until a read may start."""
+        loop = asyncio.get_running_loop()
+        while self._began_at is not None and loop.time() > self._began_at + SLICE_S:  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        if self._began_at is None:
+            self._began_at = loop.time()
+            loop.call_soon(self._end_slice)
+
+    def _end_slice(self) -> None:
+        self._began_at = None
