@@ -9,6 +9,7 @@ from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
+from flashblocks.actors.execution.rpc.formatting import format_receipt
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
@@ -194,7 +195,7 @@ class RpcSender:
         location = self._view.find_transaction_for_caller(wanted)
         if location is None and FORK_STATE_UNAVAILABLE in (reason := self._sent.drop_reason(wanted) or ""):
             raise RpcError(SERVER_ERROR, reason, data(wanted))
-        return None if location is None else receipt_json(*location)
+        return None if location is None else format_receipt(*location)
 
     async def transaction_status(self, tx_hash: str) -> dict[str, str]:
         """base_transactionStatus: return whether the transaction is queued, preconfirmed or sealed."""
