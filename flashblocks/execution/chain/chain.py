@@ -31,8 +31,9 @@ BLOCK_NUMBERS_CACHED_MAX = 8
 DECODED_TRANSACTIONS_MAX = 1_024
 """Blocks stay decoded, from the head down, up to this many transactions. Older ones are reloaded on demand."""
 DECODED_BYTES_MAX = 32 << 20
-RELOADED_FRACTION_MAX = 0.25
-"""Evicted blocks that reads have decoded again stay so up to this fraction of those limits."""
+RELOADED_BYTES_MAX = 20 << 20
+"""Evicted bodies that reads have loaded again stay up to this encoded size. Decoded, they take about twice as much."""
+RELOADED_BLOCKS_MIN = 2
 EVICTIONS_PER_LIMIT = 32
 """An eviction visits every block in memory, so it waits until new blocks amount to this fraction of a limit."""
 GAS_PER_DECODED_BYTE = 8  # no transaction, call data or log takes much more memory for its gas
@@ -117,7 +118,8 @@ class Chain:
         """Canonical hashes by number, up to the head. Storage removes the older ones once it has written them."""
         self.restored_states = 0
         self._state_bytes: dict[bytes, int] = {}  # by block hash
-        self._reloaded: list[ChainBlock] = []  # newest last; replaced, never changed, because any thread may reload
+        # Block hashes and sizes, newest last. The list is replaced, never changed, because any thread may reload.
+        self._reloaded: list[tuple[bytes, int]] = []
         self._growth = 0.0  # since the last eviction, as a fraction of the memory limits
         # Without storage: transaction hash → number of its canonical block, oldest first.
         self._transactions = OrderedDict[bytes, int]()
@@ -404,25 +406,28 @@ class Chain:
         self._prune_old_blocks()
 
     def _fraction_of_limits(self, block: ChainBlock) -> float:
-        return max(self._decoded_fraction(block), self._state_bytes.get(block.hash, 0) / (STATE_BYTES_MAX or 1))
-
-    def _decoded_fraction(self, block: ChainBlock) -> float:
         return max(
             block.transaction_count / min(self.decoded_transactions_max, TRANSACTIONS_IN_MEMORY_MAX),
             block.header.gas_used / (GAS_PER_DECODED_BYTE * DECODED_BYTES_MAX),
+            self._state_bytes.get(block.hash, 0) / (STATE_BYTES_MAX or 1),
         )
 
     def _reload_body(self, block_hash: bytes) -> EncodedBody:
         """Load an evicted body, and evict those reloaded earlier, so that a read of a range does not keep them all."""
         assert self.storage is not None
-        if (block := self._blocks.get(block_hash)) is not None:
-            reloaded = [*(each for each in self._reloaded if each is not block), block]
-            fraction = sum(map(self._decoded_fraction, reloaded))
-            while fraction > RELOADED_FRACTION_MAX and len(reloaded) > 1:
-                fraction -= self._decoded_fraction(reloaded[0])
-                reloaded.pop(0).evict_body(self._reload_body)
-            self._reloaded = reloaded
-        return self.storage.load_body(block_hash)
+        body = self.storage.load_body(block_hash)
+        reloaded = [(each, size_bytes) for each, size_bytes in self._reloaded if each != block_hash]
+        reloaded.append((block_hash, sum(map(len, body.transactions)) + sum(map(len, body.receipts))))
+        total_bytes = sum(size_bytes for _, size_bytes in reloaded)
+        while len(reloaded) > BLOCKS_IN_MEMORY_MAX or (
+            total_bytes > RELOADED_BYTES_MAX and len(reloaded) > RELOADED_BLOCKS_MIN
+        ):
+            oldest, size_bytes = reloaded.pop(0)
+            total_bytes -= size_bytes
+            if (block := self._blocks.get(oldest)) is not None:
+                block.evict_body(self._reload_body)
+        self._reloaded = reloaded
+        return body
 
     def _index_transactions(self, change: HeadChange) -> None:
         index = self._transactions

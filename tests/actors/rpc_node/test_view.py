@@ -5,6 +5,7 @@ import threading
 from collections.abc import AsyncIterator
 from typing import Any
 
+import orjson
 import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
@@ -169,6 +170,9 @@ async def test_reads_and_filters_agree_while_a_block_becomes_the_head(
     paused = threading.Event()
     resumed = threading.Event()
 
+    async def poll(name: str) -> Any:
+        return orjson.loads(orjson.dumps(await rpc["eth_getFilterChanges"](name)))
+
     def step_and_pause(*arguments: Any) -> Any:
         result = step(*arguments)
         paused.set()
@@ -183,14 +187,14 @@ async def test_reads_and_filters_agree_while_a_block_becomes_the_head(
     sequencer.start_block()
     await until(paused.is_set, "the block is being sealed")
     receipt = await rpc["eth_getTransactionReceipt"](data(keccak256(TRANSFER_TX)))
-    polls = [rpc["eth_getFilterChanges"](name) for name in (logs, blocks)]
+    polls = [poll(name) for name in (logs, blocks)]
     in_flight = asyncio.gather(*polls, rpc["eth_blockNumber"](), rpc["eth_newBlockFilter"]())
     await asyncio.sleep(0)  # every call runs until it waits
     resumed.set()
     (log,), (block_hash,), number, later_filter = await in_flight
     assert receipt["blockHash"] == log["blockHash"] == block_hash == data(sealed.header.hash)
     assert number == "0x1"
-    assert await rpc["eth_getFilterChanges"](later_filter) == [], "a new filter reports only later blocks"
+    assert await poll(later_filter) == [], "a new filter reports only later blocks"
 
 
 async def test_log_polling_returns_each_log_once(node: RpcNode, sequencer: SingleSequencer, client: RpcClient) -> None:

@@ -70,12 +70,13 @@ def test_undecodable_body_raises_store_corrupt(block_factory):
         _ = block.receipts
 
 
-def test_reading_a_range_does_not_keep_its_blocks_decoded(stored_chain):
+def test_reading_a_range_does_not_keep_its_blocks_decoded(stored_chain, monkeypatch):
+    monkeypatch.setattr("flashblocks.execution.chain.chain.RELOADED_BYTES_MAX", 1)
     chain, expected, read = stored_chain
     for _ in range(2):
         assert [rpc_views(chain.by_number(number)) for number in range(1, 5)] == expected[:4]
     assert read.call_count == 8
-    rpc_views(chain.by_number(4))
+    rpc_views(chain.by_number(3))
     assert read.call_count == 8
 
 
