@@ -62,7 +62,7 @@ async def test_log_queries_are_queued_and_block_fetches_are_not(
 ) -> None:
     monkeypatch.setattr(eth_rpc, "QUERIES_PER_CALLER_MAX", 0)
     monkeypatch.setattr(call_queue, "BRIEF_S", 0)
-    monkeypatch.setattr("flashblocks.actors.execution.rpc.reads.INLINE_FORMAT_TRANSACTIONS_MAX", -1)
+    monkeypatch.setattr("flashblocks.actors.execution.rpc.formatting.INLINE_TRANSACTIONS_MAX", -1)
     async with running_fallback_el(tmp_path, FORGE, call_wait_s_max=0.01) as (_, driver):
         with pytest.raises(RpcRejected, match="the node is busy"):
             await driver.rpc.call("eth_getLogs", {})
