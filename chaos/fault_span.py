@@ -6,6 +6,7 @@ import asyncio
 import secrets
 import time
 from collections import defaultdict
+from typing import Any
 
 from flashblocks.chaos.faults.network import NetworkPartition
 from flashblocks.chaos.faults.process import ACTORS, Fault
@@ -38,7 +39,7 @@ class FaultSpan:
         else:
             self._ended_at = time.time()
 
-    def report_after(self, lifting: asyncio.Future[object]) -> None:
+    def report_after(self, lifting: asyncio.Future[Any]) -> None:
         """Report the span once `lifting` is done. If it is cancelled, the fault has been abandoned."""
         lifting.add_done_callback(
             lambda done: self.report(ABANDONED if done.cancelled() else FAILED if done.exception() else OK)
