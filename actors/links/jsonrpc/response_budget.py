@@ -284,11 +284,17 @@ class ResponseBudget:
             del self._waiting[share.address]
 
     def _disconnect_stalled(self) -> None:
-        """Disconnect clients that have stopped reading, until the finished bytes are within the budget."""
+        """Disconnect clients that have stopped reading, if the finished bytes exceed the budget.
+
+        That concerns as many as the excess requires, and all whose address has further reads waiting.
+        """
         loop = asyncio.get_running_loop()
         now = loop.time()
         excess_bytes = self._held_bytes - self._size_bytes_max
-        self._timer = loop.call_later(STALL_POLL_S, self._disconnect_stalled) if excess_bytes > 0 else None
+        if excess_bytes <= 0:
+            self._timer = None
+            return
+        self._timer = loop.call_later(STALL_POLL_S, self._disconnect_stalled)
         stalled = []
         for share, (since, read_before) in self._sending.items():
             read_bytes, unsent_bytes = _read_progress(share.transport)
@@ -298,7 +304,7 @@ class ResponseBudget:
             elif now >= since + STALL_S:
                 stalled.append(share)
         for share in sorted(stalled, key=lambda each: -self._bytes_by_address[each.address]):
-            if excess_bytes > 0:
+            if excess_bytes > 0 or share.address in self._waiting:
                 excess_bytes -= share.held_bytes
                 abort_transport(share.transport)
 
