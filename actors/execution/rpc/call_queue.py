@@ -16,8 +16,10 @@ import asyncio
 import itertools
 import math
 from collections import Counter
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from operator import attrgetter
+from typing import TypeVar
 
 from flashblocks.actors.component.options import CALL_WAIT_S_DEFAULT
 from flashblocks.actors.links.jsonrpc.abandoned_reads import (
@@ -27,6 +29,8 @@ from flashblocks.actors.links.jsonrpc.abandoned_reads import (
     is_read_abandoned,
 )
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
+
+T = TypeVar("T")
 
 BACKLOG_S = 4.0  # shorter than the timeouts of client libraries
 OVERLOAD_S = 5.0  # longer than the delays between their retries
@@ -93,6 +97,21 @@ class CallQueue:
                 await self._wait(call)
         request.waiting_since = None
         return call
+
+    async def run(self, address: str, work: Callable[[], Awaitable[T]]) -> T:
+        """Wait for a turn, and then return the result of `work`, which runs on the event loop."""
+        call = await self.enter(address)
+        has_failed = True
+        try:
+            await asyncio.sleep(0)  # otherwise a burst of short calls would run in one iteration of the event loop
+            result = await work()
+            has_failed = False
+            return result
+        except asyncio.CancelledError:
+            call.must_stop = True
+            raise
+        finally:
+            self.leave(call, has_failed=has_failed)
 
     def leave(self, call: QueuedCall, *, has_failed: bool) -> None:
         """Remove a call, and start the next. A failure counts as overload only if the call was late or abandoned."""

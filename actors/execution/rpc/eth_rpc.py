@@ -6,8 +6,8 @@ serves a pending state.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 from flashblocks._version import package_version
@@ -87,18 +87,7 @@ class EthRpc:
         }
 
     async def _run_query(self, steps: Steps[Any]) -> Any:
-        call = await self._queries.enter(CALLER.get().client_ip(()))
-        has_failed = True
-        try:
-            await asyncio.sleep(0)  # otherwise a burst of short queries would run in one iteration of the event loop
-            result = await run_in_slices(steps)
-            has_failed = False
-            return result
-        except asyncio.CancelledError:
-            call.must_stop = True
-            raise
-        finally:
-            self._queries.leave(call, has_failed=has_failed)
+        return await self._queries.run(CALLER.get().client_ip(()), partial(run_in_slices, steps))
 
     async def _pool_nonce(self, sender: bytes, nonce: int) -> int:
         return self._live.pool.next_nonce(sender)

@@ -4,7 +4,7 @@ import asyncio
 
 from flashblocks.actors.links.jsonrpc.response_budget import claim_room
 from tests.actors.op_node.single_sequencer import following_rpc_node
-from tests.actors.rpc_node.following_node import wait_for_pending
+from tests.actors.rpc_node.following_node import OTHER_CLIENT, wait_for_pending
 from tests.extremes import empty_logs, hash_of, patient_client, random_logs
 from tests.waiting import until
 
@@ -73,3 +73,23 @@ async def test_reads_while_there_is_no_room(sequencer):
         may_finish.set()
         await filling
         assert await waiting == expected_large
+
+
+async def test_each_address_reads_the_whole_pool_once_at_a_time(sequencer, monkeypatch):
+    started = []
+    may_finish = asyncio.Event()
+
+    async def forward(method):
+        started.append(method)
+        await may_finish.wait()
+        return {}
+
+    async with following_rpc_node(sequencer) as node, patient_client(node.server.url) as client:
+        monkeypatch.setattr(node.driver.peers, "call", forward)
+        reads = asyncio.gather(*(client.call("txpool_content") for _ in range(5)))
+        await until(lambda: node._pool_reads.call_count == 5)
+        other = asyncio.create_task(client.call("txpool_inspect", headers=OTHER_CLIENT))
+        await until(lambda: "txpool_inspect" in started)
+        assert started == ["txpool_content", "txpool_inspect"]
+        may_finish.set()
+        assert [*await reads, await other] == [{}] * 6
