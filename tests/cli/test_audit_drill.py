@@ -73,6 +73,15 @@ def test_recovers_after_ctrl_c_and_after_a_failed_command(stack, tmp_path, fault
     assert "Traceback" not in stderr
 
 
+@pytest.mark.extended
+def test_ends_the_fault_command_and_recovers_after_sigkill(stack, tmp_path):
+    fault = "trap 'echo ended >> log; exit' TERM; touch log; sleep 600 & wait"
+    with start_audit(stack, tmp_path, "--fault", fault, "--recover", "echo recovered >> log") as audit:
+        wait_until((tmp_path / "log").exists)
+        audit.kill()
+    wait_until(lambda: (tmp_path / "log").read_text().split() == ["ended", "recovered"])
+
+
 @pytest.mark.parametrize(
     ("options", "text"),
     [
