@@ -13,7 +13,7 @@ from types import FrameType
 
 import msgspec
 
-from flashblocks.actors.cluster.ownership import become_owner, is_of_another_job, read_owner
+from flashblocks.actors.cluster.ownership import become_owner, find_own_cluster, is_of_another_job
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.run_directory import AlreadyRunning, RunDirectory, running_clusters
 from flashblocks.actors.cluster.storage.data_directory import prepare_data_directory
@@ -79,10 +79,12 @@ def choose_cluster(name: str | None) -> RunDirectory | None:
             raise DrillError(f"no cluster named {name!r} is running; start one: flashblocks up --name {name}")
         return running[name]
     # A cluster has no state for a moment at its start and at its end, and may then be anybody's.
-    usable = [each for each in running.values() if not is_of_another_job(each) and each.read_state() is not None]
-    if len(usable) > 1 or (usable and len(running) > 1 and not read_owner(usable[0])):
+    started = [each for each in running.values() if each.read_state() is not None]
+    if all(map(is_of_another_job, started)):
+        return None
+    if (chosen := started[0] if len(running) == 1 else find_own_cluster(started)) is None:
         raise DrillError(f"several clusters are running; select one with --name: {', '.join(running)}")
-    return next(iter(usable), None)
+    return chosen
 
 
 @contextlib.contextmanager

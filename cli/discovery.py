@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from flashblocks.actors.cluster.endpoints import Endpoints, decode_endpoints, read_endpoints
-from flashblocks.actors.cluster.ownership import is_of_another_job
+from flashblocks.actors.cluster.ownership import find_own_cluster, is_of_another_job
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts.ray_watchdog import stopped_addresses, watched_addresses
@@ -85,12 +85,14 @@ def add_jwt_secret_option(parser: argparse.ArgumentParser) -> None:
 
 
 def find_cluster(name: str | None, *, has_conductor_option: bool = False) -> RunDirectory:
-    """Return the running cluster *name*. Without a name, return the default cluster or the only one.
+    """Return the running cluster *name*. Without a name, return the default cluster, the only one, or this job's.
 
     Raises:
         CommandError: If there is no such cluster, or the choice is ambiguous.
     """
     running = find_clusters(name)
+    if name is None and (own := find_own_cluster(running.values())) is not None:
+        name = own.name
     if name is None:
         name = next(iter(running)) if len(running) == 1 else DEFAULT_NAME
         if name not in running and running:

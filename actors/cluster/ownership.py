@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
 
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.processes import identify_process, read_parent_pid
@@ -35,3 +36,9 @@ def is_of_another_job(directory: RunDirectory) -> bool:
     while pid and identify_process(pid) != owner:
         pid = read_parent_pid(pid)
     return not pid
+
+
+def find_own_cluster(running: Iterable[RunDirectory]) -> RunDirectory | None:
+    """Return this job's temporary cluster, if all other clusters are the temporary ones of other jobs."""
+    usable = [each for each in running if not is_of_another_job(each)]
+    return usable[0] if len(usable) == 1 and read_owner(usable[0]) else None

@@ -91,3 +91,8 @@ def test_other_commands_say_when_they_use_another_jobs_cluster(run_clusters, cap
     run_clusters("other")
     assert find_cluster(None).name == "other"
     assert "using other, the temporary cluster of a test" in capsys.readouterr().err
+
+
+def test_a_tests_commands_get_its_cluster_beside_another_jobs(run_clusters):
+    run_clusters("other parent")
+    assert find_cluster(None).name == "parent"
