@@ -75,6 +75,11 @@ class Cluster:
         self._directory.cleanup()
 
     @property
+    def run_root(self) -> str:
+        """The value of FLASHBLOCKS_RUN_ROOT with which a client finds this cluster."""
+        return self._directory.name
+
+    @property
     def _run_directory(self) -> Path:
         return Path(self._directory.name) / NAME
 

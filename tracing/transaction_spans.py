@@ -27,6 +27,7 @@ from flashblocks.tracing.context import (
     stage_span,
     transaction_root,
 )
+from flashblocks.tracing.peer_waits import PeerWaits
 from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import MESSAGING, StageRecorder, jsonrpc_attributes
 from flashblocks.tracing.tracer import new_trace
@@ -79,6 +80,7 @@ class SendTrace:
 
     def __init__(self, stages: StageRecorder, span_name: str) -> None:
         self._stages = stages
+        self.peer_waits = PeerWaits(stages.tracer)
         self._span_name = span_name  # name of the span from the request to its response
         self._waiting: OrderedDict[bytes, PendingSend] = OrderedDict()
         self._error_windows = {False: (0, 0), True: (0, 0)}  # by `is_requested`: (second, errors in that second)
@@ -147,7 +149,9 @@ class SendTrace:
             attributes: dict[str, Attribute] = {**jsonrpc_attributes(names.SEND), names.OUTCOME: error}
             if tx_hash:
                 attributes[names.TX_HASH] = "0x" + tx_hash.hex()
-            self._record_root(new_trace(), sent, end, attributes, error)
+            trace = new_trace()
+            self._record_root(trace, sent, end, attributes, error)
+            self.peer_waits.record(tx_hash, trace, is_final=False)
 
     def on_rejected_early(self, tx_hash: bytes, now: float, traceparent: str, error: str) -> None:
         """Record a transaction that an rpc-node rejects without forwarding it, if its sender asked for a trace."""
@@ -288,5 +292,6 @@ class SendTrace:
             tracer.record_span(
                 trace, self._span_name, sent.start, sent.end, attributes, kind=kind, error=error, span_context=own
             )
+        self.peer_waits.record(tx_hash, trace if self._span_name == names.SEND else stage_span(trace, self._span_name))
         if sent.forwarded is not None:
             tracer.record_span(trace, names.RECEIVE_AND_FORWARD, sent.start, sent.forwarded, {names.STAGE: names.LABEL})

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -18,6 +19,7 @@ from flashblocks.actors.component.trusted_proxies import trusted_proxies
 from flashblocks.actors.ingress.chain_tracker import ChainTracker
 from flashblocks.actors.ingress.settings import Settings
 from flashblocks.actors.links.jsonrpc.caller import Caller
+from flashblocks.actors.links.jsonrpc.hedging import PeerGroup
 from flashblocks.actors.links.platform import Platform
 from flashblocks.admission.backlog import Candidate
 from flashblocks.admission.core import Admission, Admit, Hold, Reject
@@ -30,6 +32,7 @@ from flashblocks.ingress.rejections import IP_RATE_EXCEEDED, SENDER_RATE_EXCEEDE
 from flashblocks.ingress.validation import AccountState, BlockParameters
 from flashblocks.tracing.context import forwarding_traceparent
 from flashblocks.tracing.logs import Logger
+from flashblocks.tracing.peer_waits import WAIT_S_MIN, PeerWait
 from flashblocks.tracing.transaction_spans import CALLER_RECORDS_ROOT, SendTrace
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE
@@ -49,6 +52,7 @@ class _Request(msgspec.Struct):
     client_ip: str
     reply: ReplyCallback
     deadline: float = 0.0  # monotonic time at which the sender gets a reply even if the pools have not responded
+    builder: str | None = None  # the active one when the transaction was enqueued
 
 
 class _Held(NamedTuple):
@@ -68,6 +72,7 @@ class AdmissionController:
         settings: Settings,
         chain: ChainTracker,
         outbox: Outbox,
+        pools: PeerGroup,
         enqueue: Callable[[Transaction, bool], None],
         trace: SendTrace,
         tasks: Tasks,
@@ -79,6 +84,7 @@ class AdmissionController:
         self._settings = settings
         self._chain = chain
         self._outbox = outbox
+        self._pools = pools
         self.core = Admission[_Held]()
         self._enqueue = enqueue
         self._trace = trace
@@ -124,7 +130,7 @@ class AdmissionController:
         try:
             transaction = validation.decode_with_sender(raw, sender)
         except InvalidTransaction as error:
-            return reply(self._reject_invalid(started_at, caller.traceparent, error))
+            return reply(self._reject_invalid(b"", started_at, caller.traceparent, error))
         self.in_progress += 1
         self._size_bytes += len(raw)
         traceparent = CALLER_RECORDS_ROOT if traced else caller.traceparent
@@ -178,14 +184,30 @@ class AdmissionController:
         if request is None:
             return
         self._trace.on_responded(tx_hash, time.time())
+        self._trace_pool_wait(request, rejection)
         if rejection is not None and rejection.is_nonce_used and self._chain.rewind_epoch:
             self._tasks.spawn(self._verify_nonce_and_reply(request, rejection), "verify nonce")
         else:
             self._record_and_reply(request, rejection)
 
+    def awaiting_hashes(self) -> list[bytes]:
+        """Return the transactions whose senders wait for a pool's response."""
+        return list(self._awaiting_pool)
+
     def overdue_hashes(self, now: float) -> list[bytes]:
         """Return the transactions whose reply deadline has passed."""
         return [tx_hash for tx_hash, request in self._awaiting_pool.items() if request.deadline <= now]
+
+    def _trace_pool_wait(self, request: _Request, rejection: Rejection | None) -> None:
+        """If the pools were slow, name the builder that had to accept, or the silent pool that had yet to reject."""
+        waited_s = self._now() - (request.deadline - FIRST_RESPONSE_S_MAX)
+        if waited_s >= WAIT_S_MIN:
+            silent = (url for url in self._outbox.queues.targets if self._pools[url].is_silent)
+            url = request.builder if rejection is None else next(silent, request.builder)
+            name = "any pool" if url is None else self._pools.name_of(url)
+            now = time.time()
+            wait = PeerWait(name, "send", now - waited_s, now, "ok" if rejection is None else "error")
+            self._trace.peer_waits.add(request.transaction.hash, wait)
 
     async def _verify_nonce_and_reply(self, request: _Request, rejection: Rejection) -> None:
         """Pass on "nonce too low" only if the committed chain agrees: every pool may be on a discarded block."""
@@ -195,11 +217,13 @@ class AdmissionController:
         self._record_and_reply(request, rejection)
 
     async def _fetch_state_and_validate(self, request: _Request) -> None:
+        sender = request.transaction.sender
+        on_wait = partial(self._trace.peer_waits.add, sender)
         try:
-            parameters = await self._chain.get_block_parameters()
+            parameters = await self._chain.get_block_parameters(on_wait)
         except RpcError as error:
             return self._record_and_reply(request, Rejection(error.code, error.message, "unavailable"))
-        self._validate_and_enqueue(request, parameters, await self._chain.fetch_account(request.transaction.sender))
+        self._validate_and_enqueue(request, parameters, await self._chain.fetch_account(sender, on_wait))
         self.retry_held()
 
     def _validate_and_enqueue(
@@ -208,6 +232,7 @@ class AdmissionController:
         tx = request.transaction
         now = self._now()
         table = self._outbox.table
+        self._trace.peer_waits.on_sent(tx.hash, tx.sender, request.started_at)
         if account is not None and tx.nonce > account.nonce:  # a fetched nonce is that of the sealed head
             account = AccountState(
                 min(tx.nonce, table.nonce_after_preconfirmed(tx.sender, account.nonce)), account.balance
@@ -215,7 +240,7 @@ class AdmissionController:
         try:
             validation.validate_transaction(tx, parameters, account, table.queued_cost(tx.sender, tx.nonce))
         except InvalidTransaction as error:
-            return self._reply(request, self._reject_invalid(request.started_at, request.traceparent, error))
+            return self._reply(request, self._reject_invalid(tx.hash, request.started_at, request.traceparent, error))
         rejection = self._outbox.validate(tx)
         if rejection is None and not is_retry and not _is_within_rate(self._per_sender, tx.sender, tx.raw, now):
             rejection = SENDER_RATE_EXCEEDED
@@ -228,6 +253,7 @@ class AdmissionController:
                 # Reply to an earlier request for it, if it left the outbox before any pool responded.
                 self.resolve(tx.hash, None)
                 request.deadline, self._awaiting_pool[tx.hash] = now + FIRST_RESPONSE_S_MAX, request
+                request.builder = self._outbox.router.active_builder
                 self._trace.on_accepted(tx.hash, request.started_at, time.time(), request.traceparent)
                 self._enqueue(tx, is_bid)
             case Hold():
@@ -274,8 +300,10 @@ class AdmissionController:
         self._size_bytes -= len(request.transaction.raw)
         request.reply(rejection)
 
-    def _reject_invalid(self, started_at: float, traceparent: str, error: InvalidTransaction) -> Rejection:
-        self._trace.on_rejected(b"", started_at, time.time(), traceparent, str(error))
+    def _reject_invalid(
+        self, tx_hash: bytes, started_at: float, traceparent: str, error: InvalidTransaction
+    ) -> Rejection:
+        self._trace.on_rejected(tx_hash, started_at, time.time(), traceparent, str(error))
         return self._count_rejection(Rejection(SERVER_ERROR, str(error), "ingress"))
 
     def _count_rejection(self, rejection: Rejection) -> Rejection:

@@ -16,6 +16,7 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import TRIES_MAX, ExecutionPeers, expect_object
+from flashblocks.actors.links.jsonrpc.hedging import PeerGroup, WaitListener
 from flashblocks.actors.links.jsonrpc.nonce_queries import DevChainPosition
 from flashblocks.actors.links.platform import Platform
 from flashblocks.execution.block.state_edits import state_edits_in
@@ -105,6 +106,11 @@ class ChainTracker:
         self._account_fetches: dict[bytes, asyncio.Task[AccountState | None]] = {}
 
     @property
+    def clients(self) -> PeerGroup:
+        """The execution clients that serve accounts."""
+        return self._peers.group
+
+    @property
     def lineage(self) -> Lineage | None:
         """The rewinds that the listener's transactions reflect, or None while that is unknown."""
         return self._tracker.lineage if self._tracker.is_dated else None
@@ -164,28 +170,30 @@ class ChainTracker:
         """Return the sender's cached state, or None."""
         return self._accounts.get(sender, self._now())
 
-    async def fetch_account(self, sender: bytes) -> AccountState | None:
+    async def fetch_account(self, sender: bytes, on_wait: WaitListener | None = None) -> AccountState | None:
         """Fetch the sender's state from an execution client and merge it into the cache. Return None if that fails.
 
         Concurrent calls for one sender share a single fetch.
         """
         fetch = self._account_fetches.get(sender)
         if fetch is None:
-            fetch = self._account_fetches[sender] = asyncio.create_task(self._query_account(sender))
+            fetch = self._account_fetches[sender] = asyncio.create_task(self._query_account(sender, on_wait))
             fetch.add_done_callback(lambda _: self._account_fetches.pop(sender, None))
         return await asyncio.shield(fetch)
 
-    async def _query_account(self, sender: bytes) -> AccountState | None:
+    async def _query_account(self, sender: bytes, on_wait: WaitListener | None) -> AccountState | None:
         address = data(sender)
         accounts = self._accounts
         known_number, block = self._committed_block()
         try:
-            number, nonce, balance = await self._peers.call_many(
+            number, nonce, balance = await self._peers.call_hedged(
                 [
                     ("eth_blockNumber", ()),
                     ("eth_getTransactionCount", (address, block)),
                     ("eth_getBalance", (address, block)),
-                ]
+                ],
+                "account",
+                on_wait,
             )
             account = AccountState(to_int(nonce), to_int(balance))
             number = to_int(number) if known_number is None else known_number
@@ -225,13 +233,13 @@ class ChainTracker:
             raise RpcNoResponse("no sealed block has used the nonce")
         return None if receipt is None else to_int(expect_object(receipt, "receipt").get("blockNumber"))
 
-    async def get_block_parameters(self) -> BlockParameters:
+    async def get_block_parameters(self, on_wait: WaitListener | None = None) -> BlockParameters:
         """Return the next block's parameters, fetching them if unknown. Raise RpcError if no client responds."""
         if self.block_parameters is not None:
             return self.block_parameters
         try:
-            chain_id, block = await self._peers.call_many(
-                [("eth_chainId", ()), ("eth_getBlockByNumber", ("latest", False))]
+            chain_id, block = await self._peers.call_hedged(
+                [("eth_chainId", ()), ("eth_getBlockByNumber", ("latest", False))], "block", on_wait
             )
             self._set_block_parameters(to_int(chain_id), expect_object(block, "block"))
         except (RpcNoResponse, RpcRejected, WireError) as error:

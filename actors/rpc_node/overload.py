@@ -7,13 +7,15 @@ paid for decoding the transaction and recovering its sender.
 import asyncio
 import math
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import NamedTuple
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.hedging import HedgedRequest, Peer
 from flashblocks.actors.rpc_node.driver import PendingDriver
+from flashblocks.actors.rpc_node.ingresses import Ingresses
 from flashblocks.actors.rpc_node.send_pacer import SendPacer
 from flashblocks.admission.backlog import Candidate
 from flashblocks.admission.core import Admission, Decision, Hold, Reject
@@ -43,18 +45,20 @@ class OverloadGuard:
     """Paces the arriving transactions, has the core decide on each, and reports what becomes of the admitted ones."""
 
     def __init__(
-        self, driver: PendingDriver, ingresses: Sequence[RpcClient], secret: Secret | None, now: Callable[[], float]
+        self, driver: PendingDriver, ingresses: Ingresses, secret: Secret | None, now: Callable[[], float]
     ) -> None:
         self._secret = secret
         self._driver = driver
-        self._ingresses = ingresses
+        self._ingresses = ingresses.clients
         self._now = now
         self._pacer = SendPacer()
         self._core = Admission[_Ticket]()
         self._ingress_tip = 0
         self._tip_queried_at = -math.inf
         self._tip_query = asyncio.Lock()
-        self._waiting_cursors: dict[RpcClient, object] = dict.fromkeys(ingresses)  # except during a query
+        self._waiting_cursors: dict[RpcClient, object] = dict.fromkeys(
+            self._ingresses.values()
+        )  # except during a query
         self._tasks = Tasks()
         driver.listeners.append(self._on_update)
 
@@ -104,9 +108,15 @@ class OverloadGuard:
         """
         async with self._tip_query:
             if self._now() >= self._tip_queried_at + TIP_QUERY_INTERVAL_S:
-                self._ingress_tip = max(await asyncio.gather(*map(_query_tip, self._ingresses)), default=0)
+                with HedgedRequest[int]("tip") as request:
+                    request.ask(self._ingresses, self._query_tip)
+                    await request.wait(lambda: request.is_exhausted, TIP_QUERY_S_MAX)
+                self._ingress_tip = max(request.results.values(), default=0)  # an ingress of 0.5.0 lacks the method
                 self._tip_queried_at = self._now()
         return max(self._core.overload.suggested_tip(self._now()), self._ingress_tip)
+
+    async def _query_tip(self, ingress: Peer) -> int:
+        return to_int(await self._ingresses[ingress].call("ingress_suggestedTip"))
 
     async def _decide(self, request: _Request) -> Decision:
         """Return the final decision, after a hold if there is one."""
@@ -170,10 +180,3 @@ class OverloadGuard:
                     self._core.on_waiting_elsewhere(self._now(), each)
         await asyncio.sleep(WAITING_QUERY_INTERVAL_S)
         self._waiting_cursors[ingress] = cursor
-
-
-async def _query_tip(ingress: RpcClient) -> int:
-    try:
-        return to_int(await ingress.call("ingress_suggestedTip", timeout_s=TIP_QUERY_S_MAX))
-    except (RpcNoResponse, RpcRejected, WireError):  # an ingress of 0.5.0 lacks the method
-        return 0

@@ -2,28 +2,30 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection
+from contextlib import suppress
 
-from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
+from flashblocks.actors.links.jsonrpc.hedging import HEDGE_AFTER_S, HedgedRequest, Peer, WaitListener
 from flashblocks.actors.links.jsonrpc.nonce_queries import (
     POOL_QUERY_S_MAX,
     DevChainPosition,
-    next_pooled_nonce,
-    query_nonce,
+    NonceAnswer,
+    first_free_nonce,
+    query_pool,
 )
+from flashblocks.actors.rpc_node.ingresses import Ingresses
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.rpc_node.sent_transactions import SentTransactions
-from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes
+from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
-INGRESS_QUERY_S_MAX = 0.3  # for queries that an ingress answers from memory
-INGRESS_NONCE_S_MAX = (
-    2 * POOL_QUERY_S_MAX + 0.5
-)  # an ingress asks the active builder, and if that fails the other pools
+INGRESS_NONCE_S_MAX = 2 * POOL_QUERY_S_MAX + 0.5
+"""An ingress asks the active builder, and if that fails the other pools."""
+OVERDUE_INGRESS_S_MAX = 0.3  # for one that has stayed silent throughout an earlier query
 NONCE_ROUNDS_MAX = 64
 
 
@@ -33,70 +35,102 @@ class PoolLookup:
     def __init__(
         self,
         sent: SentTransactions,
-        ingresses: Sequence[RpcClient],
+        ingresses: Ingresses,
         peers: ExecutionPeers,
         position: Callable[[], DevChainPosition | None],
     ) -> None:
         self._position = position
         self._sent = sent
-        self._ingresses = ingresses
+        self._ingresses = ingresses.clients
         self._peers = peers
-        self._unresponsive: set[str] = set()  # URLs of the ingresses whose last nonce query failed
+        self._overdue: set[Peer] = set()
 
     async def find(self, tx_hash: bytes) -> Transaction | None:
         """Return the unsealed transaction with this hash, or None."""
         sent = self._sent.get(tx_hash)
         if sent is not None:
             return sent
-        for ingress in self._ingresses:
-            try:
-                raw = await ingress.call("ingress_getTransaction", data(tx_hash), timeout_s=INGRESS_QUERY_S_MAX)
+
+        async def look_up(ingress: Peer) -> Transaction | None:
+            raw = await self._ingresses[ingress].call("ingress_getTransaction", data(tx_hash))
+            with suppress(InvalidTransaction):
                 if raw is not None and (transaction := decode_for_pool(to_bytes(raw))).hash == tx_hash:
                     return transaction
-            except (RpcNoResponse, RpcRejected, InvalidTransaction, WireError):
-                continue
-        return None
+            return None
 
-    async def next_nonce(self, sender: bytes, nonce: int) -> int:
+        with HedgedRequest[Transaction | None]("transaction") as request:
+            await request.ask_in_turn(self._ingresses, look_up, lambda: any(request.results.values()))
+        return next(filter(None, request.results.values()), None)
+
+    async def next_nonce(self, sender: bytes, nonce: int, on_wait: WaitListener) -> int:
         """Return the sender's first nonce at or after `nonce` that no accepted transaction has.
 
         A sender's transactions can be spread over several ingresses and this node in any order, so the ingresses are
-        asked again until they agree. An ingress that does not respond has forwarded its transactions to the pools, and
-        other nodes bypass it, so the pools are asked in its place.
+        asked again until they agree.
 
         Raises:
             RpcError: If nothing responds. A nonce from this node's knowledge alone could already be in use.
         """
         nonce = self._sent.next_nonce(sender, nonce)
-        responses = await self._query_ingresses(self._ingresses, sender, nonce)
-        if not responses or len(responses) < len(self._ingresses):
-            pools = [self._peers.client(url) for url in self._peers.urls]
-            pooled = await next_pooled_nonce(pools, sender, nonce, self._position())
-            if pooled is None and not responses and (self._ingresses or self._peers.urls):
-                text = "the pending nonce is unknown: no ingress and no execution client responds; try again"
-                raise RpcError(SERVER_ERROR, text)
-            nonce = max(nonce, pooled or 0)
+        answers = await self._query(self._ingresses, sender, nonce, on_wait)
+        if not answers and (self._ingresses or self._peers.urls):
+            text = "the pending nonce is unknown: no ingress and no execution client responds; try again"
+            raise RpcError(SERVER_ERROR, text)
         for _ in range(NONCE_ROUNDS_MAX):
-            nonce = self._sent.next_nonce(sender, max([nonce, *responses.values()]))
-            behind = [ingress for ingress, response in responses.items() if response < nonce]
+            nonce = self._sent.next_nonce(sender, first_free_nonce(answers.values(), nonce))
+            behind = [peer for peer, each in answers.items() if peer in self._ingresses and each.next_nonce < nonce]
             if not behind:
                 return nonce
-            responses = {ingress: response for ingress, response in responses.items() if response == nonce}
-            responses |= await self._query_ingresses(behind, sender, nonce)
+            answers = {peer: each for peer, each in answers.items() if peer not in behind}
+            answers |= await self._query(behind, sender, nonce, on_wait)
         raise RpcError(SERVER_ERROR, "the pending nonce is unknown: the ingresses do not agree; try again")
 
-    async def _query_ingresses(self, ingresses: Sequence[RpcClient], sender: bytes, nonce: int) -> dict[RpcClient, int]:
-        """Return the first free nonce at or after `nonce` according to each of these ingresses that responds."""
-        results = await asyncio.gather(*(self._query_ingress(ingress, sender, nonce) for ingress in ingresses))
-        return {ingress: result for ingress, result in zip(ingresses, results, strict=True) if result is not None}
+    async def _query(
+        self, ingresses: Collection[Peer], sender: bytes, nonce: int, on_wait: WaitListener
+    ) -> dict[Peer, NonceAnswer]:
+        """Return the answers of all these ingresses, or else those of all pools, or else all that arrive in time.
 
-    async def _query_ingress(self, ingress: RpcClient, sender: bytes, nonce: int) -> int | None:
-        # A hung ingress costs only the first query the full timeout.
-        timeout_s = INGRESS_QUERY_S_MAX if ingress.url in self._unresponsive else INGRESS_NONCE_S_MAX
-        era = () if (position := self._position()) is None else (quantity(position.era),)
-        result = await query_nonce(ingress, "ingress_nextNonce", sender, quantity(nonce), *era, timeout_s=timeout_s)
-        if result is None:
-            self._unresponsive.add(ingress.url)
-        else:
-            self._unresponsive.discard(ingress.url)
-        return result
+        An ingress has forwarded its transactions to a pool, and other nodes bypass it while it is silent, so the pools
+        can answer in its place. But the only copy may be in any of them, so one that is missing is waited for.
+        """
+        position = self._position()
+        pools = self._peers.watched()
+
+        async def ask(peer: Peer) -> NonceAnswer:
+            if peer in self._ingresses:
+                return await self._query_ingress(peer, sender, nonce, position)
+            timeout_s = INGRESS_NONCE_S_MAX + POOL_QUERY_S_MAX
+            return await query_pool(self._peers.client(peer.url), sender, position, timeout_s=timeout_s)
+
+        def is_complete() -> bool:
+            return any(peers and all(peer in request.results for peer in peers) for peers in (ingresses, pools))
+
+        with HedgedRequest[NonceAnswer]("nonce", on_wait) as request:
+            request.ask(ingresses, ask)
+            await request.wait(lambda: request.is_exhausted)
+            if is_complete():
+                return request.results
+            request.ask(pools, ask)
+            if any(peer.is_silent for peer in ingresses):
+                await request.wait(lambda: is_complete() or request.is_exhausted, HEDGE_AFTER_S)
+            if not is_complete():
+                request.ask((*ingresses, *pools), ask, even_silent=True)
+                await request.wait(lambda: is_complete() or request.pending.keys().isdisjoint(ingresses))
+                await request.wait(lambda: is_complete() or not request.pending, POOL_QUERY_S_MAX)
+            return request.results
+
+    async def _query_ingress(
+        self, ingress: Peer, sender: bytes, nonce: int, position: DevChainPosition | None
+    ) -> NonceAnswer:
+        if not ingress.is_silent:
+            self._overdue.discard(ingress)
+        timeout_s = OVERDUE_INGRESS_S_MAX if ingress in self._overdue else INGRESS_NONCE_S_MAX
+        era = () if position is None else (quantity(position.era),)
+        try:
+            call = self._ingresses[ingress].call
+            result = await call("ingress_nextNonce", data(sender), quantity(nonce), *era, timeout_s=timeout_s)
+        except RpcNoResponse:
+            if ingress.is_silent:
+                self._overdue.add(ingress)
+            raise
+        return NonceAnswer(to_int(result))

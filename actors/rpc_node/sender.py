@@ -7,6 +7,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, NamedTuple
 
 from flashblocks.actors.execution.rpc.formatting import format_receipt
@@ -20,6 +21,7 @@ from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.actors.rpc_node.forwarder import TransactionForwarder
 from flashblocks.actors.rpc_node.inclusion_waiters import InclusionWaiters
+from flashblocks.actors.rpc_node.ingresses import Ingresses
 from flashblocks.actors.rpc_node.overload import OverloadGuard
 from flashblocks.actors.rpc_node.pool_lookup import PoolLookup
 from flashblocks.execution.errors import InvalidTransaction
@@ -37,7 +39,6 @@ from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.transactions import UNKNOWN_ERA
 
-INGRESS_RESPONSE_S_MAX = 3.0
 SYNC_TIMEOUT_MS_DEFAULT = 6_000
 SYNC_TIMEOUT_MS_MAX = 6_000
 NONCE_QUERIES_MAX = 10_000  # accounts whose last nonce query is remembered
@@ -92,20 +93,22 @@ class RpcSender:
         self._sent = sent
         self._publish = publish
         self._trace = trace
-        self._ingresses = [platform.rpc_client(url, timeout_s=INGRESS_RESPONSE_S_MAX) for url in ingress_urls]
+        self.ingresses = Ingresses(ingress_urls, platform)
         self._forwarder = TransactionForwarder(
-            self._ingresses,
+            self.ingresses,
             peers,
             sent,
             self._is_executable,
+            view.is_included,
             driver.forwarded_era,
             self._on_dropped,
             secret,
+            trace.peer_waits,
             log,
             platform,
         )
-        self._overload = OverloadGuard(driver, self._ingresses, secret, platform.monotonic)
-        self._lookup = PoolLookup(sent, self._ingresses, peers, driver.dev_chain_position)
+        self._overload = OverloadGuard(driver, self.ingresses, secret, platform.monotonic)
+        self._lookup = PoolLookup(sent, self.ingresses, peers, driver.dev_chain_position)
         self._waiters = InclusionWaiters()
         self._forwarding: dict[tuple[bytes, int], _Forwarding] = {}  # by sender and nonce
         self._nonce_queried_at = OrderedDict[bytes, float]()  # account → time of its last nonce query
@@ -128,7 +131,7 @@ class RpcSender:
         """Close the connections."""
         await self._overload.close()
         await self._forwarder.close()
-        await asyncio.gather(*(client.close() for client in self._ingresses))
+        await self.ingresses.close()
 
     # RPC methods
 
@@ -225,7 +228,7 @@ class RpcSender:
         self._nonce_queried_at[sender] = self._now()
         if len(self._nonce_queried_at) > NONCE_QUERIES_MAX:
             self._nonce_queried_at.popitem(last=False)
-        return await self._lookup.next_nonce(sender, nonce)
+        return await self._lookup.next_nonce(sender, nonce, partial(self._trace.peer_waits.add, sender))
 
     async def overload_tip(self) -> int:
         """Return a tip in wei that outbids the backlog, or 0 if the chain is not overloaded."""
@@ -283,6 +286,7 @@ class RpcSender:
             caller = CALLER.get()
             # Start the trace first: the flashblock may arrive before the ingress responds.
             self._trace.on_accepted(transaction.hash, started_at, started_at, caller.traceparent)
+            self._trace.peer_waits.on_sent(transaction.hash, transaction.sender, started_at)
             try:
                 await self._overload.forward(transaction, client, self._now() - queued_s, self._forwarder.forward)
             except RpcError as error:

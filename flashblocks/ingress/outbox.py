@@ -10,7 +10,7 @@ told and when a transaction is removed. Its parts keep the state:
 - `RecentlySealed`: what to enqueue again after a rewind.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import takewhile
 from typing import TypeVar
 
@@ -283,6 +283,25 @@ class Outbox:
                 entry.forwarded_at = now
                 self._queue_for(entry, self.queues.targets)
         return actions + self._broadcast_overdue(now)
+
+    def bypass_targets(self, now: float, absent: Collection[str], hashes: Iterable[bytes]) -> list[Action]:
+        """Get the senders of these transactions a reply without the `absent` targets, which are silent or down.
+
+        One other target stands in for the active builder. The rejections of all others are final, unless an absent
+        target may still accept: it is the active builder, or the transaction is on its way there.
+        """
+        actions: list[Action] = []
+        present = [target for target in self.queues.targets if target not in absent]
+        for entry in self._unincluded(hashes if present else ()):
+            tx_hash = entry.transaction.hash
+            if entry.replied:
+                continue
+            if self.router.active_builder in absent:
+                self._queue_for(entry, () if entry.pool_results else present[:1])
+            elif all(target in entry.pool_results for target in present):
+                is_unknown = any(self.queues.is_in_flight(target, tx_hash) for target in absent)
+                actions += [] if is_unknown else self._reject(entry, entry.rejections()[0])
+        return actions + self.flush(now)
 
     def on_reply_timeout(self, tx_hash: bytes) -> list[Action]:
         """Reply to the sender with the results so far, because not every target responded in time.

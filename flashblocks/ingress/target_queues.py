@@ -116,6 +116,10 @@ class TargetQueues:
         due = [queue.not_before for queue in self._queues.values() if queue.waiting and not queue.in_flight]
         return min(due, default=None)
 
+    def is_in_flight(self, target: str, tx_hash: bytes) -> bool:
+        """Return whether the target's in-flight batch has this transaction."""
+        return tx_hash in self._queues[target].in_flight
+
     def length(self, target: str) -> int:
         """Return the number of transactions waiting or in flight for a target."""
         queue = self._queues[target]

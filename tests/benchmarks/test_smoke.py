@@ -19,6 +19,7 @@ SHORT_RUN_ARGUMENTS = {
     "long_transactions": "--groups 1 --tps 5 --duration 12",
     "overload": "--only calls,sends,throttle,cpu --hashes 2000 --burst-s 1 --burst-sends 100 --tps 5 --seconds 1",
     "receipts": "--groups 1 --tps 1 --count 2 --only web3.py --block-times 0.2",
+    "wallet_waits": "--groups 1 --tps 2 --fault-seconds 1 --only ingress-0",
     "archive": "--blocks 240",
     "execution": "--only flashblocks",
     "execution_client": "--accounts 100 --transactions 2 --blocks 2",

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.hedging import HedgedRequest, Peer, PeerError, PeerGroup, WaitListener
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import PRUNED_HISTORY, SERVER_ERROR
 
@@ -16,7 +18,6 @@ OLDEST_STATE_METHOD = "flashblocks_oldestState"
 EXECUTION_RESULT_METHOD = "flashblocks_found"
 """RPC method: (payload id, index) → the peer's execution result for a flashblock with long-running code, or null."""
 RESPONSE_S_MAX = 2.0
-DEPRIORITIZE_S = 5.0
 TRIES_MAX = 4
 """Failures after which a call gives up. A peer that lacks the block is not counted: only one group may have it."""
 NO_DATA_CODES = (SERVER_ERROR, -32001)
@@ -70,11 +71,10 @@ class ExecutionPeers:
         rpc_client: Callable[..., RpcClient] = RpcClient,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._monotonic = monotonic
+        self.group = PeerGroup("execution client", rpc_client, monotonic)
         self._rpc_client = rpc_client
         self.urls = tuple(urls)
         self._clients = {url: rpc_client(url, timeout_s=RESPONSE_S_MAX) for url in self.urls}
-        self._deprioritized_until: dict[str, float] = dict.fromkeys(self.urls, 0.0)
         self._rotation = 0
 
     async def set_urls(self, urls: Sequence[str]) -> None:
@@ -83,25 +83,23 @@ class ExecutionPeers:
         for url in urls:
             if url not in self._clients:
                 self._clients[url] = self._rpc_client(url, timeout_s=RESPONSE_S_MAX)
-                self._deprioritized_until[url] = 0.0
         self.urls = tuple(urls)
+        await self.group.retain(urls)
         await asyncio.gather(*(self._clients[url].close() for url in removed))
 
     def client(self, url: str) -> RpcClient:
         """Return the RPC client for one peer."""
         return self._clients[url]
 
+    def watched(self) -> list[Peer]:
+        """Return all peers, for a `HedgedRequest`."""
+        return [self.group[url] for url in self.urls]
+
     def round_robin(self) -> list[str]:
-        """Return all peer URLs, rotated by one on each call, with recently failed peers last."""
+        """Return all peer URLs, rotated by one on each call, with silent and recently failed peers last."""
         self._rotation += 1
         start = self._rotation % len(self.urls) if self.urls else 0
-        rotated = self.urls[start:] + self.urls[:start]
-        now = self._monotonic()
-        return sorted(rotated, key=lambda url: self._deprioritized_until[url] > now)
-
-    async def call(self, method: str, *params: Any) -> Any:
-        """Try peers in turn and return the first result; raise the last RpcRejected or RpcNoResponse if all fail."""
-        return (await self.call_many([(method, params)]))[0]
+        return [peer.url for peer in self.group.by_priority(self.urls[start:] + self.urls[:start])]
 
     async def call_many(
         self,
@@ -110,36 +108,65 @@ class ExecutionPeers:
         timeout_s: float | None = None,
         headers: dict[str, str] | None = None,
     ) -> list[Any]:
-        """Send all calls to a single peer, so that the results are consistent. Fail over and raise like `call`.
+        """Send all calls to a single peer, so that the results are consistent. Try the peers in turn.
 
         Args:
             only: The URL of the one peer to ask.
+
+        Raises:
+            RpcRejected, RpcNoResponse: The last peer's error, if all fail.
         """
-        last: RpcRejected | RpcNoResponse = RpcNoResponse("no execution client is configured")
-        lagging: list[str] = []
-        for asked, url in enumerate(self.round_robin() if only is None else [only]):
-            if asked - len(lagging) == TRIES_MAX:
-                break
+        errors: dict[Peer, PeerError] = {}
+        for url in self.round_robin() if only is None else [only]:
             try:
-                responses = await call_batch(self._clients[url], calls, timeout_s, headers)
+                results = await self._call_peer(self.group[url], calls, timeout_s, headers)
             except (RpcNoResponse, RpcRejected) as error:
-                self.deprioritize(url)
-                last = error
-                continue
-            responses = list(map(_reject_missing_block, calls, responses))
-            if all(response is not None and response[1] is None for response in responses):
-                for each in lagging:
-                    self.deprioritize(each)
-                return [response[0] for response in responses if response is not None]
-            rejection = next(
-                (response[1] for response in responses if response is not None and response[1] is not None), {}
-            )
-            last = RpcRejected(int(rejection.get("code", 0)), str(rejection.get("message", "no response")))
-            if last.code == PRUNED_HISTORY:
-                self.deprioritize(url)
-            elif last.code in NO_DATA_CODES:
-                lagging.append(url)
-        raise last
+                errors[self.group[url]] = error
+                if _has_failed_too_often(errors):
+                    break
+            else:
+                _deprioritize_lagging(errors)
+                return results
+        raise _last_error(errors)
+
+    async def call_hedged(
+        self, calls: Sequence[tuple[str, Sequence[Any]]], purpose: str, on_wait: WaitListener | None = None
+    ) -> list[Any]:
+        """Like `call_many`, for a user who waits: a peer that is slow or silent does not hold up the next one."""
+        peers = [self.group[url] for url in self.round_robin()]
+        call = partial(self._call_peer, calls=calls)
+        with HedgedRequest[list[Any]](purpose, on_wait) as request:
+            await request.ask_in_turn(peers, call, lambda: request.results or _has_failed_too_often(request.errors))
+            if not request.results and not any(isinstance(each, RpcRejected) for each in request.errors.values()):
+                request.ask([peer for peer in peers if peer.is_silent], call, even_silent=True)
+                await request.wait(lambda: request.results or not request.pending)
+            await request.wait(lambda: request.results or request.is_exhausted)
+        if not request.results:
+            raise _last_error(request.errors)
+        _deprioritize_lagging(request.errors)
+        return next(iter(request.results.values()))
+
+    async def _call_peer(
+        self,
+        peer: Peer,
+        calls: Sequence[tuple[str, Sequence[Any]]],
+        timeout_s: float | None = None,
+        headers: dict[str, str] | None = None,
+    ) -> list[Any]:
+        """Return the results of all calls at one peer, or raise RpcRejected or RpcNoResponse."""
+        try:
+            responses = await call_batch(self._clients[peer.url], calls, timeout_s, headers)
+        except (RpcNoResponse, RpcRejected):
+            peer.deprioritize()
+            raise
+        responses = list(map(_reject_missing_block, calls, responses))
+        if all(response is not None and response[1] is None for response in responses):
+            return [response[0] for response in responses if response is not None]
+        error = next((response[1] for response in responses if response is not None and response[1] is not None), {})
+        rejection = RpcRejected(int(error.get("code", 0)), str(error.get("message", "no response")))
+        if rejection.code == PRUNED_HISTORY:
+            peer.deprioritize()
+        raise rejection
 
     async def query_all(self, method: str, *params: Any, timeout_s: float) -> Any:
         """Call all peers concurrently and return the first non-null result, or None if none arrives in time."""
@@ -158,12 +185,32 @@ class ExecutionPeers:
             await asyncio.gather(*requests, return_exceptions=True)
 
     def deprioritize(self, url: str) -> None:
-        """Try this peer last for the next `DEPRIORITIZE_S` seconds."""
-        self._deprioritized_until[url] = self._monotonic() + DEPRIORITIZE_S
+        """Try this peer last for a while."""
+        self.group[url].deprioritize()
 
     async def close(self) -> None:
         """Close all connections."""
+        await self.group.close()
         await asyncio.gather(*(client.close() for client in self._clients.values()))
+
+
+def _lacks_data(error: PeerError) -> bool:
+    return isinstance(error, RpcRejected) and error.code in NO_DATA_CODES
+
+
+def _has_failed_too_often(errors: Mapping[Peer, PeerError]) -> bool:
+    return sum(not _lacks_data(error) for error in errors.values()) >= TRIES_MAX
+
+
+def _deprioritize_lagging(errors: Mapping[Peer, PeerError]) -> None:
+    """After a peer has served a call, deprioritize those that lacked the data."""
+    for peer, error in errors.items():
+        if _lacks_data(error):
+            peer.deprioritize()
+
+
+def _last_error(errors: Mapping[Peer, PeerError]) -> PeerError:
+    return next(reversed(list(errors.values())), RpcNoResponse("no execution client is configured"))
 
 
 def _reject_missing_block(call: tuple[str, Sequence[Any]], response: BatchResponse | None) -> BatchResponse | None:

@@ -7,7 +7,7 @@ An ingress or a pool that has missed a rewind is not read either, because it sti
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -16,6 +16,7 @@ from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.links.jsonrpc.fan_out import ask_all, call_all
+from flashblocks.actors.links.jsonrpc.hedging import HedgedRequest, Peer
 from flashblocks.actors.rpc_node.anvil.methods import NodeParts
 from flashblocks.actors.rpc_node.settings import Settings
 from flashblocks.rpc_node.chain_updates import ChainRewound, ChainUpdate
@@ -75,11 +76,32 @@ class ClusterQueues:
 
     async def transactions(self) -> list[bytes]:
         """Return the unsealed transactions that this node or an ingress has accepted."""
+        outboxes = (await ask_all(self.ingresses, self._read_outbox)).values()
+        return self._with_sent_here(each for each in outboxes if isinstance(each, list))
+
+    async def visible_transactions(self) -> list[bytes]:
+        """Return the transactions of this node, and of the ingresses and pools that are not silent."""
+        ingresses = {self._sender.ingresses.group[each.url]: each for each in self.ingresses}
+        pools = {self._driver.peers.group[each.url]: each for each in self._pools}
+
+        async def read(peer: Peer) -> list[bytes]:
+            if peer in ingresses:
+                return await self._read_outbox(ingresses[peer])
+            pool = await pools[peer].call("admin_exportTxpool")
+            return list(map(to_bytes, pool["transactions"])) if pool and self._is_current(pool) else []
+
+        with HedgedRequest[list[bytes]]("read") as request:
+            request.ask((*ingresses, *pools), read)
+            await request.wait(lambda: request.is_exhausted)
+        return self._with_sent_here(request.results.get(peer, []) for peer in (*ingresses, *pools))
+
+    async def _read_outbox(self, ingress: RpcClient) -> list[bytes]:
+        status, raws = (each and each[0] for each in await call_batch(ingress, OUTBOX_QUERIES))
+        return list(map(to_bytes, raws)) if raws and self._is_current(status or {}) else []
+
+    def _with_sent_here(self, queues: Iterable[list[bytes]]) -> list[bytes]:
         local = [tx.raw for tx_hash in self._sent.hashes() if (tx := self._sent.get(tx_hash)) is not None]
-        outcomes = (await ask_all(self.ingresses, partial(call_batch, calls=OUTBOX_QUERIES))).values()
-        results = [[each and each[0] for each in batch] for batch in outcomes if isinstance(batch, list)]
-        outboxes = [raws for status, raws in results if raws and self._is_current(status or {})]
-        return list(dict.fromkeys([*local, *(to_bytes(raw) for raws in outboxes for raw in raws)]))
+        return list(dict.fromkeys([*local, *(raw for raws in queues for raw in raws)]))
 
     async def drop(self, method: str, *params: Any) -> None:
         """Call an `admin_` drop method on every ingress and pool. Raise RpcError if one may keep the transactions."""

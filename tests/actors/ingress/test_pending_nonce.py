@@ -4,25 +4,15 @@ The chain stands still, so every transaction stays in the pools.
 """
 
 import asyncio
-import json
-from collections.abc import Sequence
-from itertools import cycle, islice
 from pathlib import Path
 from typing import Any
 
 import pytest
-import structlog
 
 from flashblocks.actors.ingress.actor import POOL_READ_ATTEMPTS_MAX, RELINK_S_MAX
 from flashblocks.actors.ingress.journal import JOURNAL_FILE
 from flashblocks.actors.ingress.targets import RESPONSE_S_MAX
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
-from flashblocks.actors.rpc_node.actor import RpcNode, Settings
-from flashblocks.actors.rpc_node.pool_lookup import INGRESS_QUERY_S_MAX
-from flashblocks.chaos.simulation.network import ComponentSlot
-from flashblocks.execution.accounts import TEST_ACCOUNTS
-from flashblocks.execution.block.genesis import default_genesis
-from flashblocks.wire.hexadecimal import data, to_int
 from tests.actors.execution.fake_client import signed_transfer_hex
 from tests.actors.ingress.simulated import (
     CONNECT_S,
@@ -30,55 +20,10 @@ from tests.actors.ingress.simulated import (
     announce_builder,
     client_of,
     spawn_ingress,
-    spawn_pools,
     url_of,
 )
+from tests.actors.ingress.wallet import Wallet
 from tests.virtual_clock import World, on_virtual_clock
-
-ALICE = data(TEST_ACCOUNTS[0].address)
-
-
-class Wallet:
-    """One account, and the pools and rpc-nodes that it uses."""
-
-    def __init__(self, world: World, directory: Path) -> None:
-        self.world = world
-        self.pools = spawn_pools(world, 3)
-        self.builder = self.pools[1]
-        self.nodes: list[ComponentSlot] = []
-        self.sent = 0
-        self._genesis_path = directory / "genesis.json"
-        self._genesis_path.write_text(json.dumps(default_genesis()))
-
-    async def add_node(self, *ingress_urls: str) -> None:
-        settings = Settings(
-            name=f"rpc-{len(self.nodes)}",
-            port=PORT,
-            genesis_path=str(self._genesis_path),
-            stream_urls=[],
-            execution_urls=[url_of(pool) for pool in self.pools],
-            ingress_urls=ingress_urls,
-        )
-        log = structlog.get_logger()
-        self.nodes.append(self.world.spawn(settings.name, lambda platform: RpcNode(settings, log, platform)))
-        await asyncio.sleep(CONNECT_S)
-
-    async def add_ingress_and_two_nodes(self, **settings: Any) -> ComponentSlot:
-        ingress = await spawn_ingress(self.world, self.pools, **settings)
-        await self.add_node(url_of(ingress))
-        await self.add_node(url_of(ingress))
-        await announce_builder(self.builder)
-        return ingress
-
-    async def pending_nonce(self, node: ComponentSlot) -> int:
-        return to_int(await client_of(self.world, node).call("eth_getTransactionCount", ALICE, "pending"))
-
-    async def send_in_turn(self, count: int, nodes: Sequence[ComponentSlot] = ()) -> None:
-        """Ask the nodes in turn for the nonce, check it, and send a transaction with it through the same node."""
-        for node in islice(cycle(nodes or self.nodes), count):
-            assert await self.pending_nonce(node) == self.sent
-            await client_of(self.world, node).call("eth_sendRawTransaction", signed_transfer_hex(self.sent))
-            self.sent += 1
 
 
 @pytest.mark.extended
@@ -207,14 +152,14 @@ async def test_active_builder_hangs(world: World, tmp_path: Path) -> None:
 
 
 @on_virtual_clock
-async def test_hung_ingress_delays_only_the_first_query_for_long(world: World, tmp_path: Path) -> None:
+async def test_hung_ingress_delays_only_the_first_query(world: World, tmp_path: Path) -> None:
     wallet = Wallet(world, tmp_path)
     ingress = await wallet.add_ingress_and_two_nodes()
     ingress.pause()
     await wallet.pending_nonce(wallet.nodes[0])
     started_at = world.time()
     await wallet.pending_nonce(wallet.nodes[0])
-    assert world.time() - started_at == pytest.approx(INGRESS_QUERY_S_MAX, abs=0.05)
+    assert world.time() - started_at < 0.05
 
 
 @on_virtual_clock

@@ -1,7 +1,8 @@
 """Calls to several execution clients: round robin, failover from dead peers, and propagation of errors."""
 
 import asyncio
-from collections.abc import AsyncIterator
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 import pytest
@@ -51,32 +52,46 @@ async def peers(clients: list[FakeExecutionClient]) -> AsyncIterator[ExecutionPe
     await instance.close()
 
 
-async def test_peers_are_called_round_robin(peers: ExecutionPeers, clients: list[FakeExecutionClient]) -> None:
-    answers = [await peers.call("who") for _ in range(4)]
+Call = Callable[[ExecutionPeers, str], Awaitable[Any]]
+
+
+@pytest.fixture(params=[False, True], ids=["in turn", "hedged"])
+def call(request: pytest.FixtureRequest) -> Call:
+    async def call_one(peers: ExecutionPeers, method: str) -> Any:
+        calls = [(method, ())]
+        return (await (peers.call_hedged(calls, "read") if request.param else peers.call_many(calls)))[0]
+
+    return call_one
+
+
+async def test_peers_are_called_round_robin(
+    call: Call, peers: ExecutionPeers, clients: list[FakeExecutionClient]
+) -> None:
+    answers = [await call(peers, "who") for _ in range(4)]
     assert sorted(answers) == ["a", "a", "b", "b"]
 
 
 async def test_dead_peer_is_skipped_and_deprioritized(
-    peers: ExecutionPeers, clients: list[FakeExecutionClient]
+    call: Call, peers: ExecutionPeers, clients: list[FakeExecutionClient]
 ) -> None:
     dead = clients[0].server.url
     await clients[0].server.close()
-    assert [await peers.call("who") for _ in range(4)] == ["b"] * 4
+    assert [await call(peers, "who") for _ in range(4)] == ["b"] * 4
     assert peers.round_robin()[-1] == dead
 
 
 async def test_distinguishes_rejection_from_no_response(
-    peers: ExecutionPeers, clients: list[FakeExecutionClient]
+    call: Call, peers: ExecutionPeers, clients: list[FakeExecutionClient]
 ) -> None:
     with pytest.raises(RpcRejected) as rejected:
-        await peers.call("reject")
+        await call(peers, "reject")
     assert rejected.value.code == -39001
     for client in clients:
         await client.server.close()
     with pytest.raises(RpcNoResponse):
-        await peers.call("who")
+        await call(peers, "who")
     with pytest.raises(RpcNoResponse):
-        await ExecutionPeers([]).call("who")
+        await call(ExecutionPeers([]), "who")
 
 
 def peers_of_five_groups(error: dict[str, Any], asked: list[str]) -> ExecutionPeers:
@@ -90,20 +105,20 @@ def peers_of_five_groups(error: dict[str, Any], asked: list[str]) -> ExecutionPe
             asked.append(self.url)
             return {"id": 0, "result": "block"} if self.url == "9" else {"id": 0, "error": error}
 
-    return ExecutionPeers([str(number) for number in range(10)], Client, lambda: 0.0)
+    return ExecutionPeers([str(number) for number in range(10)], Client, time.monotonic)
 
 
-async def test_block_is_fetched_from_the_only_peer_that_has_it() -> None:
+async def test_block_is_fetched_from_the_only_peer_that_has_it(call: Call) -> None:
     asked: list[str] = []
     peers = peers_of_five_groups({"code": -32000, "message": "block not found"}, asked)
-    assert [await peers.call("debug_getRawBlock") for _ in range(30)] == ["block"] * 30
+    assert [await call(peers, "debug_getRawBlock") for _ in range(30)] == ["block"] * 30
     assert len(asked) == 30 + 9, "each lagging peer is asked once"
 
 
-async def test_other_rejections_end_the_call_after_four_peers() -> None:
+async def test_other_rejections_end_the_call_after_four_peers(call: Call) -> None:
     asked: list[str] = []
     with pytest.raises(RpcRejected, match="invalid argument"):
-        await peers_of_five_groups({"code": -32602, "message": "invalid argument"}, asked).call("debug_getRawBlock")
+        await call(peers_of_five_groups({"code": -32602, "message": "invalid argument"}, asked), "debug_getRawBlock")
     assert len(asked) == 4
 
 

@@ -1,0 +1,416 @@
+"""No request waits out a silent ingress, pool or execution client, and none gets a wrong answer for that."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.actors.rpc_node.forwarder import LINK_STALL_S, MAYBE_SENT, SILENT_INGRESS_S_MAX
+from flashblocks.chaos.simulation.network import ComponentSlot
+from flashblocks.execution.errors import InvalidTransaction
+from flashblocks.ingress.rejections import Rejection
+from flashblocks.tracing import names
+from flashblocks.tracing.context import SLOW_S, transaction_root
+from flashblocks.wire.hexadecimal import to_bytes
+from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED
+from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.transactions import PATH
+from tests.actors.execution.fake_client import signed_transfer_hex
+from tests.actors.ingress.simulated import SEND, announce_builder, client_of, spawn_ingress, url_of
+from tests.actors.ingress.wallet import ALICE, Wallet
+from tests.tracing.tracer_harness import TracerHarness, hex_id
+from tests.virtual_clock import World, now, on_virtual_clock
+
+DETECTION_S = 0.4
+PROMPT_S = 0.05
+UNKNOWN_HASH = "0x" + "77" * 32
+
+
+class Edge(Wallet):
+    """Two rpc-nodes that use the same ingresses."""
+
+    ingresses: list[ComponentSlot]
+
+    @classmethod
+    async def start(cls, world: World, directory: Path, ingresses: int = 2) -> "Edge":
+        edge = cls(world, directory)
+        edge.ingresses = [await spawn_ingress(world, edge.pools, f"ingress-{each}") for each in range(ingresses)]
+        for _ in range(2):
+            await edge.add_node(*map(url_of, edge.ingresses))
+        await announce_builder(edge.builder)
+        return edge
+
+    async def call(self, method: str, *params: Any) -> Any:
+        return await client_of(self.world, self.nodes[0]).call(method, *params)
+
+    async def send(self, nonce: int = 0, to: ComponentSlot | None = None) -> None:
+        await client_of(self.world, to or self.nodes[0]).call(SEND, signed_transfer_hex(nonce))
+
+    def held(self) -> list[int]:
+        return [each.component.status()["held"] for each in self.ingresses]
+
+    def pooled(self) -> list[int]:
+        return [len(each.component.pool) for each in self.pools]
+
+    def calls(self) -> Counter[tuple[str, str]]:
+        """Return the metric of the calls to peers, by the kind of peer and the purpose."""
+        found = Counter[tuple[str, str]]()
+        for slot in (*self.nodes, *self.ingresses):
+            for sample in (each for metric in slot.component.server.registry.collect() for each in metric.samples):
+                if sample.name == "flashblocks_peer_calls_total":
+                    found[sample.labels["peer"], sample.labels["purpose"]] += int(sample.value)
+        return found
+
+    def hang(self, slot: ComponentSlot, seconds: float) -> None:
+        slot.pause()
+        asyncio.get_running_loop().call_later(seconds, slot.wake)
+
+
+async def seconds_for(work: Awaitable[Any]) -> float:
+    started_at = now()
+    await work
+    return now() - started_at
+
+
+def delay_method(slot: ComponentSlot, name: str, seconds: float) -> None:
+    method = slot.component.server.methods[name]
+
+    async def delayed(*params: Any) -> Any:
+        await asyncio.sleep(seconds)
+        return await method(*params)
+
+    slot.component.server.methods[name] = delayed
+
+
+def delay_admission(ingress: ComponentSlot, seconds: float) -> None:
+    """Make an ingress slow with sends. It still answers pings."""
+    admission = ingress.component._admission
+    receive = admission.receive
+
+    def receive_later(*arguments: Any, **options: Any) -> None:
+        asyncio.get_running_loop().call_later(seconds, lambda: receive(*arguments, **options))
+
+    admission.receive = receive_later
+
+
+def refuse_sends(ingress: ComponentSlot, message: str) -> None:
+    ingress.component._admission.receive = lambda raw, caller, reply, **_: reply(Rejection(LIMIT_EXCEEDED, message))
+
+
+# Sends
+
+
+@pytest.mark.parametrize("hung", [0, 1])
+@on_virtual_clock
+async def test_only_the_first_request_waits_for_one_of_two_ingresses(world: World, tmp_path: Path, hung: int) -> None:
+    edge = await Edge.start(world, tmp_path)
+    edge.hang(edge.ingresses[hung], 2.5)
+    assert await seconds_for(edge.send_in_turn(1)) < DETECTION_S
+    for _ in range(4):
+        await asyncio.sleep(0.5)
+        assert await seconds_for(edge.send_in_turn(1, edge.nodes[:1])) < PROMPT_S
+    assert await seconds_for(edge.call("eth_getTransactionByHash", UNKNOWN_HASH)) < PROMPT_S
+    assert await seconds_for(edge.call("eth_maxPriorityFeePerGas")) < PROMPT_S
+    assert edge.calls()["execution client", "send"] == 0
+    await asyncio.sleep(0.5)
+    assert edge.held()[hung] == 0, "the hung ingress was tested with pings, and with no send"
+    await edge.send_in_turn(1)
+    assert edge.held() == ([1, 5] if hung == 0 else [6, 0])
+
+
+@on_virtual_clock
+async def test_only_ingress_is_bypassed_within_a_second_and_catches_up(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    edge.hang(edge.ingresses[0], 2.0)
+    assert 0.7 < await seconds_for(edge.send(0)) < 1.0
+    assert await seconds_for(edge.send(1)) < PROMPT_S
+    assert edge.pooled() == [2, 2, 2]
+    await asyncio.sleep(1.5)
+    assert edge.held() == [2]
+
+
+@on_virtual_clock
+async def test_slow_ingress_that_answers_pings_is_never_bypassed(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    delay_admission(edge.ingresses[0], 12.0)
+    send = asyncio.create_task(edge.send())
+    await asyncio.sleep(11.9)
+    assert edge.pooled() == [0, 0, 0]
+    await send
+    delay_admission(edge.ingresses[0], 100.0)
+    with pytest.raises(RpcRejected, match=MAYBE_SENT):
+        await edge.send(1)
+    assert edge.calls()["execution client", "send"] == 0
+
+
+@on_virtual_clock
+async def test_full_link_is_no_reason_to_bypass(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    monkeypatch.setattr("flashblocks.actors.links.websocket.transaction_link.IN_FLIGHT_MAX", 0)
+    with pytest.raises(RpcRejected, match="the ingress is busy"):
+        await edge.send()
+    assert edge.pooled() == [0, 0, 0]
+
+
+@on_virtual_clock
+async def test_stalled_link_gives_way_to_http(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    edge.ingresses[0].component.server._paths.links[PATH]._on_batch = lambda *_: asyncio.sleep(10)
+    lost = asyncio.create_task(edge.send(1))
+    await asyncio.sleep(LINK_STALL_S + PROMPT_S)
+    assert await seconds_for(edge.send(0)) < PROMPT_S
+    assert (edge.held(), edge.pooled()) == ([1], [0, 1, 0])
+    lost.cancel()
+
+
+@on_virtual_clock
+async def test_second_ingress_takes_over_from_a_slow_one(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path)
+    delay_admission(edge.ingresses[0], 1.0)
+    assert await seconds_for(edge.send(0)) < 0.2
+    assert await seconds_for(edge.send(1)) < PROMPT_S
+    await asyncio.sleep(1.0)
+    assert (edge.held(), len(edge.builder.component.pool)) == ([1, 2], 2)
+
+
+@pytest.mark.parametrize("refusal", ["the chain is busy", "nonce too low"])
+@pytest.mark.parametrize("is_silent", [False, True])
+@on_virtual_clock
+async def test_refusal_is_no_answer_while_the_first_may_accept(world, tmp_path, refusal: str, is_silent: bool) -> None:
+    edge = await Edge.start(world, tmp_path)
+    refuse_sends(edge.ingresses[1], refusal)
+    (edge.hang if is_silent else delay_admission)(edge.ingresses[0], 2.5)
+    await edge.send()
+    assert (edge.held(), edge.pooled()) == ([1, 0], [0, 1, 0])
+
+
+@on_virtual_clock
+async def test_refusal_says_that_a_silent_ingress_may_have_the_transaction(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path)
+    refuse_sends(edge.ingresses[1], "busy")
+    edge.ingresses[0].pause()
+    started_at = now()
+    with pytest.raises(RpcRejected, match=f"busy; {MAYBE_SENT}"):
+        await edge.send(0)
+    assert now() - started_at < SILENT_INGRESS_S_MAX + PROMPT_S
+    started_at = now()
+    with pytest.raises(RpcRejected) as refused:
+        await edge.send(0)
+    assert (refused.value.message, now() - started_at < PROMPT_S) == ("busy", True)
+
+
+@on_virtual_clock
+async def test_known_transaction_is_an_error_only_at_the_usual_ingress(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path)
+    for ingress in edge.ingresses:
+        await edge.send(to=ingress)
+    with pytest.raises(RpcRejected, match="already known"):
+        await edge.send()
+    edge.ingresses[0].pause()
+    assert await seconds_for(edge.send()) < DETECTION_S
+
+
+@on_virtual_clock
+async def test_included_transaction_is_accepted_once_and_the_woken_ingress_lets_it_go(world, tmp_path) -> None:
+    def reject(*_: Any) -> None:
+        raise InvalidTransaction("nonce too low")
+
+    edge = await Edge.start(world, tmp_path)
+    for pool in edge.pools:
+        pool.component.pool.add = reject
+    edge.hang(edge.ingresses[0], 2.0)
+    included_at = now() + 1.0
+    edge.nodes[0].component._sender._forwarder._is_included = lambda _: now() > included_at
+    assert await seconds_for(edge.send()) == pytest.approx(1.0, abs=0.1)
+    await asyncio.sleep(1.5)
+    assert edge.held() == [0, 0]
+    assert not edge.ingresses[0].component._outbox.drop_reasons, "nobody is told that it was dropped"
+
+
+@on_virtual_clock
+async def test_other_pool_accepts_for_a_silent_builder(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    await edge.send(0)
+    edge.builder.pause()
+    assert await seconds_for(edge.send(1)) < DETECTION_S + 0.1
+    assert await seconds_for(edge.pending_nonce(edge.nodes[1])) < PROMPT_S
+    assert edge.pooled() == [1, 1, 0]
+
+
+@pytest.mark.parametrize("ingresses", [0, 1])
+@on_virtual_clock
+async def test_rejection_waits_only_for_a_silent_pool_that_was_sent_it(world, tmp_path, ingresses: int) -> None:
+    def reject(*_: Any) -> None:
+        raise InvalidTransaction("txpool is full")
+
+    async def rejected(nonce: int) -> None:
+        with pytest.raises(RpcRejected, match="txpool is full"):
+            await edge.send(nonce)
+
+    edge = await Edge.start(world, tmp_path, ingresses)
+    for pool in edge.pools:
+        pool.component.pool.add = reject
+    edge.pools[2].pause()
+    assert await seconds_for(rejected(0)) > 1.9
+    assert await seconds_for(rejected(1)) < 0.15
+
+
+# Reads
+
+
+@on_virtual_clock
+async def test_silent_execution_client_delays_one_read_briefly(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    edge.pools[0].pause()
+    waits_s = []
+    for _ in range(40):
+        await asyncio.sleep(0.3)
+        waits_s.append(await seconds_for(edge.call("txpool_contentFrom", ALICE)))
+    assert max(waits_s) < 0.2 and sorted(waits_s)[-2] < PROMPT_S
+
+
+@pytest.mark.parametrize("answering", range(3))
+@on_virtual_clock
+async def test_account_comes_from_the_one_client_that_is_not_silent(world, tmp_path, answering: int) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    for pool in set(edge.pools) - {edge.pools[answering]}:
+        pool.pause()
+    started_at = now()
+    with pytest.raises(RpcRejected, match="insufficient funds"):
+        await client_of(world, edge.ingresses[0]).call(SEND, signed_transfer_hex(value=10**30))
+    assert now() - started_at < DETECTION_S
+
+
+# Nonces
+
+
+@pytest.mark.parametrize(("ingress_s", "builder_s"), [(0.6, 9.0), (2.0, 9.0), (9.0, 0.6), (9.0, 3.4), (9.0, None)])
+@pytest.mark.parametrize("ingresses", [1, 2])
+@on_virtual_clock
+async def test_nonce_waits_while_both_copies_are_silent(world, tmp_path, ingresses, ingress_s, builder_s) -> None:
+    edge = await Edge.start(world, tmp_path, ingresses)
+    await edge.send()
+    if builder_s is not None:
+        edge.hang(edge.builder, builder_s)
+    edge.hang(edge.ingresses[0], ingress_s)
+    started_at = now()
+    assert await edge.pending_nonce(edge.nodes[1]) == 1
+    assert now() - started_at < min(ingress_s, builder_s or 0) + 2 * DETECTION_S
+
+
+@on_virtual_clock
+async def test_nonce_waits_for_peers_that_are_known_to_be_silent(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    await edge.send()
+    edge.builder.kill()
+    edge.hang(edge.ingresses[0], 2.9)
+    await client_of(world, edge.nodes[1]).call("eth_getTransactionByHash", UNKNOWN_HASH)
+    await asyncio.sleep(0.5)
+    assert await edge.pending_nonce(edge.nodes[1]) == 1
+
+
+@on_virtual_clock
+async def test_nonce_is_the_highest_answer_although_it_is_the_last(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path)
+    for pool in edge.pools:
+        pool.kill()
+    await edge.send(to=edge.ingresses[1])
+    delay_method(edge.ingresses[1], "ingress_nextNonce", 2.0)
+    assert await edge.pending_nonce(edge.nodes[0]) == 1
+
+
+# Cost
+
+
+async def extra_share(edge: Edge, wallets: int = 400) -> float:
+    """Let 20 wallets a second ask for a nonce and send. Return the share of calls beyond those that they need."""
+
+    async def pay(nonce: int) -> None:
+        await asyncio.sleep(nonce / 20)
+        await edge.pending_nonce(edge.nodes[0])
+        await edge.send(nonce)
+
+    await asyncio.gather(*map(pay, range(wallets)))
+    calls = edge.calls()
+    assert calls["execution client", "send"] == 0, "admission was bypassed"
+    extra = calls.total() - 2 * calls["ingress", "nonce"] - wallets - calls["execution client", "account"]
+    return extra / (calls.total() - extra)
+
+
+@on_virtual_clock
+async def test_healthy_cluster_gets_no_extra_call(world: World, tmp_path: Path) -> None:
+    assert await extra_share(await Edge.start(world, tmp_path), 20) == 0
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("stall_s_max", [0.1, 0.25, 0.5])
+@on_virtual_clock
+async def test_machine_without_cpu_time_gets_few_extra_calls(world: World, tmp_path: Path, stall_s_max: float) -> None:
+    edge = await Edge.start(world, tmp_path)
+    random = Random(0)
+
+    async def starve(slot: ComponentSlot) -> None:
+        while True:
+            slot.pause()
+            await asyncio.sleep(random.uniform(0, stall_s_max))
+            slot.wake()
+            await asyncio.sleep(0.02)
+
+    async def build_blocks() -> None:
+        while True:
+            await announce_builder(edge.builder)
+            await asyncio.sleep(2)
+
+    slots = *edge.nodes, *edge.ingresses, *edge.pools
+    tasks = [asyncio.create_task(each) for each in (*map(starve, slots), build_blocks())]
+    share = await extra_share(edge)
+    for task in tasks:
+        task.cancel()
+    assert share < 0.05
+
+
+# Traces
+
+
+@on_virtual_clock
+async def test_trace_names_each_peer_that_a_send_waited_for(world, tmp_path, monkeypatch) -> None:
+    tracing = TracerHarness()
+    monkeypatch.setattr("flashblocks.chaos.simulation.platform.NO_STAGES", tracing.stages)
+    monkeypatch.setattr("time.time", world.time)
+    edge = await Edge.start(world, tmp_path)
+    delay_method(edge.ingresses[0], "ingress_nextNonce", 0.3)
+    await edge.pending_nonce(edge.nodes[0])
+    edge.ingresses[0].pause()
+    edge.builder.pause()
+    await edge.send()
+    await asyncio.sleep(SLOW_S)
+    tx_hash = keccak256(to_bytes(signed_transfer_hex(0)))
+    for trace in (edge.nodes[0].component._sends, edge.ingresses[1].component._trace):
+        trace.on_included("", 1, 1, [tx_hash], world.time(), world.time())
+    spans = [each for each in tracing.spans() if each.name.startswith(names.PEER_WAIT)]
+    assert {each.trace_id for each in spans} == {hex_id(transaction_root(tx_hash))}
+    assert {each.name: each.attributes[names.OUTCOME] for each in spans} == {
+        "waits for ingress ingress-0:8545 (nonce)": "ok",
+        "waits for ingress ingress-0:8545 (send)": "no response",
+        "waits for ingress ingress-1:8545 (send)": "ok",
+        "waits for pool pool-1:8545 (send)": "ok",
+    }
+
+
+@on_virtual_clock
+async def test_trace_of_a_rejection_names_the_client_that_delayed_the_account(world, tmp_path, monkeypatch) -> None:
+    tracing = TracerHarness()
+    monkeypatch.setattr("flashblocks.chaos.simulation.platform.NO_STAGES", tracing.stages)
+    edge = await Edge.start(world, tmp_path, 1)
+    for pool in edge.pools:
+        delay_method(pool, "eth_getBalance", 0.12)
+    with pytest.raises(RpcRejected, match="insufficient funds"):
+        await client_of(world, edge.ingresses[0]).call(SEND, signed_transfer_hex(value=10**30))
+    root, wait = tracing.spans()
+    assert (wait.parent_id, wait.seconds) == (root.span_id, pytest.approx(0.12, abs=0.01))
+    assert wait.name in {f"waits for execution client {pool.name}:8545 (account)" for pool in edge.pools}

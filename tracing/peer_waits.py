@@ -1,0 +1,63 @@
+"""The slow calls to other components that delayed a transaction, kept until its trace is recorded."""
+
+from collections import OrderedDict, deque
+from typing import NamedTuple
+
+from flashblocks.tracing import names
+from flashblocks.tracing.context import TraceContext
+from flashblocks.tracing.tracer import Tracer
+
+WAIT_S_MIN = 0.1
+EARLIER_S_MAX = 1.0
+"""A wait that ended this shortly before a send, such as for its nonce, belongs to it."""
+KEYS_MAX = 4_096
+WAITS_PER_KEY_MAX = 16
+
+
+class PeerWait(NamedTuple):
+    """One slow call. Times are Unix seconds."""
+
+    peer: str
+    purpose: str
+    start: float
+    end: float
+    outcome: str
+
+
+class PeerWaits:
+    """The newest waits, by the hash of their transaction, or by its sender if they concern the account."""
+
+    def __init__(self, tracer: Tracer) -> None:
+        self._tracer = tracer
+        self._parents = OrderedDict[bytes, TraceContext]()  # of the recorded transactions, by hash
+        self._waits = OrderedDict[bytes, deque[PeerWait]]()
+
+    def add(self, key: bytes, wait: PeerWait) -> None:
+        """Remember a wait for the transaction with this hash, or for those of this sender."""
+        if key in self._parents:  # the transaction was included before its send ended
+            self._record(self._parents[key], wait)
+            return
+        self._waits.setdefault(key, deque(maxlen=WAITS_PER_KEY_MAX)).append(wait)
+        self._waits.move_to_end(key)
+        if len(self._waits) > KEYS_MAX:
+            self._waits.popitem(last=False)
+
+    def on_sent(self, tx_hash: bytes, sender: bytes, start: float) -> None:
+        """Attribute its sender's recent waits to a transaction whose send began at `start`."""
+        for wait in self._waits.get(sender, ()):
+            if wait.end >= start - EARLIER_S_MAX and wait not in self._waits.get(tx_hash, ()):
+                self.add(tx_hash, wait)
+
+    def record(self, tx_hash: bytes, parent: TraceContext, *, is_final: bool = True) -> None:
+        """Record a span for each wait of this transaction, and if its trace `is_final`, for those that end later."""
+        for wait in self._waits.pop(tx_hash, ()):
+            self._record(parent, wait)
+        if is_final:
+            self._parents[tx_hash] = parent
+            if len(self._parents) > KEYS_MAX:
+                self._parents.popitem(last=False)
+
+    def _record(self, parent: TraceContext, wait: PeerWait) -> None:
+        attributes = {names.STAGE: names.LABEL, names.PEER: wait.peer, names.OUTCOME: wait.outcome}
+        name = f"{names.PEER_WAIT} {wait.peer} ({wait.purpose})"
+        self._tracer.record_span(parent, name, wait.start, wait.end, attributes)
