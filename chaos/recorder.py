@@ -257,13 +257,14 @@ class Recorder:
         interval_s = endpoints.interval_ms / 1000
         if not self.header.tps or block_s <= interval_s:
             return
-        elapsed_s_max = max(block_s / 2, block_s - STAKE_LEAD_S)
-        deadline = time.monotonic() + STAKE_S_MAX
-        while time.monotonic() < deadline:
+        started_at = time.monotonic()
+        while (waited_s := time.monotonic() - started_at) < STAKE_S_MAX:
+            # A thin load may always reach the second half of a block first.
+            lead_s = min(block_s / 2, STAKE_LEAD_S if waited_s < STAKE_S_MAX / 2 else 3 * interval_s)
             self._raise_background_error()
             self._stream.update()
             index = self._stream.index_with_stake()
-            if index is not None and index * interval_s + time.time() - self._stream.newest_seen_at < elapsed_s_max:
+            if index is not None and index * interval_s + time.time() - self._stream.newest_seen_at < block_s - lead_s:
                 await asyncio.sleep(phase.uniform(0, interval_s))
                 return
             await asyncio.sleep(POLL_S)

@@ -1,6 +1,9 @@
 """Tests that the recording tracks a growing history."""
 
 import asyncio
+import math
+import random
+import time
 from types import SimpleNamespace
 
 import msgspec
@@ -8,9 +11,9 @@ import pytest
 
 from flashblocks.actors.cluster.status import Failover
 from flashblocks.chaos.checking.failover_causes import measured_failovers
-from flashblocks.chaos.history import TransactionAcknowledged
+from flashblocks.chaos.history import SealAnnounced, TransactionAcknowledged
 from flashblocks.chaos.recorder import LEADER_RETAINED_S, Recorder, StreamProgress, wait_for_backlog
-from tests.chaos.histories import seen
+from tests.chaos.histories import drill_started, seen
 from tests.stubs import responding
 from tests.waiting import until
 
@@ -71,3 +74,37 @@ async def test_failover_during_a_users_code_is_recorded_beside_a_hung_conductor(
     await until(lambda: not any(answers.values()), "the conductors were asked")
     await recorder.stop()
     assert [each.took_ms for each in measured_failovers(recorder.history)] == [400.0]
+
+
+@pytest.mark.parametrize(
+    ("events", "has_stake"),
+    [
+        ([], False),
+        ([seen(0, 1, 0, "frames", 1)], False),
+        ([seen(0, 1, 1, "frames", 1)], True),
+        ([seen(0, 1, 1, "conductor", 1, edge=False)], False),
+        ([seen(0, 1, 1, "frames", 1), SealAnnounced(0, "frames", 1, 1)], False),
+        ([seen(0, 1, 1, "frames", 1), seen(0, 2, 0, "frames", 1)], False),
+        ([seen(0, 1, 990, "frames", 1)], False),
+    ],
+    ids=["nothing", "a deposit", "a transaction", "not public", "sealed", "an earlier block", "a block's end"],
+)
+async def test_a_stake_is_a_public_transaction_in_a_block_with_time_left(events, has_stake, monkeypatch):
+    monkeypatch.setattr("flashblocks.chaos.recorder.STAKE_S_MAX", math.inf)
+    endpoints = SimpleNamespace(block_time_s=198.5, interval_ms=200)
+    recorder = Recorder(SimpleNamespace(endpoints=lambda: endpoints), drill_started())
+    recorder.history += [msgspec.structs.replace(each, at=time.time()) for each in events]
+    waiting = asyncio.create_task(recorder.wait_for_stake(SimpleNamespace(uniform=min)))
+    for _ in range(3):
+        await asyncio.sleep(0)
+    assert waiting.done() == has_stake
+    recorder.history.append(seen(time.time(), 3, 1, "frames", 1))
+    await waiting
+
+
+@pytest.mark.parametrize(("tps", "block_time_s"), [(0, 2), (10, 0.2)])
+async def test_no_stake_is_awaited_where_there_can_be_none(tps, block_time_s, monkeypatch):
+    monkeypatch.setattr("flashblocks.chaos.recorder.STAKE_S_MAX", math.inf)
+    endpoints = SimpleNamespace(block_time_s=block_time_s, interval_ms=200)
+    recorder = Recorder(SimpleNamespace(endpoints=lambda: endpoints), drill_started(tps=tps))
+    await asyncio.wait_for(recorder.wait_for_stake(random.Random(0)), 60)
