@@ -27,6 +27,7 @@ CONNECTIONS_MAX = 900
 RETRY_S = 0.25
 RETRY_S_MAX = 2.0
 RESEND_AFTER_S = 4.0
+GOLDEN_RATIO = (1 + 5**0.5) / 2
 ALREADY_KNOWN_ERRORS = ("already known", "already imported")
 GATEWAY_STATUSES = frozenset((408, 500, 502, 504, *range(520, 528)))
 """HTTP statuses with which a gateway says that it does not know what the node did."""
@@ -145,7 +146,7 @@ class LoadSender:
         options = self._options
         started_at = time.time()
         for number in itertools.count() if options.is_endless else range(round(options.tps * options.duration_s)):
-            due_at = started_at + number / options.tps
+            due_at = started_at + due_s(number, options.tps)
             if (early_s := due_at - time.time()) > 0 or number % OVERDUE_SENDS_MAX == 0:
                 await asyncio.sleep(early_s)
             self.counts.due += 1
@@ -198,6 +199,14 @@ class LoadSender:
                 elif time.time() - timing.accepted_at > RESEND_AFTER_S:
                     with suppress(RpcNoResponse, RpcRejected):
                         await submit(self._rpc, raw, is_resend=True)
+
+
+def due_s(number: int, tps: float) -> float:
+    """Return how long after the start a transaction is due: within its own interval, at a place that never repeats.
+
+    Evenly spaced sends would meet only a few phases of the 200 ms cycle, and their median would depend on which.
+    """
+    return (number + number * GOLDEN_RATIO % 1) / tps
 
 
 async def submit(rpc: RpcClient, raw: bytes, *, is_resend: bool) -> None:

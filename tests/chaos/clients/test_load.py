@@ -279,3 +279,11 @@ async def test_sealed_transactions_are_released_while_the_load_runs(idle_clock, 
         report = await LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=20, duration_s=1)).run()
     assert report.sealed == 20
     assert max(kept) < 10
+
+
+@pytest.mark.parametrize("tps", [1, 5, 10, 20, 100])
+def test_the_median_wait_for_a_flashblock_does_not_depend_on_its_phase(tps: float) -> None:
+    due_s = [load_sender.due_s(number, tps) for number in range(100)]
+    assert all(number <= each * tps < number + 1 for number, each in enumerate(due_s))
+    for phase_ms in range(0, 200, 10):
+        assert quantiles([(phase_ms - 1000 * each) % 200 for each in due_s])["p50"] == pytest.approx(100, abs=10)
