@@ -21,6 +21,7 @@ from flashblocks.chaos.clients.node import find_public_url
 from flashblocks.chaos.clients.rpc_observer import RpcObserver
 from flashblocks.chaos.clients.subscribers import Subscriber
 from flashblocks.chaos.history import (
+    ConnectionChanged,
     DrillStarted,
     FlashblockSeen,
     HistoryEvent,
@@ -122,6 +123,7 @@ class Recorder:
         self._stream = StreamProgress(self.history)
         self._background: list[asyncio.Task[Any]] = []
         self._sources: list[str] = []
+        self._observed: list[str] = []  # the conductors and rpc-nodes
         self._public_urls: dict[str, str] = {}  # by each rpc-node's own URL
 
     async def start(self, accounts: Sequence[AccountEntry]) -> None:
@@ -138,10 +140,14 @@ class Recorder:
             self._background.append(asyncio.create_task(self._record_failovers()))
 
     async def stop(self) -> None:
-        """Stop the load and the observers."""
+        """Stop the load and the observers. One that is still making its first attempt is recorded as disconnected."""
         for task in self._background:
             task.cancel()
         await asyncio.gather(*self._background, return_exceptions=True)
+        recorded = {event.source for event in self.history if isinstance(event, ConnectionChanged)}
+        self.history.extend(
+            ConnectionChanged(time.time(), each, False) for each in self._observed if each not in recorded
+        )
 
     async def finish(self) -> None:
         """Wait until everything streamed is sealed, stop, and record every node's chain."""
@@ -169,8 +175,10 @@ class Recorder:
                 observers.append(subscriber.run())
         for group in endpoints.groups:
             name = f"{group.name}/conductor"
+            self._observed.append(name)
             observers.append(Subscriber(name, [group.conductor.ws], record, frames=True, edge=False, seals=True).run())
         for node in endpoints.rpc_nodes:
+            self._observed.append(node.name)
             observers.append(RpcObserver(node.name, self._public_urls.get(node.http, node.http), node.ws, record).run())
         return observers
 

@@ -36,6 +36,7 @@ from flashblocks.chaos.checking.waits import transaction_waits
 from flashblocks.chaos.expectation import MAY_PAUSE, RecoveryBound, StreamExpectation
 from flashblocks.chaos.history import (
     ActorRestored,
+    ConnectionChanged,
     DrillAborted,
     DrillStarted,
     EvidenceMissing,
@@ -148,6 +149,8 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     slowest_transaction: TracedTransaction | None = None
     silent_block: TracedBlock | None = None
     """The block that was being built during the longest silence."""
+    unobserved: list[str] = []
+    """The streams and nodes to which the checker never connected. The verdict rests on the others."""
 
     @property
     def fault_count(self) -> int:
@@ -238,8 +241,14 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         wait_ms_max=waits[-1].ms if waits else None,
         slowest_transaction=trace_transaction(waits[-1], started) if waits else None,
         silent_block=None if silence is None else trace_block(history, *silence, started),
+        unobserved=_never_connected(history),
         **_counts(history, report),
     )
+
+
+def _never_connected(history: Sequence[HistoryEvent]) -> list[str]:
+    changes = [event for event in history if isinstance(event, ConnectionChanged)]
+    return sorted({each.source for each in changes} - {each.source for each in changes if each.up})
 
 
 def _silence_since_first_fault(history: Sequence[HistoryEvent]) -> Silence | None:

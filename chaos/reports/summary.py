@@ -129,7 +129,7 @@ def _format_violations(result: DrillResult) -> list[str]:
 
 
 def format_experience(result: DrillResult) -> list[str]:
-    """Return the lines on the stake, the subscribers' longest silence and the transactions' waits."""
+    """Return the lines on the stake, the longest silence, the transactions' waits, and what was not observed."""
     lines = _format_stakes(result.stakes)
     if (silence_ms := result.longest_silence_ms) is not None:
         meaning = " between two flashblocks" if is_delay(silence_ms, result.interval_ms) else ""
@@ -138,6 +138,9 @@ def format_experience(result: DrillResult) -> list[str]:
         waiting = ", and still waiting" if result.slowest_transaction.is_waiting else ""
         median, longest = map(format_ms, (result.wait_ms_p50, result.wait_ms_max))
         lines.append(f"transactions waited for a preconfirmation: median {median} ms, longest {longest} ms{waiting}")
+    if result.unobserved:
+        lines.append(f"not observed: the checker never connected to {', '.join(result.unobserved)}")
+        lines.append("  if they were running, a firewall may close their ports to this host")
     return lines
 
 

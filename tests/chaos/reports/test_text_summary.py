@@ -7,6 +7,7 @@ from flashblocks.chaos.checking.evaluation import evaluate
 from flashblocks.chaos.drills.catalogue import DRILLS
 from flashblocks.chaos.expectation import BOUND_SLOW
 from flashblocks.chaos.history import (
+    ConnectionChanged,
     DrillAborted,
     FailoverTraced,
     FaultInjected,
@@ -88,6 +89,18 @@ def test_a_silence_between_two_blocks_belongs_to_the_one_that_was_being_built(se
         ObservationEnded(104.0, 1),
     ]
     assert evaluate(history).silent_block.number == block
+
+
+def test_an_observer_that_never_connected_is_named_and_the_verdict_stays():
+    assert "not observed" not in format_result(evaluate(failover()))
+    result = evaluate([*failover(), ConnectionChanged(101.0, "sequencer-2/conductor", False)])
+    assert (result.unobserved, result.verdict, result.doubts, result.warnings) == (
+        ["sequencer-2/conductor"],
+        "pass",
+        [],
+        [],
+    )
+    assert "\nnot observed: the checker never connected to sequencer-2/conductor\n" in format_result(result)
 
 
 def test_without_a_configured_interval_the_median_is_normal():
