@@ -122,6 +122,7 @@ def main() -> None:
     parser.add_argument("--to-ingress", action="store_true", help="send to the last ingress's own port")
     parser.add_argument("--dev", action="store_true", help="use a development chain")
     parser.add_argument("--loops", type=int, default=0, help="busy loops beside the cluster (default: none)")
+    parser.add_argument("--command", type=Path, default=FLASHBLOCKS, help="the flashblocks command of another release")
     options = parser.parse_args()
     rows = [row for row in ROWS if any(text in row for text in options.only)]
     rows = [row for row in rows if options.ingresses > 1 or "ingress-1" not in row]
@@ -131,7 +132,7 @@ def main() -> None:
         alloc = Path(stack.enter_context(tempfile.TemporaryDirectory()), "alloc.json")
         alloc.write_text(json.dumps(funds))
         words = ["--no-page", "--alloc", str(alloc), "--proxies", "2", "--ingresses", str(options.ingresses)]
-        cluster = stack.enter_context(Cluster(options.groups, FLASHBLOCKS, words + ["--dev"] * options.dev))
+        cluster = stack.enter_context(Cluster(options.groups, options.command, words + ["--dev"] * options.dev))
         os.environ["FLASHBLOCKS_RUN_ROOT"] = cluster.run_root
         chain = stack.enter_context(connect(NAME))
         print(f"{'seconds to the receipt':26}   p50   max errors  calls to peers per wallet")

@@ -63,7 +63,7 @@ class ClusterQueues:
     async def read_with_forced(self) -> tuple[QueueContents, set[bytes]]:
         """Like `read`, and also return the hashes of the deposits that the op-nodes have queued for the next block."""
         accepted, pools, (deposit_ids, forced) = await asyncio.gather(
-            self.transactions(), call_all(self._pools, "admin_exportTxpool"), self._deposits()
+            self._accepted_transactions(), call_all(self._pools, "admin_exportTxpool"), self._deposits()
         )
         pools = {url: pool for url, pool in pools.items() if self._is_current(pool)}
         pooled = [to_bytes(raw) for pool in pools.values() for raw in pool["transactions"]]
@@ -74,15 +74,15 @@ class ClusterQueues:
         )
         return contents, forced
 
-    async def transactions(self) -> list[bytes]:
+    async def _accepted_transactions(self) -> list[bytes]:
         """Return the unsealed transactions that this node or an ingress has accepted."""
         outboxes = (await ask_all(self.ingresses, self._read_outbox)).values()
         return self._with_sent_here(each for each in outboxes if isinstance(each, list))
 
-    async def visible_transactions(self) -> list[bytes]:
-        """Return the transactions of this node, and of the ingresses and pools that are not silent."""
+    async def visible_transactions(self, *, with_pools: bool) -> list[bytes]:
+        """Return the transactions of this node, and of the ingresses and optionally the pools that are not silent."""
         ingresses = {self._sender.ingresses.group[each.url]: each for each in self.ingresses}
-        pools = {self._driver.peers.group[each.url]: each for each in self._pools}
+        pools = {self._driver.peers.group[each.url]: each for each in self._pools if with_pools}
 
         async def read(peer: Peer) -> list[bytes]:
             if peer in ingresses:

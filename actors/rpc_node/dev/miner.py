@@ -154,7 +154,7 @@ class RpcMiner:
         await self._sealer.seal_open_block()
 
     async def _accepted(self) -> list[Transaction]:
-        transactions = map(decode_transaction, await self._queues.transactions())
+        transactions = map(decode_transaction, await self._queues.visible_transactions(with_pools=False))
         return [each for each in transactions if self._chain.find_transaction(each.hash) is None]
 
     async def _preconfirm(self, transactions: list[Transaction]) -> int:

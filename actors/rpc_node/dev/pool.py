@@ -96,7 +96,7 @@ class RpcPool:
 
     async def _by_sender(self) -> dict[bytes, dict[int, Transaction]]:
         """Return the transactions by sender and nonce. Of two with one nonce, the replacement has the higher fee."""
-        raws = await self._queues.visible_transactions()
+        raws = await self._queues.visible_transactions(with_pools=True)
         claim_room(2 * sum(map(len, raws)))
         known = {raw: self._sent.get(keccak256(raw)) for raw in raws if not self._sent.drop_reason(keccak256(raw))}
 
