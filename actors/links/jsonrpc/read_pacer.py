@@ -19,10 +19,14 @@ PACED_PREFIXES = (
 )
 """The reads that may load or decode a whole block on the event loop."""
 SLICE_S = 0.020
+PAUSE_ITERATIONS = 8  # enough to accept a connection, read its request, and answer it
 
 
 class ReadPacer:
-    """Lets reads start during the first `SLICE_S` of their work in each iteration of the event loop."""
+    """Lets reads start during the first `SLICE_S` of their work in an iteration of the event loop.
+
+    After a longer slice, they pause for `PAUSE_ITERATIONS`, but at most for as long as that slice took.
+    """
 
     def __init__(self) -> None:
         self._began_at: float | None = None
@@ -34,7 +38,14 @@ class ReadPacer:
             await asyncio.sleep(0)
         if self._began_at is None:
             self._began_at = loop.time()
-            loop.call_soon(self._end_slice)
+            loop.call_soon(self._end_slice, loop, self._began_at)
 
-    def _end_slice(self) -> None:
-        self._began_at = None
+    def _end_slice(self, loop: asyncio.AbstractEventLoop, began_at: float) -> None:
+        now = loop.time()
+        self._pause(loop, PAUSE_ITERATIONS if now > began_at + SLICE_S else 0, now + (now - began_at))
+
+    def _pause(self, loop: asyncio.AbstractEventLoop, iterations: int, until: float) -> None:
+        if iterations and loop.time() < until:
+            loop.call_soon(self._pause, loop, iterations - 1, until)
+        else:
+            self._began_at = None

@@ -30,6 +30,7 @@ from flashblocks.wire.forwarded_for import rate_limit_key
 
 SMALL_BYTES_MAX = 128 * 1024
 """A response up to this size never waits."""
+UNCOUNTED_BYTES_MAX = 4096  # less than the objects of a request take
 CLAIM_FACTOR = 3  # until it is encoded, a result takes twice the memory of its JSON
 STALL_S = 2.0
 """A client has stopped reading if it is this long below half the rate at which its response would just time out."""
@@ -88,11 +89,11 @@ class ResponseShare:
             self._budget.resize(self, size_bytes, 0)
             self._budget.wake()
             return
-        if self._unadmitted is None:
-            self._unadmitted = self._budget.reserve_unadmitted(self.transport)
-        self._unadmitted.shrink()
         self.held_bytes = size_bytes
-        self._unadmitted.grow(size_bytes)
+        if size_bytes > UNCOUNTED_BYTES_MAX:
+            self._unadmitted = self._unadmitted or self._budget.reserve_unadmitted(self.transport)
+            self._unadmitted.shrink()
+            self._unadmitted.grow(size_bytes)
 
     def finish(self) -> bool:
         """Note that the response is ready to send, and return whether it is admitted. Any other is released."""

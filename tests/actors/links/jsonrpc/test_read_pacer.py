@@ -2,10 +2,10 @@
 
 import asyncio
 
-from flashblocks.actors.links.jsonrpc.read_pacer import SLICE_S, ReadPacer
+from flashblocks.actors.links.jsonrpc.read_pacer import PAUSE_ITERATIONS, SLICE_S, ReadPacer
 
 
-async def test_reads_start_in_order_and_only_a_slice_of_them_in_each_iteration(monkeypatch):
+async def test_reads_start_in_order_and_pause_after_each_slice(monkeypatch):
     loop = asyncio.get_running_loop()
     started = []
     began = loop.time()
@@ -21,5 +21,5 @@ async def test_reads_start_in_order_and_only_a_slice_of_them_in_each_iteration(m
     while not reads.done():
         await asyncio.sleep(0)
         counts.append(len(started))
-    assert counts[:3] == [2, 4, 6]
+    assert counts[: counts.index(6)] == [2] * (1 + PAUSE_ITERATIONS) + [4] * (1 + PAUSE_ITERATIONS)
     assert started == list(range(6))
