@@ -42,6 +42,10 @@ async def show_conductors(urls: Sequence[str], *, as_json: bool) -> bool:
             print_line(_describe(status))
     if responding and not advancing:
         print_notice("the chain does not advance")
+        if paused := [url for url, status in by_url.items() if status is not None and status.is_switched_off]:
+            print_notice(
+                f"to resume: flashblocks call conductor_resume --conductor {','.join(paused)} --jwt-secret FILE"
+            )
     return advancing and None not in statuses
 
 

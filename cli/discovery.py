@@ -42,9 +42,11 @@ def add_name_option(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def add_conductor_option(parser: argparse.ArgumentParser, what: str) -> None:
+def add_conductor_option(
+    parser: argparse.ArgumentParser, what: str, default: str = "those of the running cluster"
+) -> None:
     """Add the ``--conductor`` option of the commands that also work without a cluster of `up`."""
-    text = f"{what}, if `up` has not started them (default: those of the running cluster)"
+    text = f"{what}, if `up` has not started them (default: {default})"
     parser.add_argument("--conductor", metavar="URL,…", type=_parse_conductor_urls, default=(), help=text)
 
 

@@ -40,6 +40,7 @@ COMMANDS = {
     "watch": ("flashblocks.cli.watch", "print the flashblock stream, one line per flashblock"),
     "leader": ("flashblocks.cli.leader", "show the leader, transfer leadership, or kill the leader"),
     "rollout": ("flashblocks.cli.rollout", "restart or upgrade a cluster, one group at a time, while the chain runs"),
+    "call": ("flashblocks.cli.call", "send an operator's RPC call to chosen components, as to halt the chain"),
     "load": ("flashblocks.cli.load", "send transactions at a fixed rate and report latencies"),
     "drop": ("flashblocks.cli.drop", "remove stuck transactions from every pool and stop resending them"),
     "rewind": ("flashblocks.cli.rewind", "discard all blocks after a given one, to recover from a bad block"),

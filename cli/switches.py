@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
+import shlex
 from itertools import product
 from typing import Any
 
 from flashblocks.actors.cluster.status import NO_STATUS
+from flashblocks.cli.discovery import DEFAULT_NAME
 from flashblocks.cli.snapshot import Snapshot
-from flashblocks.wire.jsonrpc import request_object
 
 MINER_SWITCHES = ("max_tx_da_bytes", "max_block_da_bytes", "gas_limit", "min_tip_wei")
 SHARED_SWITCHES = {
@@ -70,9 +71,10 @@ def describe_halt(snapshot: Snapshot, *, or_leader: bool = False) -> list[str]:
     halted = len(inactive) == len(conductors) or (or_leader and snapshot.leading_group in inactive)
     if not halted or any(status.active for _, status in conductors):
         return []
+    on = "conductor" if len(inactive) == len(conductors) else ",".join(f"{each.name}/conductor" for each in inactive)
     return [
         "the chain is halted: an operator has paused or stopped its conductors, and no sequencer runs. To resume:",
-        _curl_command([group.conductor.rpc for group in inactive], "conductor_resume"),
+        _call_command(snapshot, "conductor_resume", on),
     ]
 
 
@@ -84,17 +86,18 @@ def describe_unused_builder(snapshot: Snapshot) -> list[str]:
     mode = (snapshot.status(group, "rollup-boost") or NO_STATUS).execution_mode
     if mode == "enabled":
         return []
-    return [
-        f"no flashblocks are streamed: the execution mode of the leader, {group.name}, is {mode}. "
-        "To enable it, run on its host:",
-        _curl_command([group.actors["rollup-boost"].debug], "debug_setExecutionMode", "enabled"),
-    ]
+    cause = f"no flashblocks are streamed: the execution mode of the leader, {group.name}, is {mode}."
+    call = "debug_setExecutionMode enabled"
+    if snapshot.endpoints.hosts:  # rollup-boost listens for this call on its host's loopback
+        boost = group.actors["rollup-boost"]
+        return [f"{cause} To enable it, run on {boost.host}:", f"  flashblocks call {call} --on {boost.debug}"]
+    return [f"{cause} To enable it:", _call_command(snapshot, call, f"{group.name}/rollup-boost")]
 
 
 def _describe_switch(name: str, value: Any) -> str:
     return name if value is True else f"{name} {value if isinstance(value, str) else json.dumps(value)}"
 
 
-def _curl_command(urls: list[str], method: str, *params: Any) -> str:
-    request = json.dumps(request_object(method, *params), separators=(",", ":"))
-    return f"  curl -s -H 'Content-Type: application/json' -d '{request}' {' '.join(urls)}"
+def _call_command(snapshot: Snapshot, call: str, on: str) -> str:
+    name = snapshot.endpoints.name
+    return f"  flashblocks call {call} --on {on}" + ("" if name == DEFAULT_NAME else f" --name {shlex.quote(name)}")

@@ -62,10 +62,10 @@ def test_equal_and_harmless_switches_are_not_warned_of() -> None:
 def test_a_chain_is_halted_only_if_no_sequencer_runs_and_no_conductor_would_start_one() -> None:
     reason, remedy = describe_halt(snapshot(PAUSED, {"switches": {"stopped": True}}))
     assert reason.startswith("the chain is halted")
-    assert "conductor_resume" in remedy and remedy.endswith(" http://c0 http://c1")
+    assert remedy == "  flashblocks call conductor_resume --on conductor"
     assert describe_halt(snapshot(PAUSED | {"active": True}, PAUSED)) == []
     assert describe_halt(snapshot(PAUSED, {})) == []
-    assert describe_halt(snapshot(PAUSED, {}), or_leader=True)[1].endswith(" http://c0")
+    assert describe_halt(snapshot(PAUSED, {}), or_leader=True)[1].endswith(" --on sequencer-0/conductor")
     assert describe_halt(snapshot({}, PAUSED), or_leader=True) == []
 
 
@@ -73,7 +73,7 @@ def test_only_the_sequencing_leaders_execution_mode_explains_a_silent_stream() -
     boost, active = {"switches": {"execution_mode": "dry_run"}}, {"active": True}
     reason, remedy = describe_unused_builder(snapshot(active, {}, boost=boost))
     assert "sequencer-0, is dry_run" in reason
-    assert '"params":["enabled"]' in remedy and remedy.endswith(" http://b0")
+    assert remedy == "  flashblocks call debug_setExecutionMode enabled --on sequencer-0/rollup-boost"
     for conductors, leader in (((active, {}), None), (({}, {}), 0), (({}, active), 1)):
         assert describe_unused_builder(snapshot(*conductors, boost=boost, leader=leader)) == []
 

@@ -17,12 +17,12 @@ from tests.docs.example_runner import (
     run_examples,
 )
 from tests.docs.pages import CODE_BLOCK, MANUAL, ROOT, SHELL_LANGUAGES, Example, examples
-from tests.promises.preparations import RELEASED_PREPARATIONS, Preparations
+from tests.promises.preparations import RELEASED_PREPARATIONS, Preparations, start_cluster
 
 README = ROOT / "README.md"
 
 
-PREPARATIONS: Preparations = {}
+PREPARATIONS: Preparations = {("halt.md", "flashblocks call conductor_pause --on conductor"): start_cluster}
 """What a page's text tells or assumes the reader to have done before an example that no release has printed yet."""
 
 
