@@ -93,8 +93,8 @@ def find_cluster(name: str | None, *, has_conductor_option: bool = False) -> Run
         CommandError: If there is no such cluster, or the choice is ambiguous.
     """
     running = find_clusters(name)
-    if name is None and (own := find_own_cluster(running.values())) is not None:
-        name = own.name
+    if name is None and (temporary := find_own_cluster(running.values())) is not None:
+        name = temporary.name
     if name is None:
         name = next(iter(running)) if len(running) == 1 else DEFAULT_NAME
         if name not in running and running:
