@@ -14,7 +14,8 @@ from flashblocks.actors.execution.rpc.reads import RpcReads
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.notifications import Notifications
 from flashblocks.actors.links.jsonrpc.parsing import encode_bounded
-from flashblocks.actors.links.jsonrpc.response_budget import claim_room
+from flashblocks.actors.links.jsonrpc.read_pacer import ReadPacer
+from flashblocks.actors.links.jsonrpc.response_budget import SMALL_BYTES_MAX, claim_room
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.jsonrpc.session import RpcSession
 from flashblocks.actors.links.memory_budget import MemoryBudget, Reservation, SharedReservation
@@ -74,6 +75,7 @@ class RpcSubscriptions:
         self._wait_until_published = wait_until_published
         self._trusted_proxies = trusted_proxies
         self._filters = FilterRegistry(_new_id, poll_bytes_max)
+        self._large_polls = ReadPacer()
         self._head_changes = 0  # all updates up to the next change are about one block
         self._sessions: dict[RpcSession, _SessionSubscriptions] = {}
         self._subscribers: dict[Subscription, dict[str, RpcSession]] = {}  # subscribed sessions by subscription id
@@ -198,6 +200,8 @@ class RpcSubscriptions:
         if self._filters.follows_sealed_blocks(filter_id):
             await self._reads.block_number()
         await self._wait_until_published()  # a block becomes readable shortly before its updates are published
+        if self._filters.poll_size_bytes(filter_id) > SMALL_BYTES_MAX:
+            await self._large_polls.wait()  # the waits above end together
         claim_room(self._filters.poll_size_bytes(filter_id))
         return orjson.Fragment(b"[%b]" % b",".join(self._filters.poll(filter_id, self._now())))
 

@@ -73,11 +73,12 @@ def is_read_abandoned() -> bool:
 
 
 class ReadCanceller:
-    """Watches the connections of one server's running reads. Its one timer runs only while there are any."""
+    """Watches the connections of one server's running reads. Its one timer runs only while reads arrive."""
 
     def __init__(self) -> None:
         self._reads: dict[asyncio.Timeout, RequestState] = {}
         self._timer: asyncio.TimerHandle | None = None
+        self._keeps_timer_until = 0.0  # restarting it would cost more than a cheap read
 
     async def run(self, method: str, call: Callable[[], Awaitable[Any]]) -> Any:
         """Return the result of `call`. If `method` is a read, raise RpcError as soon as its caller has disconnected."""
@@ -101,7 +102,8 @@ class ReadCanceller:
         finally:
             request.is_reading = False
             del self._reads[scope]
-            if not self._reads and self._timer is not None:
+            if not self._reads and self._timer is not None and self._timer.when() > self._keeps_timer_until:
+                self._keeps_timer_until = self._timer.when() + POLL_S
                 self._timer.cancel()
                 self._timer = None
 
@@ -109,7 +111,9 @@ class ReadCanceller:
         self._timer = asyncio.get_running_loop().call_later(POLL_S, self._cancel_abandoned)
 
     def _cancel_abandoned(self) -> None:
-        self._start_timer()
+        self._timer = None
+        if self._reads:
+            self._start_timer()
         for scope, request in self._reads.items():
             if scope.when() is None and request.is_disconnected():
                 scope.reschedule(0)
