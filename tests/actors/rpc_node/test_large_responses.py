@@ -79,13 +79,13 @@ async def test_each_address_reads_the_whole_pool_once_at_a_time(sequencer, monke
     started = []
     may_finish = asyncio.Event()
 
-    async def forward(method):
-        started.append(method)
+    async def forward(calls, *_):
+        started.extend(method for method, _ in calls)
         await may_finish.wait()
-        return {}
+        return [{}]
 
     async with following_rpc_node(sequencer) as node, patient_client(node.server.url) as client:
-        monkeypatch.setattr(node.driver.peers, "call", forward)
+        monkeypatch.setattr(node.driver.peers, "call_hedged", forward)
         reads = asyncio.gather(*(client.call("txpool_content") for _ in range(5)))
         await until(lambda: node._pool_reads.call_count == 5)
         other = asyncio.create_task(client.call("txpool_inspect", headers=OTHER_CLIENT))
