@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.cluster.client import ClusterClient, ClusterError
+from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.tracing.fault_spans import RECORD_FAULT_METHOD, FaultRecord
@@ -36,7 +37,8 @@ class FaultReporter:
 
     def guard(self, fault: FaultRecord) -> None:
         """Have a fault that is in effect reported if this process is killed, which ends the fault too."""
-        paths = [str(each.absolute()) for each in (self._cluster.endpoints_path, self._cluster.secret_path) if each]
+        endpoints = self._cluster.endpoints_path.with_name(ENDPOINTS_FILE)  # a multi-host mirror ends with its process
+        paths = [str(each.absolute()) for each in (endpoints, self._cluster.secret_path) if each]
         undo = self._guards[fault.trace_id] = Undo()
         with suppress(OSError):
             undo.arm(report_ended_now, msgspec.to_builtins(fault), *paths)

@@ -18,6 +18,10 @@ from flashblocks.actors.component.fault_times import FILE_PREFIX
 from flashblocks.actors.hosts.ray_options import GCS_PORT, METRICS_PORT
 from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles
 from flashblocks.actors.hosts.signalling import connect_to_hosts, send_signal
+from flashblocks.chaos.drill_cluster import open_chain
+from flashblocks.cli.trace_source import open_source
+from flashblocks.tracing import names
+from flashblocks.tracing.reader import faults_between
 from tests.actors.local import ray_user
 from tests.system.overrides import leading_alone
 from tests.system.sealed_blocks import assert_chain_continues
@@ -132,6 +136,15 @@ def test_the_agents_record_the_time_of_a_fault(endpoints: dict[str, Any]) -> Non
         send_signal(pid, signal.SIGSTOP)
         send_signal(pid, signal.SIGCONT)
         wait_until((reached.path / f"{FILE_PREFIX}sequencer-0").exists)
+
+
+def test_a_fault_on_another_host_has_its_span(endpoints: dict[str, Any]) -> None:
+    with open_chain(RunDirectory(NAME)) as chain:
+        chain.hang("proxy-0", seconds=0.5).wait()
+    with open_source(NAME) as source:
+        spans = wait_until(lambda: faults_between(source.find_root_candidates(names.FAULT, "", names.FAULT_KIND), 0))
+    (span,) = {span.trace_id: span for span in spans}.values()  # these hosts share their files
+    assert (span.name, span.attributes[names.FAULT_TARGET]) == ("fault hang", "proxy-0")
 
 
 def test_killed_component_restarts_and_controller_reports_it(endpoints: dict[str, Any]) -> None:
