@@ -390,6 +390,7 @@ class Chain:
             interval_ms=endpoints.interval_ms,
             jaeger=endpoints.jaeger,
             cluster=self.name,
+            hosts=tuple(host.address for host in endpoints.hosts if host.instances),
             chain_id=self.chain_id,
             run_id=read_cluster_run_id(Path(endpoints.data_dir)).hex(),
         )

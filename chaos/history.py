@@ -41,6 +41,8 @@ class DrillStarted(msgspec.Struct, frozen=True, tag="began", kw_only=True):
     """The URL of the cluster's own Jaeger."""
     cluster: str = ""
     """The cluster's name. Empty for another operator's chain, and in the history of an earlier release."""
+    hosts: tuple[str, ...] = ()
+    """The addresses of a cluster on several hosts."""
     chain_id: int = 0
     run_id: str = ""
     """In hex, what the cluster's trace ids are derived from. Empty if that is unknown."""

@@ -35,6 +35,7 @@ from flashblocks.chaos.faults.process import (
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.reports.result_store import ResultStore
 from flashblocks.chaos.reports.summary import (
+    format_cluster,
     format_findings,
     format_pauses,
     format_preconfirmations,
@@ -108,7 +109,7 @@ def format_soak_result(soak_result: SoakResult) -> str:
     result = soak_result.result
     lines = [
         f"{result.verdict.upper()}: {result.fault_count} faults in {soak_result.minutes} minutes (seed {result.seed}): "
-        f"{result.flashblocks} flashblocks, {result.blocks} blocks, on cluster {result.cluster}",
+        f"{result.flashblocks} flashblocks, {result.blocks} blocks, on cluster {format_cluster(result)}",
         *format_findings(result),
         *format_pauses(result),
         f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}",

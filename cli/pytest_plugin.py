@@ -2,6 +2,7 @@
 
 The fixture `flashblocks` is the running chain, started once per session. `flashblocks_clean` is the same chain, rewound
 after each test. The ini option `flashblocks_up` holds options for ``flashblocks up``, which add to `UP_DEFAULT`.
+With ``--flashblocks-cluster NAME``, the fixtures use that running cluster instead.
 `pytest_cleanup` undoes what tests and fixtures leave behind, and `pytest_evidence` reports on the tests that fail.
 """
 
@@ -26,6 +27,7 @@ UP_DEFAULT = "--groups 3 --dev --no-page"
 STOP_S_MAX = 40.0
 
 _COMMAND = (str(Path(sys.executable).with_name("flashblocks")),)
+_CLUSTER_OPTION = "--flashblocks-cluster"
 _CLEANUP_PLUGIN = "flashblocks-cleanup"
 
 
@@ -39,7 +41,12 @@ def __getattr__(name: str) -> Any:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Register the ini option `flashblocks_up`."""
+    """Register the ini option `flashblocks_up`, and the option that names a running cluster."""
+    parser.getgroup("flashblocks").addoption(
+        _CLUSTER_OPTION,
+        metavar="NAME",
+        help="run the tests on this running cluster, and leave it running (default: start a temporary one)",
+    )
     parser.addini("flashblocks_up", f"options for `flashblocks up`, which add to the test chain's {UP_DEFAULT}")
 
 
@@ -55,7 +62,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
     """Say which defaults `flashblocks_up` was added to. A warning would fail the suites that treat those as errors."""
     configured = config.getini("flashblocks_up")
-    if configured and up_arguments(configured) != shlex.split(configured):
+    if configured and config.getoption(_CLUSTER_OPTION) is None and up_arguments(configured) != shlex.split(configured):
         terminalreporter.write_line(
             f"flashblocks_up was added to {UP_DEFAULT}; with --dev=false or --dev in it, only its own options apply"
         )
@@ -63,7 +70,30 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
 
 @pytest.fixture(scope="session")
 def flashblocks(request: pytest.FixtureRequest) -> Iterator[Chain]:
-    """A chain for this test session, on free ports. It stops with the session, even if pytest is killed."""
+    """The cluster that --flashblocks-cluster names, or else a chain that stops with the session, however that ends."""
+    name = request.config.getoption(_CLUSTER_OPTION)
+    yield from _start_chain(request.config) if name is None else _attach(request.config, name)
+
+
+def _attach(config: pytest.Config, name: str) -> Iterator[Chain]:
+    """Yield a running cluster, and afterwards wait until it has recovered from the tests' faults."""
+    from flashblocks.chaos.drill_cluster import choose_cluster, open_chain
+    from flashblocks.chaos.target import DrillError
+
+    try:
+        directory = choose_cluster(name)
+    except DrillError as error:
+        message = f"{_CLUSTER_OPTION}: {error}. For a cluster on several hosts, run pytest on the head"
+        raise pytest.fail.Exception(message, pytrace=False) from None
+    assert directory is not None
+    cleanup = config.pluginmanager.get_plugin(_CLEANUP_PLUGIN)
+    assert cleanup is not None
+    with open_chain(directory) as chain:
+        yield chain
+        cleanup.wait_for_recovery(chain)
+
+
+def _start_chain(config: pytest.Config) -> Iterator[Chain]:
     from flashblocks.actors.cluster.ownership import OWNER_VARIABLE, become_owner
     from flashblocks.actors.cluster.run_directory import RunDirectory
     from flashblocks.actors.cluster.undo import Undo
@@ -71,7 +101,7 @@ def flashblocks(request: pytest.FixtureRequest) -> Iterator[Chain]:
     from flashblocks.chaos.drill_cluster import open_chain
 
     name = f"test-{os.getpid()}"
-    command = [*_COMMAND, "up", "--name", name, "--json", *up_arguments(request.config.getini("flashblocks_up"))]
+    command = [*_COMMAND, "up", "--name", name, "--json", *up_arguments(config.getini("flashblocks_up"))]
     environment = {**os.environ, OWNER_VARIABLE: become_owner()}
     stop = Undo()
     with (
@@ -100,6 +130,8 @@ def flashblocks_clean(flashblocks: Chain, pytestconfig: pytest.Config) -> Iterat
     except RuntimeError as error:
         error.add_note(
             "flashblocks_clean needs a development chain; check that the ini option flashblocks_up has --dev"
+            if pytestconfig.getoption(_CLUSTER_OPTION) is None
+            else "flashblocks_clean needs a cluster that was started with --dev; use the fixture flashblocks"
         )
         raise
     yield flashblocks

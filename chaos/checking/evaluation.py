@@ -141,6 +141,8 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     warnings: list[str] = []
     """What makes the run prove less than it seems to. The verdict ignores it."""
     cluster: str = ""
+    hosts: list[str] = []
+    """Empty for a cluster on one machine."""
     stakes: list[Stake] = []
     """One for each failover. The verdict ignores them."""
     wait_ms_p50: float | None = None
@@ -236,6 +238,7 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         faults=fault_durations(history),
         warnings=warn_of_brief_faults(history),
         cluster=started.cluster if started is not None else "",
+        hosts=list(started.hosts) if started is not None else [],
         stakes=find_stakes(history, report.outcomes),
         wait_ms_p50=percentile([each.ms for each in waits], 50) if waits else None,
         wait_ms_max=waits[-1].ms if waits else None,

@@ -15,6 +15,7 @@ from flashblocks.chaos.history import DrillStarted, FlashblockSeen, HistoryEvent
 from flashblocks.chaos.reports.saved_traces import trace_command, traces_in
 from flashblocks.chaos.reports.summary import (
     format_bound,
+    format_cluster,
     format_experience,
     format_ms,
     format_pause_figures,
@@ -125,7 +126,7 @@ def _drill_section(
     if header is not None and (title := header.title or (drill.title if drill is not None else "")):
         parts.append(f'<p class="sub">Fault: {escape(title)}. Expected stream behaviour: {header.expect}.</p>')
     if result.cluster:
-        parts.append(f'<p class="sub">Cluster: {escape(result.cluster)}.</p>')
+        parts.append(f'<p class="sub">Cluster: {escape(format_cluster(result))}.</p>')
     parts.append(_violation_list(result))
     if result.verdict == "fail":
         parts.append(_broken_preconfirmations(history))
