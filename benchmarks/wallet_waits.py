@@ -3,8 +3,8 @@
     python benchmarks/wallet_waits.py [--only "hang ingress" "kill leader"] [--to-ingress] [--dev] [--loops 3]
 
 Each new wallet asks for its nonce and an estimate, sends a transfer, and polls for the receipt. A row also has the
-calls per wallet from the rpc-node and the ingresses to their peers. `--only "no fault" --loops 3` counts those on a
-machine that is short of CPU time. All rows take six minutes.
+stream's longest silence, and the calls per wallet from the rpc-node and the ingresses to their peers.
+`--only "no fault" --loops 2` counts those on a machine that is short of CPU time. All rows take six minutes.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import tempfile
 import time
 from collections import Counter
 from contextlib import ExitStack
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -27,9 +28,11 @@ from eth_account import Account
 from prometheus_client.parser import text_string_to_metric_families
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.stream_reader import stream_messages
 from flashblocks.chaos.api import connect
 from flashblocks.chaos.chain import Chain
 from flashblocks.execution.primitives.signing import sign_transaction
+from flashblocks.wire.frames import FlashblockFrame
 from flashblocks.wire.hexadecimal import data
 
 TARGETS = (
@@ -88,6 +91,12 @@ async def peer_calls(clients: list[RpcClient]) -> Counter[str]:
     return calls
 
 
+async def record_arrivals(chain: Chain, arrivals: list[float]) -> None:
+    async for message in stream_messages(chain.stream_urls):
+        if isinstance(message, FlashblockFrame):
+            arrivals.append(time.monotonic())
+
+
 async def measure(chain: Chain, row: str, wallets: range, options: argparse.Namespace) -> str:
     urls = [chain.url, *(each.get("http") or each["rpc"] for each in chain.endpoints["ingress"])]
     clients = [RpcClient(url, timeout_s=RECEIPT_S_MAX, connections_max=CONNECTIONS_MAX) for url in urls]
@@ -98,13 +107,17 @@ async def measure(chain: Chain, row: str, wallets: range, options: argparse.Name
         for key in map(key_of, wallets)
     ]
     before = await peer_calls(clients)
+    arrivals: list[float] = []
+    watching = asyncio.create_task(record_arrivals(chain, arrivals))
     payments = asyncio.gather(*(pay(node, receiver, *each, turn / options.tps) for turn, each in enumerate(signed)))
     if row != NO_FAULT:
         await asyncio.to_thread(inject, chain, row, options.fault_seconds)
     outcomes = await payments
+    watching.cancel()
+    silence_s = max((later - earlier for earlier, later in pairwise(arrivals)), default=RECEIPT_S_MAX)
     waits_s = [each for each in outcomes if isinstance(each, float)] or [RECEIPT_S_MAX]
     errors = Counter(each for each in outcomes if isinstance(each, str))
-    text = f"{row:26} {statistics.median(waits_s):5.2f} {max(waits_s):5.2f} {errors.total():6}  "
+    text = f"{row:26} {statistics.median(waits_s):5.2f} {max(waits_s):5.2f} {silence_s:7.2f} {errors.total():6}  "
     if not row.startswith("kill ingress"):  # its counters have started again
         calls = await peer_calls(clients) - before
         text += ", ".join(f"{purpose} {count / len(wallets):.2f}" for purpose, count in sorted(calls.items()))
@@ -135,7 +148,7 @@ def main() -> None:
         cluster = stack.enter_context(Cluster(options.groups, options.command, words + ["--dev"] * options.dev))
         os.environ["FLASHBLOCKS_RUN_ROOT"] = cluster.run_root
         chain = stack.enter_context(connect(NAME))
-        print(f"{'seconds to the receipt':26}   p50   max errors  calls to peers per wallet")
+        print(f"{'seconds to the receipt':26}   p50   max silence errors  calls to peers per wallet")
         for position, row in enumerate(rows):
             chain.wait_until_healthy()
             time.sleep(SETTLE_S)
