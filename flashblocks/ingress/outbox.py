@@ -27,7 +27,7 @@ from flashblocks.ingress.actions import (
 from flashblocks.ingress.recently_sealed import RecentlySealed
 from flashblocks.ingress.rejections import DROPPED_BY_OPERATOR, POOL_FULL, Rejection
 from flashblocks.ingress.routing import TargetRouter
-from flashblocks.ingress.target_queues import BATCH_INTERVAL_S, TargetQueues
+from flashblocks.ingress.target_queues import BATCH_INTERVAL_S, BATCH_TRANSACTIONS_MAX, TargetQueues
 from flashblocks.ingress.transaction_table import DEFAULT_LIMITS, OutboxEntry, OutboxLimits, TransactionTable
 
 T = TypeVar("T")
@@ -285,22 +285,25 @@ class Outbox:
         return actions + self._broadcast_overdue(now)
 
     def bypass_targets(self, now: float, absent: Collection[str], hashes: Iterable[bytes]) -> list[Action]:
-        """Get the senders of these transactions a reply without the `absent` targets, which are silent or down.
+        """Do without the `absent` targets, which are silent or down. The senders of `hashes` wait for a reply.
 
-        One other target stands in for the active builder. The rejections of all others are final, unless an absent
-        target may still accept: it is the active builder, or the transaction is on its way there.
+        One other target stands in for the active builder: the one that is listed before it, which in our clusters is
+        the fallback EL that continues its block. The rejections of all others are final, unless an absent target may
+        still accept: it is the active builder, or the transaction is on its way there.
         """
+        targets = self.queues.targets
+        present = [target for target in targets if target not in absent]
+        builder = self.router.active_builder
         actions: list[Action] = []
-        present = [target for target in self.queues.targets if target not in absent]
-        for entry in self._unincluded(hashes if present else ()):
-            tx_hash = entry.transaction.hash
-            if entry.replied:
-                continue
-            if self.router.active_builder in absent:
-                self._queue_for(entry, () if entry.pool_results else present[:1])
-            elif all(target in entry.pool_results for target in present):
-                is_unknown = any(self.queues.is_in_flight(target, tx_hash) for target in absent)
-                actions += [] if is_unknown else self._reject(entry, entry.rejections()[0])
+        if present and builder is not None and builder in absent:
+            stand_in = [*present, *(each for each in targets[: targets.index(builder)] if each in present)][-1]
+            for entry in self._unincluded([*self.router.newest_deferred(BATCH_TRANSACTIONS_MAX), *hashes]):
+                self._queue_for(entry, () if stand_in in entry.pool_results else (stand_in,))
+        elif present:
+            for entry in self._unincluded(hashes):
+                is_unknown = any(self.queues.is_in_flight(target, entry.transaction.hash) for target in absent)
+                if not entry.replied and not is_unknown and all(target in entry.pool_results for target in present):
+                    actions += self._reject(entry, entry.rejections()[0])
         return actions + self.flush(now)
 
     def on_reply_timeout(self, tx_hash: bytes) -> list[Action]:

@@ -8,6 +8,7 @@ all transactions, the broadcast is delayed further, because it would only add lo
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
 
 BROADCAST_AFTER_S = 1.0
 EXTRA_DELAY_FACTOR = 2.0  # multiple of the observed inclusion delay
@@ -61,6 +62,10 @@ class TargetRouter:
         """Schedule a later broadcast for a transaction that was forwarded to the immediate targets only."""
         if self._builder is not None:
             self._deferred.append((now, tx_hash))
+
+    def newest_deferred(self, count: int) -> list[bytes]:
+        """Return the last `count` transactions whose broadcast is not yet due, oldest first."""
+        return [tx_hash for _, tx_hash in islice(reversed(self._deferred), count)][::-1]
 
     def record_inclusion_delays(self, waited_s: Sequence[float]) -> None:
         """Update `extra_delay_s` from the time that the transactions of one flashblock waited for inclusion."""

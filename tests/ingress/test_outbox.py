@@ -698,3 +698,29 @@ def test_eviction_follows_the_current_usage_and_spares_replacements(monkeypatch,
     assert outbox.validate(transaction(1, 0, tip=10**9)) is None
     outbox.enqueue(0.0, transaction(2, 0))
     assert list(outbox.drop_reasons) == [transaction(1, 5).hash]
+
+
+@pytest.mark.parametrize(
+    ("absent", "stand_in"),
+    [
+        ({"builder-1"}, "el-1"),
+        ({"builder-1", "el-1"}, "builder-0"),
+        ({"builder-1", "el-1", "builder-0", "el-0"}, "el-2"),
+    ],
+)
+def test_target_before_a_silent_builder_gets_its_transactions_once(absent: set[str], stand_in: str) -> None:
+    targets = ["el-0", "builder-0", "el-1", "builder-1", "el-2"]
+    outbox = Outbox(targets, batch_interval_s=0.0)
+    for target in targets:
+        outbox.on_target_up(0.0, target)
+    outbox.on_target_building(0.0, "builder-1")
+    accepted, waiting = transaction(0, 0), transaction(0, 1)
+    enqueue_and_flush(outbox, 0.0, accepted)
+    outbox.on_response(0.0, "builder-1", {accepted.hash: None})
+    enqueue_and_flush(outbox, 0.1, waiting)
+    assert forwarded_batches(outbox.bypass_targets(0.4, absent, [waiting.hash])) == {
+        stand_in: (accepted.hash, waiting.hash)
+    }
+    results = dict.fromkeys((accepted.hash, waiting.hash))
+    assert outbox.on_response(0.4, stand_in, results) == [ReplyAction(waiting.hash, None)]
+    assert outbox.bypass_targets(0.5, absent, []) == []

@@ -239,7 +239,7 @@ async def test_other_pool_accepts_for_a_silent_builder(world: World, tmp_path: P
     edge.builder.pause()
     assert await seconds_for(edge.send(1)) < DETECTION_S + 0.1
     assert await seconds_for(edge.pending_nonce(edge.nodes[1])) < PROMPT_S
-    assert edge.pooled() == [1, 1, 0]
+    assert edge.pooled() == [2, 1, 0], "it also has what the builder had accepted"
 
 
 @pytest.mark.parametrize("ingresses", [0, 1])
