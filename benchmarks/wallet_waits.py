@@ -91,10 +91,10 @@ async def peer_calls(clients: list[RpcClient]) -> Counter[str]:
     return calls
 
 
-async def record_arrivals(chain: Chain, arrivals: list[float]) -> None:
-    async for message in stream_messages(chain.stream_urls):
+async def record_arrivals(url: str, arrivals: dict[tuple[int, int], float]) -> None:
+    async for message in stream_messages([url]):
         if isinstance(message, FlashblockFrame):
-            arrivals.append(time.monotonic())
+            arrivals.setdefault((message.number, message.index), time.monotonic())
 
 
 async def measure(chain: Chain, row: str, wallets: range, options: argparse.Namespace) -> str:
@@ -107,14 +107,15 @@ async def measure(chain: Chain, row: str, wallets: range, options: argparse.Name
         for key in map(key_of, wallets)
     ]
     before = await peer_calls(clients)
-    arrivals: list[float] = []
-    watching = asyncio.create_task(record_arrivals(chain, arrivals))
+    arrivals: dict[tuple[int, int], float] = {}
+    watching = [asyncio.create_task(record_arrivals(url, arrivals)) for url in chain.stream_urls]
     payments = asyncio.gather(*(pay(node, receiver, *each, turn / options.tps) for turn, each in enumerate(signed)))
     if row != NO_FAULT:
         await asyncio.to_thread(inject, chain, row, options.fault_seconds)
     outcomes = await payments
-    watching.cancel()
-    silence_s = max((later - earlier for earlier, later in pairwise(arrivals)), default=RECEIPT_S_MAX)
+    for task in watching:
+        task.cancel()
+    silence_s = max((later - earlier for earlier, later in pairwise(arrivals.values())), default=RECEIPT_S_MAX)
     waits_s = [each for each in outcomes if isinstance(each, float)] or [RECEIPT_S_MAX]
     errors = Counter(each for each in outcomes if isinstance(each, str))
     text = f"{row:26} {statistics.median(waits_s):5.2f} {max(waits_s):5.2f} {silence_s:7.2f} {errors.total():6}  "
