@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+import os
 import re
 import subprocess
 from contextlib import suppress
@@ -11,6 +13,13 @@ from flashblocks.actors.component.processes import is_alive
 
 TABLE = "flashblocks_drill"
 NFT_S_MAX = 10.0
+
+_table_numbers = itertools.count(1)
+
+
+def new_table_name() -> str:
+    """Return a name that no other partition has. One process may partition several clusters at once."""
+    return f"{TABLE}_{os.getpid()}_{next(_table_numbers)}"
 
 
 def run_nft(commands: str) -> str:
@@ -37,6 +46,6 @@ def remove_stale_tables() -> None:
     They block the Raft ports that the next cluster gets. Without root or nft, this does nothing.
     """
     with suppress(ClusterError):
-        for name, pid in re.findall(rf"table inet ({TABLE}_(\d+))", run_nft("list tables\n")):
+        for name, pid in re.findall(rf"table inet ({TABLE}_(\d+)\w*)", run_nft("list tables\n")):
             if not is_alive(int(pid)):
                 delete_table(name)

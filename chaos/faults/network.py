@@ -22,7 +22,7 @@ import msgspec
 from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.hosts.signalling import record_process_fault
-from flashblocks.actors.local.firewall import TABLE, delete_table, remove_stale_tables, run_nft
+from flashblocks.actors.local.firewall import delete_table, new_table_name, remove_stale_tables, run_nft
 from flashblocks.chaos.faults.process import ACTORS, HANG_S, Fault, Victim, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillTarget
@@ -107,7 +107,7 @@ class NetworkPartition(Fault):
         self._target = target
         self._sides = [[one.pid for one in select_victims(side, ACTORS)] for side in (left, right)]
         self._groups = [*left, *right]
-        self._table = f"{TABLE}_{os.getpid()}"
+        self._table = new_table_name()
         self._dropped: set[tuple[int, int]] = set()
         self._rescan_task: asyncio.Task[None] | None = None
         self._heal = Undo()

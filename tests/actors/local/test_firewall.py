@@ -1,11 +1,10 @@
 """The removal of firewall rules that no process will remove."""
 
-import os
 import subprocess
 
 import pytest
 
-from flashblocks.actors.local.firewall import TABLE, delete_table, remove_stale_tables, run_nft
+from flashblocks.actors.local.firewall import TABLE, delete_table, new_table_name, remove_stale_tables, run_nft
 from flashblocks.chaos.faults.network import partition_skip_reason
 
 
@@ -14,13 +13,14 @@ from flashblocks.chaos.faults.network import partition_skip_reason
 def test_only_the_tables_of_exited_processes_are_removed():
     with subprocess.Popen(["true"]) as exited:
         pass
-    stale, own = (f"{TABLE}_{pid}" for pid in (exited.pid, os.getpid()))
-    run_nft(f"add table inet {stale}\nadd table inet {own}\n")
+    stale = [f"{TABLE}_{exited.pid}", f"{TABLE}_{exited.pid}_1"]
+    own = [new_table_name(), new_table_name()]
+    run_nft("".join(f"add table inet {name}\n" for name in stale + own))
     try:
         remove_stale_tables()
-        assert {stale, own} & set(run_nft("list tables\n").split()) == {own}
+        assert [name for name in run_nft("list tables\n").split() if name in stale + own] == own
     finally:
-        for name in (stale, own):
+        for name in stale + own:
             delete_table(name)
 
 

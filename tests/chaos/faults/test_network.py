@@ -77,7 +77,7 @@ async def connection():
 async def test_cut_connection_is_silent_and_resumes_when_healed():
     server, near, far = await connection()
     ports = near[1].get_extra_info("sockname")[1], far[1].get_extra_info("sockname")[1]
-    table = f"{network.TABLE}_{os.getpid()}"
+    table = firewall.new_table_name()
     network.run_nft(nft_ruleset(table, [], flows_to_drop([ports], OUT_OF)))
     try:
         far[1].write(b"to the mute")
