@@ -39,12 +39,15 @@ class CleanupPlugin(ChainObserver):
         self._running: list[_Scope] = []  # a test or a fixture can request another fixture while it runs
         self._is_connected = False
         self._disturbed: set[str] = set()  # the clusters that may not have recovered yet
+        self._lasting: dict[str, list[FaultLifecycle]] = {}  # by cluster, which may have several `Chain`s
         OBSERVERS.append(self)
         config.add_cleanup(lambda: OBSERVERS.remove(self))
 
     def on_injected(self, chain: Chain, fault: FaultLifecycle) -> None:
         """Attribute the fault."""
         self._disturbed.add(chain.name)
+        if fault.fault.hold_s:
+            self._lasting[chain.name] = [*self._held(chain), fault]
         if self._running:
             self._running[-1].faults.setdefault(chain, []).append(fault)
 
@@ -61,10 +64,8 @@ class CleanupPlugin(ChainObserver):
         Raises:
             ClusterError: If it does not recover.
         """
-        faults = [fault for scope in self._open for fault in scope.faults.get(chain, ())]
-        is_held = any(each.fault.hold_s and each.is_in_effect() for each in faults)
         # Whoever has an actor's handle may have called `ray.kill`.
-        if (chain.name in self._disturbed or self._is_connected) and not is_held:
+        if (chain.name in self._disturbed or self._is_connected) and not self._held(chain):
             self._disturbed.discard(chain.name)
             chain.wait_until_healthy()
 
@@ -99,6 +100,9 @@ class CleanupPlugin(ChainObserver):
 
             self._is_connected = False
             ray_access.disconnect()
+
+    def _held(self, chain: Chain) -> list[FaultLifecycle]:
+        return [each for each in self._lasting.get(chain.name, ()) if each.is_in_effect()]
 
     def _enter(self) -> _Scope:
         scope = _Scope()

@@ -138,11 +138,21 @@ def flashblocks_clean(flashblocks: Chain, pytestconfig: pytest.Config) -> Iterat
     try:
         cleanup.wait_for_recovery(flashblocks)
     finally:
-        if not _call_after_restart(flashblocks, "flashblocks_restoreSnapshot", snapshot):
+        if not _restore(flashblocks, snapshot):
             raise RuntimeError(
                 "flashblocks_clean cannot rewind the chain, so later tests will see this test's changes. anvil_reset, "
                 "or evm_revert to an earlier snapshot, has discarded the fixture's; use the fixture flashblocks"
             )
+
+
+def _restore(chain: Chain, snapshot: str) -> bool:
+    """Go back to a snapshot, and return whether it existed. A cluster of 0.6.0 or earlier keeps its impersonation."""
+    try:
+        return bool(_call_after_restart(chain, "flashblocks_restoreSnapshot", snapshot))
+    except RuntimeError as error:
+        if "does not exist" not in str(error):
+            raise
+    return bool(chain.call("evm_revert", snapshot))
 
 
 def _call_after_restart(chain: Chain, method: str, *params: Any) -> Any:

@@ -95,6 +95,41 @@ def test_cleanup_fails(chain):
 def test_last():
     assert in_effect() == {"session"}
 """
+OWN_FIXTURE = """
+import pytest
+
+from flashblocks.chaos.observers import OBSERVERS
+from tests.chaos.scripted_cluster import NotedFault, scripted_chain
+from tests.endpoints import write_endpoints
+
+calls = []
+
+
+def call_an_earlier_release(method, *params):
+    if not method.startswith("evm_"):
+        raise RuntimeError(f"{method}: the method {method} does not exist/is not available")
+    calls.append(method)
+    return True
+
+
+@pytest.fixture(scope="session")
+def flashblocks(tmp_path_factory):
+    path = write_endpoints(tmp_path_factory.mktemp("chain") / "endpoints.json")
+    with pytest.MonkeyPatch.context() as patch:
+        with scripted_chain(path, patch, OBSERVERS) as chain, scripted_chain(path, patch, OBSERVERS) as same:
+            chain.call = call_an_earlier_release
+            chain.wait_until_healthy = lambda: pytest.fail("waits although a fixture holds a fault")
+            same.inject(NotedFault())
+            yield chain
+
+
+def test_first(flashblocks_clean):
+    pass
+
+
+def test_rewound():
+    assert calls == ["evm_snapshot", "evm_revert"]
+"""
 KILLED = """
 import multiprocessing, pathlib, time
 
@@ -120,6 +155,13 @@ def test_fault_ends_with_the_test_or_fixture_that_injected_it(tmp_path):
     (tmp_path / "test_app.py").write_text(SCOPES)
     failed, output = failures(tmp_path)
     assert failed == ["test_broken_fixture", "test_cleanup_fails"] and "1 failed, 3 passed" in output, output
+
+
+@pytest.mark.extended
+def test_clean_chain_of_an_earlier_release_with_a_fault_from_another_connection(tmp_path):
+    (tmp_path / "test_app.py").write_text(OWN_FIXTURE)
+    failed, output = failures(tmp_path)
+    assert not failed and "2 passed" in output, output
 
 
 @pytest.mark.extended
