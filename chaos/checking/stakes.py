@@ -84,6 +84,8 @@ def _new_epochs(history: Sequence[HistoryEvent], streamed: Sequence[FlashblockSe
     sealed: dict[int, int] = {}
     for seal in (event for event in history if isinstance(event, SealAnnounced)):
         sealed[seal.epoch] = max(seal.number, sealed.get(seal.epoch, -1))
+    if not sealed:  # as in a history of 0.6.0: a block was open for certain only if a later epoch has a part of it
+        sealed = {epoch: min((each.number for each in streamed if each.epoch > epoch), default=0) - 1 for epoch in last}
     rewinds = {event.epoch for event in history if isinstance(event, RewindAnnounced)}
     epochs = sorted(last.keys() - {0})
     for before, epoch in pairwise(epochs):

@@ -55,6 +55,10 @@ def test_a_complete_block_is_at_stake_unless_the_old_leader_has_sealed_it(sealin
     assert [each.unsealed for each in evaluate(between_blocks(*seals)).stakes] == [unsealed]
 
 
+def test_a_history_without_seals_claims_no_stake_between_blocks():
+    assert [each.unsealed for each in evaluate(between_blocks()).stakes] == [0]
+
+
 def test_without_a_stake_the_report_says_so_and_the_verdict_stays():
     result = evaluate(between_blocks(SealAnnounced(101.9, LEADER, 1, 1)))
     assert (result.verdict, result.warnings, result.doubts) == ("pass", [], [])
