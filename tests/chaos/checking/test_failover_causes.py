@@ -2,7 +2,7 @@
 
 import sys
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -108,7 +108,9 @@ async def test_operation_fails_if_no_leader_takes_over(monkeypatch, tmp_path):
     write_endpoints(tmp_path / "endpoints.json")
     target = DrillTarget(tmp_path / "endpoints.json")
     fault = OperationFault(target, ["backup"], "copying", program=("sh", "-c", "exec >&-; echo copying >&2"))
+    fault._follow = follow = Mock(wraps=fault._follow)
     await fault.inject()
     with pytest.raises(DrillError, match="no leader has taken over"):
         await fault.lift()
-    await fault._process.wait()
+    (process,) = follow.call_args.args
+    await process.wait()
