@@ -247,9 +247,11 @@ class Chain:
                 raise ValueError(f"a group has several actors; choose from {', '.join([name, *others])}")
         self._notify(lambda observer: observer.on_actor(self))
         try:
-            return ray_access.get_actor(RunDirectory(self.name), name)
+            handle = ray_access.get_actor(RunDirectory(self.name), name)
         except ray_access.RayAccessError as error:
             raise DrillError(str(error)) from None
+        self._notify(lambda observer: observer.on_handle(handle))
+        return handle
 
     def kill(self, group: Targets, *components: Component | Iterable[Component]) -> ActiveFault:
         """SIGKILL components of groups, by default all five, or edge components, all at once. Ray restarts them."""

@@ -20,6 +20,9 @@ class ChainObserver:
     def on_actor(self, chain: Any) -> None:
         """Note that this process is connecting to the chain's Ray instance for an actor's handle."""
 
+    def on_handle(self, handle: Any) -> None:
+        """Note that an actor's handle was returned, which works only while that connection lasts."""
+
     def on_report(self, chain: Any, report: Any) -> None:
         """Note that a `checked` block has ended."""
 

@@ -1,11 +1,13 @@
 """The part of the pytest plugin that undoes what a test or a fixture has done with the chaos API, on any chain.
 
 A fault ends with the test or the fixture that injected it, and the connection to Ray with the last one that asked for
-an actor. A cleanup that fails is an error of that test.
+an actor, unless the suite keeps a handle. A cleanup that fails is an error of that test.
 """
 
 from __future__ import annotations
 
+import gc
+import weakref
 from collections.abc import Generator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
@@ -38,6 +40,7 @@ class CleanupPlugin(ChainObserver):
         self._open: list[_Scope] = []
         self._running: list[_Scope] = []  # a test or a fixture can request another fixture while it runs
         self._is_connected = False
+        self._handles: list[weakref.ref[Any]] = []
         self._disturbed: set[str] = set()  # the clusters that may not have recovered yet
         self._lasting: dict[str, list[FaultLifecycle]] = {}  # by cluster, which may have several `Chain`s
         OBSERVERS.append(self)
@@ -57,6 +60,10 @@ class CleanupPlugin(ChainObserver):
             self._open.append(_Scope())
         (self._running or self._open)[-1].uses_ray = self._is_connected = True
         self._disturbed.add(chain.name)
+
+    def on_handle(self, handle: Any) -> None:
+        """Stay connected while the suite keeps the handle. A call to it would otherwise start another Ray instance."""
+        self._handles.append(weakref.ref(handle))
 
     def wait_for_recovery(self, chain: Chain) -> None:
         """Wait until the cluster is healthy, if it has had a fault, and no fixture still holds one.
@@ -82,7 +89,10 @@ class CleanupPlugin(ChainObserver):
     def pytest_runtest_call(self) -> Generator[None, Result[None], None]:
         """Undo a test's faults before its fixtures are torn down."""
         scope = self._enter()
+        earlier = len(self._handles)
         outcome = yield
+        if outcome.excinfo is not None:
+            del self._handles[earlier:]  # pytest keeps the traceback, and with it the test's variables
         try:
             self._leave(scope)
         except Exception as error:
@@ -95,7 +105,19 @@ class CleanupPlugin(ChainObserver):
     def pytest_runtest_teardown(self) -> Generator[None, Result[None], None]:
         """Disconnect from Ray after a test's teardown, which may still use the test's actors."""
         yield
-        if self._is_connected and not any(scope.uses_ray for scope in self._open):
+        self._disconnect_if_unused()
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_setup(self) -> None:
+        """Disconnect if only the previous test's arguments had a handle. They outlast its teardown."""
+        self._disconnect_if_unused()
+
+    def _disconnect_if_unused(self) -> None:
+        if not self._is_connected or any(scope.uses_ray for scope in self._open):
+            return
+        gc.collect()
+        self._handles = [each for each in self._handles if each() is not None]
+        if not self._handles:
             from flashblocks.actors.local import ray_access
 
             self._is_connected = False

@@ -71,6 +71,29 @@ def test_ray_kill(chain):
 
 
 @pytest.fixture
+def proxy(chain):
+    return chain.actor("proxy-0")
+
+
+@pytest.mark.xfail(raises=ZeroDivisionError, strict=True)
+def test_failure_with_handles(chain, proxy):
+    handle = chain.actor("rpc-0")
+    assert handle and 1 / 0
+
+
+kept = []
+
+
+def test_keep_a_handle(chain):
+    kept.append(chain.actor("proxy-0"))
+
+
+def test_use_the_kept_handle():
+    assert ray.is_initialized()
+    assert ray.get(kept.pop().__ray_ready__.remote())
+
+
+@pytest.fixture
 def hung_edge(flashblocks_clean):
     flashblocks_clean.hang(["rpc-0", "ingress-0"])
 

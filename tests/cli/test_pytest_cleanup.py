@@ -170,7 +170,7 @@ def test_clean_chain_of_an_earlier_release_with_a_fault_from_another_connection(
 def test_no_test_changes_the_next_on_the_clean_chain(tmp_path):
     shutil.copy(Path(__file__).with_name("clean_chain_suite.py"), tmp_path / "test_app.py")
     failed, output = failures(tmp_path)
-    assert failed == ["test_reset"] and "7 passed" in output and "cannot rewind the chain" in output, output
+    assert failed == ["test_reset"] and "9 passed, 1 xfailed" in output and "cannot rewind the chain" in output, output
 
 
 @pytest.mark.extended
