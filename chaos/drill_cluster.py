@@ -13,7 +13,7 @@ from types import FrameType
 
 import msgspec
 
-from flashblocks.actors.cluster.ownership import become_owner, find_own_cluster, is_of_another_job
+from flashblocks.actors.cluster.ownership import ATTACHED_VARIABLE, become_owner, find_own_cluster, is_of_another_job
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.run_directory import AlreadyRunning, RunDirectory, running_clusters
 from flashblocks.actors.cluster.storage.data_directory import prepare_data_directory
@@ -74,6 +74,7 @@ def choose_cluster(name: str | None) -> RunDirectory | None:
     """
     rediscover_clusters()
     running = running_clusters()
+    name = os.environ.get(ATTACHED_VARIABLE) if name is None else name
     if name is not None:
         if name not in running:
             raise DrillError(f"no cluster named {name!r} is running; start one: flashblocks up --name {name}")

@@ -57,15 +57,35 @@ def pytest_configure(config: pytest.Config) -> None:
 
     config.pluginmanager.register(CleanupPlugin(config), _CLEANUP_PLUGIN)
     config.pluginmanager.register(EvidencePlugin(config), "flashblocks-evidence")
+    if (name := config.getoption(_CLUSTER_OPTION)) is not None:
+        from flashblocks.actors.cluster.ownership import ATTACHED_VARIABLE
+
+        patch = pytest.MonkeyPatch()
+        patch.setenv(ATTACHED_VARIABLE, name)
+        config.add_cleanup(patch.undo)
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
-    """Say which defaults `flashblocks_up` was added to. A warning would fail the suites that treat those as errors."""
+    """Name the attached cluster, or the defaults that `flashblocks_up` was added to.
+
+    A warning would fail the suites that treat those as errors.
+    """
     configured = config.getini("flashblocks_up")
-    if configured and config.getoption(_CLUSTER_OPTION) is None and up_arguments(configured) != shlex.split(configured):
+    if (name := config.getoption(_CLUSTER_OPTION)) is not None:
+        _name_attached_cluster(terminalreporter, name)
+    elif configured and up_arguments(configured) != shlex.split(configured):
         terminalreporter.write_line(
             f"flashblocks_up was added to {UP_DEFAULT}; with --dev=false or --dev in it, only its own options apply"
         )
+
+
+def _name_attached_cluster(terminalreporter: pytest.TerminalReporter, name: str) -> None:
+    from flashblocks.actors.cluster.endpoints import read_endpoints
+    from flashblocks.actors.cluster.run_directory import running_clusters
+
+    if (directory := running_clusters().get(name)) and (endpoints := read_endpoints(directory.endpoints)):
+        hosts = ", ".join(host.address for host in endpoints.hosts if host.instances)
+        terminalreporter.write_line(f"flashblocks: used the running cluster {name}" + (hosts and f" (hosts {hosts})"))
 
 
 @pytest.fixture(scope="session")

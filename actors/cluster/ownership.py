@@ -12,6 +12,8 @@ OWNER_VARIABLE = "FLASHBLOCKS_OWNER"
 """Tells `flashblocks up` whose temporary cluster it starts."""
 JOBS_VARIABLE = "FLASHBLOCKS_JOBS"
 """The owners among the processes that started this one. A background process has it after its parent has exited."""
+ATTACHED_VARIABLE = "FLASHBLOCKS_ATTACHED"
+"""The cluster of `pytest --flashblocks-cluster`, which the job's drills and `connect()` use when they name none."""
 
 
 def become_owner() -> str:

@@ -78,7 +78,12 @@ def test_one_line_says_when_the_defaults_were_added(options: str, is_said: bool,
 @pytest.mark.extended
 @pytest.mark.parametrize("name", ["missing", ""])
 def test_a_named_cluster_that_is_not_running_is_never_replaced_by_a_local_one(name: str, tmp_path: Path) -> None:
-    (tmp_path / "test_app.py").write_text("def test_app(flashblocks): pass")
+    (tmp_path / "test_app.py").write_text(
+        "from flashblocks.chaos.api import connect\n"
+        "def test_fixture(flashblocks): pass\n"
+        "def test_own_connection():\n    with connect(): pass"
+    )
     command = [sys.executable, "-m", "pytest", "-q", f"--flashblocks-cluster={name}"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 1 and f"no cluster named {name!r} is running" in done.stdout
+    assert "1 failed, 1 error" in done.stdout and "used the running cluster" not in done.stdout
