@@ -115,8 +115,8 @@ $(COMPILED_STAMP): $(TESTS_STAMP)
 	@$(BIN)/pytest --collect-only -qq --no-header -m "release and not release" || test $$? = 5
 	@touch $@
 
-bench: tools  ## print the benchmarks as ratios (minutes); run hosts.py, regions.py and long_run.py separately
-	for file in $(filter-out %/hosts.py %/regions.py %/long_run.py,$(wildcard benchmarks/*.py)); \
+bench: tools  ## print the benchmarks as ratios (minutes); run regions.py and long_run.py separately
+	for file in $(filter-out %/regions.py %/long_run.py,$(wildcard benchmarks/*.py)); \
 		do $(BIN)/python $$file || exit 1; done
 
 drill: setup  ## kill the leader ten times and check what subscribers saw

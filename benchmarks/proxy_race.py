@@ -14,7 +14,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from flashblock_path import free_ports
+sys.path.insert(0, str(Path(__file__).parents[1]))
+
 from helpers import cpu_s
 from proxy_fanout import SubscriberProcess, make_frames
 from websockets.asyncio.server import broadcast, serve
@@ -22,6 +23,7 @@ from websockets.asyncio.server import broadcast, serve
 from flashblocks.actors.component.open_files import raise_open_files_limit
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
+from tests.ports import free_ports
 
 PROXY_COMMAND = [str(Path(sys.executable).with_name("flashblocks")), "run", "websocket-proxy"]
 INTERVAL_S = 0.2

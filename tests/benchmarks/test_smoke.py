@@ -16,30 +16,21 @@ SHORT_RUN_ARGUMENTS = {
     "full_blocks": "--mgas 2 --rates 1 --seconds 2",
     "idle": "--block-times 0.2 --groups 1 --seconds 3",
     "long_run": "--blocks 100 --tps 5",
-    "long_transactions": "--groups 1 --tps 5 --duration 12",
     "overload": "--only calls,sends,throttle,cpu --hashes 2000 --burst-s 1 --burst-sends 100 --tps 5 --seconds 1",
     "receipts": "--groups 1 --tps 1 --count 2 --only web3.py --block-times 0.2",
     "wallet_waits": "--groups 1 --tps 2 --fault-seconds 1 --only ingress-0",
-    "archive": "--blocks 240",
     "execution": "--only flashblocks",
     "execution_client": "--accounts 100 --transactions 2 --blocks 2",
     "failover_race": "--op-node ./none-here",  # exits with a notice if the upstream binaries are missing
-    "flashblock_path": "--tps 5 --blocks 2",
-    "foreign_stream": "--rounds 22 --turns 1",
-    "ingress": "--tps 20 --seconds 0.5 --pools 2",
-    "large_state": "--accounts 2000 --blocks 3 --transactions 5",
-    "long_chain": "--blocks 2000",
     "proxy_fanout": "--subscribers 5 --rounds 3 --turns 1",
     "proxy_race": "--cases 5x19 --rounds 2 --turns 1",
     "rpc_port": "--calls 100 --turns 1",
-    "raft_commit": "--seconds 0.2 --kills 1",
     "stages": "--blocks 2 --swaps 2",
     "sizing": "--seconds 1 --loads transfer:1",
-    "state_sync": "--blocks 1000 --entries 2000",
     "tracing_cost": "",
 }
 HELPER_MODULES = ("helpers", "execution_workloads", "resource_growth", "swap_blocks")
-NEED_ROOT = ("hosts", "regions")
+NEED_ROOT = ("regions",)
 
 
 @pytest.mark.cluster  # limits parallelism: each benchmark needs the whole machine
