@@ -33,40 +33,54 @@ SYNONYMS = {"start": "up", "stop": "down", "restart": "rollout"}
 """Other programs' words for our commands, which no comparison of spellings would find."""
 
 HELP_WIDTH = 80
-COMMANDS = {
-    "up": ("flashblocks.cli.up", "start a cluster and show a live view of it"),
-    "down": ("flashblocks.cli.down", "stop a cluster and remove its temporary files"),
-    "status": ("flashblocks.cli.status", "show the leader and the health of every component"),
-    "watch": ("flashblocks.cli.watch", "print the flashblock stream, one line per flashblock"),
-    "leader": ("flashblocks.cli.leader", "show the leader, transfer leadership, or kill the leader"),
-    "rollout": ("flashblocks.cli.rollout", "restart or upgrade a cluster, one group at a time, while the chain runs"),
-    "call": ("flashblocks.cli.call", "send an operator's RPC call to chosen components, as to halt the chain"),
-    "load": ("flashblocks.cli.load", "send transactions at a fixed rate and report latencies"),
-    "drop": ("flashblocks.cli.drop", "remove stuck transactions from every pool and stop resending them"),
-    "rewind": ("flashblocks.cli.rewind", "discard all blocks after a given one, to recover from a bad block"),
-    "rotate-secrets": ("flashblocks.cli.rotate_secrets", "replace the secrets while the chain runs"),
-    "backup": ("flashblocks.cli.backup", "copy a running chain from a follower, and verify the copy"),
-    "restore": ("flashblocks.cli.restore", "make a data directory from a backup"),
-    "scale": ("flashblocks.cli.scale", "change the number of groups, proxies and rpc-nodes of a running cluster"),
-    "trace": ("flashblocks.cli.trace", "show where the time of a transaction, block or failover was spent"),
-    "jaeger": ("flashblocks.cli.jaeger_command", "install Jaeger, or show a failover in it"),
-    "incident": ("flashblocks.cli.incident", "show each conductor's events and actions around the last leader change"),
-    "metrics": ("flashblocks.cli.metrics", "print all components' metrics, or their Prometheus scrape targets"),
-    "drill": ("flashblocks.chaos.cli", "inject faults and check that subscribers lost no preconfirmation"),
-    "audit": ("flashblocks.cli.audit", "check any network's preconfirmations against its sealed blocks"),
-    "run": ("flashblocks.cli.run", "run one component as a plain process, without Ray"),
-    "replace-host": (
-        "flashblocks.cli.replace_host",
-        "replace a permanently lost host of a multi-host cluster",
-    ),
-    "env": ("flashblocks.cli.env", "print the environment variables for using Ray's own client and CLI on a cluster"),
-    "ray": (
-        "flashblocks.cli.host_ray",
-        "write a launcher file for 'ray up', or manage Ray on one of its hosts",
-    ),
-    "genesis": ("flashblocks.cli.genesis", "print the genesis of the development chain"),
-    "replay": ("flashblocks.cli.replay", "re-execute recorded blocks and compare their hashes"),
+COMMAND_GROUPS = {
+    "Get started": {
+        "up": ("flashblocks.cli.up", "start a cluster and show a live view of it"),
+        "status": ("flashblocks.cli.status", "show the leader and the health of every component"),
+        "drill": ("flashblocks.chaos.cli", "inject faults and check that subscribers lost no preconfirmation"),
+        "trace": ("flashblocks.cli.trace", "show where the time of a transaction, block or failover was spent"),
+        "down": ("flashblocks.cli.down", "stop a cluster and remove its temporary files"),
+    },
+    "Test and observe": {
+        "leader": ("flashblocks.cli.leader", "show the leader, transfer leadership, or kill the leader"),
+        "load": ("flashblocks.cli.load", "send transactions at a fixed rate and report latencies"),
+        "watch": ("flashblocks.cli.watch", "print the flashblock stream, one line per flashblock"),
+        "jaeger": ("flashblocks.cli.jaeger_command", "install Jaeger, or show a failover in it"),
+        "metrics": ("flashblocks.cli.metrics", "print all components' metrics, or their Prometheus scrape targets"),
+        "audit": ("flashblocks.cli.audit", "check any network's preconfirmations against its sealed blocks"),
+    },
+    "Deploy and maintain": {
+        "ray": ("flashblocks.cli.host_ray", "write a launcher file for 'ray up', or manage Ray on one of its hosts"),
+        "rollout": (
+            "flashblocks.cli.rollout",
+            "restart or upgrade a cluster, one group at a time, while the chain runs",
+        ),
+        "scale": ("flashblocks.cli.scale", "change the number of groups, proxies and rpc-nodes of a running cluster"),
+        "backup": ("flashblocks.cli.backup", "copy a running chain from a follower, and verify the copy"),
+        "rotate-secrets": ("flashblocks.cli.rotate_secrets", "replace the secrets while the chain runs"),
+    },
+    "Handle an incident": {
+        "incident": (
+            "flashblocks.cli.incident",
+            "show each conductor's events and actions around the last leader change",
+        ),
+        "call": ("flashblocks.cli.call", "send an operator's RPC call to chosen components, as to halt the chain"),
+        "drop": ("flashblocks.cli.drop", "remove stuck transactions from every pool and stop resending them"),
+        "rewind": ("flashblocks.cli.rewind", "discard all blocks after a given one, to recover from a bad block"),
+        "restore": ("flashblocks.cli.restore", "make a data directory from a backup"),
+        "replace-host": ("flashblocks.cli.replace_host", "replace a permanently lost host of a multi-host cluster"),
+    },
+    "Work with other programs": {
+        "run": ("flashblocks.cli.run", "run one component as a plain process, without Ray"),
+        "env": (
+            "flashblocks.cli.env",
+            "print the environment variables for using Ray's own client and CLI on a cluster",
+        ),
+        "genesis": ("flashblocks.cli.genesis", "print the genesis of the development chain"),
+        "replay": ("flashblocks.cli.replay", "re-execute recorded blocks and compare their hashes"),
+    },
 }
+COMMANDS = {name: command for group in COMMAND_GROUPS.values() for name, command in group.items()}
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -113,7 +127,9 @@ def overview() -> str:
     """Return the text of ``flashblocks --help``."""
     width = max(len(name) for name in COMMANDS)
     wrapper = textwrap.TextWrapper(HELP_WIDTH, subsequent_indent=" " * (width + 4), break_on_hyphens=False)
-    lines = [wrapper.fill(f"  {name:<{width}}  {text}") for name, (_, text) in COMMANDS.items()]
+    lines = []
+    for title, group in COMMAND_GROUPS.items():
+        lines += [f"{title}:", *(wrapper.fill(f"  {name:<{width}}  {text}") for name, (_, text) in group.items()), ""]
     return "\n".join(
         [
             "usage: flashblocks COMMAND [options]",
@@ -122,7 +138,6 @@ def overview() -> str:
             "none lost when the leader fails.",
             "",
             *lines,
-            "",
             "Run flashblocks COMMAND --help for its options. Most commands accept --json.",
         ]
     )
