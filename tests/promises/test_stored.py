@@ -17,7 +17,7 @@ from flashblocks.actors.cluster.run_directory import run_root
 from flashblocks.wire.jwt import create_token, read_secret
 from tests.archives import unpack
 from tests.promises.survey import keys, known_methods, missing, missing_keys, released, servers
-from tests.system.command_line import flashblocks
+from tests.system.command_line import flashblocks, running_cluster
 from tests.waiting import wait_until
 
 STORED = Path(__file__).with_name("stored")
@@ -66,22 +66,10 @@ def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     if request.param.startswith("backup"):
         backup, data_dir = data_dir, tmp_path_factory.mktemp("restored")
         flashblocks("restore", str(backup), "--data-dir", str(data_dir), root=root)
-    try:
-        words = (
-            "--groups",
-            "1",
-            "--proxies",
-            "1",
-            "--data-dir",
-            str(data_dir),
-            *OPTIONS,
-            *EXTRA_OPTIONS.get(request.param, ()),
-        )
-        up = flashblocks("up", "--name", NAME, *words, "--detach", "--json", root=root)
+    options = ("--groups", 1, "--proxies", 1, "--data-dir", data_dir, *OPTIONS, *EXTRA_OPTIONS.get(request.param, ()))
+    with running_cluster(*options, name=NAME) as started:
         expected = json.loads((STORED / f"{request.param}.json").read_bytes())
-        yield StoredCluster(root, data_dir, json.loads(up.stdout), expected)
-    finally:
-        flashblocks("down", "--name", NAME, root=root, check=False)
+        yield StoredCluster(root, data_dir, started.endpoints, expected)
 
 
 def test_blocks_and_balances_are_intact_and_the_chain_continues(cluster: StoredCluster) -> None:

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from flashblocks.actors.cluster.run_directory import run_root
 
@@ -28,16 +28,18 @@ def flashblocks(
     return done
 
 
-class Cluster:
+class Cluster(NamedTuple):
     """A running cluster, with methods that run CLI commands against it."""
 
-    def __init__(self, root: Path, endpoints: dict[str, Any]) -> None:
-        self.root = root
-        self.endpoints = endpoints
+    name: str
+    root: Path
+    endpoints: dict[str, Any]
+    notices: str
+    """What `up` printed to stderr."""
 
     def run(self, *arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Run a command on this cluster."""
-        return flashblocks(*arguments, "--name", NAME, root=self.root, check=check)
+        return flashblocks(*arguments, "--name", self.name, root=self.root, check=check)
 
     def json(self, *arguments: str) -> Any:
         """Run a command with `--json` and parse its output."""
@@ -45,13 +47,13 @@ class Cluster:
 
 
 @contextmanager
-def running_cluster() -> Iterator[Cluster]:
-    """Run a five-group cluster, and verify afterwards that it left no files behind."""
+def running_cluster(*options: object, name: str = NAME) -> Iterator[Cluster]:
+    """Run a cluster with these options of `up`, and verify afterwards that it left no files behind."""
     root = run_root()
     try:
-        up = flashblocks("up", "--name", NAME, "--detach", "--json", root=root)
-        yield Cluster(root, json.loads(up.stdout))
+        up = flashblocks("up", "--name", name, "--detach", "--json", *map(str, options), root=root)
+        yield Cluster(name, root, json.loads(up.stdout), up.stderr)
     finally:
-        flashblocks("down", "--name", NAME, root=root, check=False)
-        left = [str(path) for path in (root / NAME).rglob("*")]
-        assert not (root / NAME).exists(), f"down left files behind: {left}"
+        down = flashblocks("down", "--name", name, root=root, check=False)
+    left = [str(path) for path in (root / name).rglob("*")]
+    assert not (root / name).exists() and not down.returncode, f"{down.stdout}{down.stderr} left behind: {left}"

@@ -7,7 +7,7 @@ import urllib.request
 from contextlib import contextmanager
 
 from flashblocks.actors.cluster.run_directory import run_root
-from tests.system.command_line import flashblocks
+from tests.system.command_line import flashblocks, running_cluster
 
 NAME = f"dir-{os.getpid()}"
 WAIT_S_MAX = 120
@@ -20,11 +20,8 @@ def run(*arguments, check=True):
 @contextmanager
 def cluster(data_dir, *options):
     """Yield the endpoints of a cluster, and what `up` printed to stderr."""
-    try:
-        done = run("up", "--data-dir", data_dir, "--detach", "--json", "--no-page", *options)
-        yield json.loads(done.stdout), done.stderr
-    finally:
-        run("down")
+    with running_cluster("--data-dir", data_dir, "--no-page", *options, name=NAME) as started:
+        yield started.endpoints, started.notices
 
 
 def call(url, method, *params):

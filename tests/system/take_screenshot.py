@@ -1,14 +1,11 @@
 """Take the live page screenshot for the README and docs (`make picture`), showing traffic and a failover."""
 
 import asyncio
-import json
-import os
 import sys
-import tempfile
 from pathlib import Path
 
 from tests.system.browser import CHROMIUM, browser
-from tests.system.command_line import flashblocks
+from tests.system.command_line import running_cluster
 
 NAME = "picture"
 WIDTH = 1366
@@ -37,14 +34,8 @@ def main(path: Path) -> None:
     """Start a cluster, take the screenshot, and stop the cluster."""
     if CHROMIUM is None:
         sys.exit("no Chromium on this machine (apt-get install chromium)")
-    with tempfile.TemporaryDirectory(prefix="fb-") as directory:
-        root = Path(directory)
-        os.chmod(root, 0o700)
-        try:
-            url = json.loads(flashblocks("up", "--name", NAME, "--detach", "--json", root=root).stdout)["page"]
-            asyncio.run(take_screenshot(url, path))
-        finally:
-            flashblocks("down", "--name", NAME, root=root, check=False)
+    with running_cluster(name=NAME) as cluster:
+        asyncio.run(take_screenshot(cluster.endpoints["page"], path))
 
 
 if __name__ == "__main__":

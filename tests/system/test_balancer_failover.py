@@ -4,7 +4,6 @@ The test runs itself again inside a network namespace, where the documented port
 """
 
 import asyncio
-import json
 import shutil
 import signal
 import sys
@@ -17,7 +16,7 @@ import aiohttp
 import pytest
 
 from flashblocks.actors.cluster.run_directory import run_root
-from tests.system.command_line import FLASHBLOCKS, flashblocks
+from tests.system.command_line import FLASHBLOCKS, running_cluster
 from tests.system.namespaces import loopback_only
 from tests.system.reverse_proxies import PUBLIC_RPC, PUBLIC_STREAM, ROOT, call, documented, running
 
@@ -154,8 +153,5 @@ def test_clients_move_to_the_healthy_edge_node(tmp_path, monkeypatch, program):
 
 
 if __name__ == "__main__":
-    try:
-        up = flashblocks("up", "--groups", "1", "--proxies", "1", "--no-page", "--detach", "--json", root=run_root())
-        asyncio.run(check(json.loads(up.stdout), sys.argv[1], Path(sys.argv[2])))
-    finally:
-        flashblocks("down", root=run_root(), check=False)
+    with running_cluster("--groups", "1", "--proxies", "1", "--no-page", name="default") as cluster:
+        asyncio.run(check(cluster.endpoints, sys.argv[1], Path(sys.argv[2])))

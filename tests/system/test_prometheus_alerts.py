@@ -3,7 +3,6 @@
 The test runs itself again inside a network namespace, where the documented ports are free.
 """
 
-import json
 import shutil
 import subprocess
 import sys
@@ -18,7 +17,7 @@ from web3 import Web3
 from flashblocks.actors.cluster.run_directory import run_root
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
-from tests.system.command_line import FLASHBLOCKS, flashblocks
+from tests.system.command_line import FLASHBLOCKS, flashblocks, running_cluster
 from tests.system.namespaces import loopback_only
 from tests.waiting import wait_until
 
@@ -103,10 +102,9 @@ def test_alerts(tmp_path, monkeypatch, check):
 
 if __name__ == "__main__":
     with ExitStack() as stack:
-        stack.callback(flashblocks, "down", root=run_root(), check=False)
-        up = flashblocks("up", "--groups", "3", "--no-page", "--detach", "--json", root=run_root())
+        cluster = stack.enter_context(running_cluster("--groups", "3", "--no-page", name="default"))
         prometheus = ["prometheus", f"--config.file={ROOT}/docs/grafana/prometheus.yml"]
         prometheus += ["--web.listen-address=127.0.0.1:9090", f"--storage.tsdb.path={sys.argv[2]}", "--log.level=warn"]
         for command in ([FLASHBLOCKS, "metrics", "--serve", "127.0.0.1:9464"], prometheus):
             stack.callback(stack.enter_context(subprocess.Popen(command)).terminate)
-        globals()[sys.argv[1]](json.loads(up.stdout))
+        globals()[sys.argv[1]](cluster.endpoints)

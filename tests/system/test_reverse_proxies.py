@@ -4,7 +4,6 @@ The test runs itself again inside a network namespace, where the documented port
 """
 
 import asyncio
-import json
 import shutil
 import sys
 import time
@@ -20,7 +19,7 @@ from flashblocks.actors.cluster.run_directory import run_root
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.wire.jwt import bearer_header
-from tests.system.command_line import flashblocks
+from tests.system.command_line import flashblocks, running_cluster
 from tests.system.namespaces import loopback_only, machine_and_neighbour
 from tests.system.reverse_proxies import PUBLIC_RPC, PUBLIC_STREAM, ROOT, call, documented, running
 
@@ -65,10 +64,9 @@ async def check_internal_ports(endpoints: dict[str, Any]) -> None:
 def check_cluster(directory: Path) -> None:
     root = run_root()
     options = ("--groups", "2", "--proxies", "1", "--rewindable", "--trusted-proxy-addresses", "127.0.0.1")
-    try:
-        up = flashblocks("up", *options, "--detach", "--json", root=root)
-        assert "the reverse proxy at 127.0.0.1 needs a JWT" in up.stderr
-        endpoints = json.loads(up.stdout)
+    with running_cluster(*options, name="default") as cluster:
+        assert "the reverse proxy at 127.0.0.1 needs a JWT" in cluster.notices
+        endpoints = cluster.endpoints
         secret = read_jwt_secret(endpoints["jwt_secret"])
         asyncio.run(check_internal_ports(endpoints))
         for program in filter(shutil.which, ("nginx", "haproxy")):
@@ -84,29 +82,27 @@ def check_cluster(directory: Path) -> None:
         flashblocks("status", root=root)
         for log in Path(endpoints["log_dir"]).glob("*.jsonl"):
             assert "is for operators" not in log.read_text(), f"a component's own call was rejected: {log}"
-    finally:
-        flashblocks("down", root=root, check=False)
 
 
 def check_rollout(directory: Path, program: str) -> None:
     root = run_root()
-    try:
-        flashblocks("up", "--groups", "3", "--rpc-nodes", "2", "--detach", root=root)
-        with running(program, documented(program), directory), ThreadPoolExecutor() as threads:
-            w3 = Web3(Web3.HTTPProvider(f"{PUBLIC_RPC}/public", exception_retry_configuration=None))
-            sender = w3.eth.account.from_key(TEST_ACCOUNTS[0].private_key)
-            rollout = threads.submit(flashblocks, "rollout", root=root)
-            sent = 0
-            while not rollout.done():
-                nonce = w3.eth.get_transaction_count(sender.address, "pending")
-                fields = {"to": ACCOUNT, "value": 1, "gas": 21_000, "gasPrice": 10**10, "chainId": 901, "nonce": nonce}
-                tx_hash = w3.eth.send_raw_transaction(sender.sign_transaction(fields).raw_transaction)
-                sent += w3.eth.wait_for_transaction_receipt(tx_hash)["status"]
-            rollout.result()
-            assert w3.eth.get_balance(ACCOUNT, "pending") == sent > 0
-            asyncio.run(check_stream())
-    finally:
-        flashblocks("down", root=root, check=False)
+    with (
+        running_cluster("--groups", "3", "--rpc-nodes", "2", name="default"),
+        running(program, documented(program), directory),
+        ThreadPoolExecutor() as threads,
+    ):
+        w3 = Web3(Web3.HTTPProvider(f"{PUBLIC_RPC}/public", exception_retry_configuration=None))
+        sender = w3.eth.account.from_key(TEST_ACCOUNTS[0].private_key)
+        rollout = threads.submit(flashblocks, "rollout", root=root)
+        sent = 0
+        while not rollout.done():
+            nonce = w3.eth.get_transaction_count(sender.address, "pending")
+            fields = {"to": ACCOUNT, "value": 1, "gas": 21_000, "gasPrice": 10**10, "chainId": 901, "nonce": nonce}
+            tx_hash = w3.eth.send_raw_transaction(sender.sign_transaction(fields).raw_transaction)
+            sent += w3.eth.wait_for_transaction_receipt(tx_hash)["status"]
+        rollout.result()
+        assert w3.eth.get_balance(ACCOUNT, "pending") == sent > 0
+        asyncio.run(check_stream())
 
 
 @pytest.mark.parametrize("program", ["nginx", "haproxy"])

@@ -36,7 +36,7 @@ from tests.installations import (
     site_packages,
 )
 from tests.promises.survey import missing_keys
-from tests.system.command_line import FLASHBLOCKS
+from tests.system.command_line import FLASHBLOCKS, running_cluster
 from tests.system.private_cluster import NAME, run
 from tests.waiting import wait_until
 
@@ -67,12 +67,8 @@ def versions() -> dict[str, Version | None]:
 
 @pytest.fixture
 def chain() -> Iterator[Chain]:
-    try:
-        run("up", "--groups", "3", "--detach")
-        with open_chain(RunDirectory(NAME)) as opened:
-            yield opened
-    finally:
-        run("down", check=False)
+    with running_cluster("--groups", "3", name=NAME), open_chain(RunDirectory(NAME)) as opened:
+        yield opened
 
 
 async def subscribe(urls: list[str], seen: list[tuple[int, int, float]]) -> None:

@@ -14,7 +14,7 @@ from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import request_object
-from tests.system.command_line import flashblocks
+from tests.system.command_line import flashblocks, running_cluster
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(400)]
@@ -28,12 +28,8 @@ def run(*words):
 
 @pytest.fixture(scope="module")
 def chain():
-    assert run("up", "--groups", "3", "--no-page", "--detach").returncode == 0
-    try:
-        with connect(NAME) as chain:
-            yield chain
-    finally:
-        run("down")
+    with running_cluster("--groups", "3", "--no-page", name=NAME), connect(NAME) as chain:
+        yield chain
 
 
 def sign(chain, key, nonce, to=bytes(20), value=1):

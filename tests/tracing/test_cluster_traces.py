@@ -1,11 +1,8 @@
 """Tests that a real cluster sends complete traces to an OTLP receiver, even if the leader dies mid-block."""
 
 import json
-import os
 import re
 import secrets
-import subprocess
-import sys
 import threading
 import time
 import urllib.request
@@ -26,17 +23,16 @@ from flashblocks.tracing.context import set_run_name, transaction_root
 from flashblocks.tracing.reader import Span, orphan_spans, outline, root_span
 from flashblocks.wire.jsonrpc import request_object
 from tests.promises.survey import missing_keys
+from tests.system.command_line import Cluster, running_cluster
 from tests.tracing import jaeger
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended, pytest.mark.timeout(400)]
 
 NAME = "traces"
-COMMAND_S_MAX = 240.0
 ARRIVAL_S_MAX = 30.0
 BURST = 60
 PROTOBUF = "application/x-protobuf"
 GRAFANA = Path(__file__).parents[2] / "docs/grafana"
-FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 TRANSACTION_SERVICES = {"rpc-node", "ingress", "builder", "rollup-boost", "conductor", "websocket-proxy"}
 TRANSACTION_PATH = set(
     pairwise(("rpc-node", "ingress", "builder", "rollup-boost", "conductor", "websocket-proxy", "rpc-node"))
@@ -108,24 +104,6 @@ def spans_from_request(request: ExportTraceServiceRequest) -> Iterator[Span]:
                 )
 
 
-class Cluster:
-    def __init__(self, directory: Path) -> None:
-        self._environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": str(directory)}
-        self.endpoints: dict[str, Any] = {}
-
-    def run(self, *words: str) -> str:
-        done = subprocess.run(
-            [FLASHBLOCKS, *words, "--name", NAME],
-            env=self._environment,
-            capture_output=True,
-            text=True,
-            timeout=COMMAND_S_MAX,
-            check=False,
-        )
-        assert done.returncode == 0, f"flashblocks {' '.join(words)}: {done.stdout}{done.stderr}"
-        return done.stdout
-
-
 @pytest.fixture(scope="module")
 def jaeger_server() -> Iterator[jaeger.Jaeger | None]:
     instance = jaeger.Jaeger() if jaeger.find_binary() is not None else None
@@ -143,20 +121,12 @@ def receiver(jaeger_server: jaeger.Jaeger | None) -> Iterator[Receiver]:
 
 @pytest.fixture(scope="module")
 def cluster(receiver: Receiver) -> Iterator[Cluster]:
-    # A short path, because Ray's socket paths are limited to 107 bytes.
-    directory = Path(f"/tmp/flashblocks-otlp-{os.getpid()}")
-    directory.mkdir(mode=0o700)
-    instance = Cluster(directory)
-    try:
-        endpoints = json.loads(instance.run("up", "--groups", "3", "--otlp", receiver.url, "--detach", "--json"))
-        instance.endpoints = endpoints
-        set_run_name(read_cluster_run_id(Path(endpoints["data_dir"])))  # trace ids are derived from it
-        yield instance
-    finally:
-        set_run_name(b"")
-        instance.run("down")
-        if directory.exists():  # `down` removes it along with the last cluster
-            directory.rmdir()
+    with running_cluster("--groups", "3", "--otlp", receiver.url, name=NAME) as started:
+        set_run_name(read_cluster_run_id(Path(started.endpoints["data_dir"])))  # trace ids are derived from it
+        try:
+            yield started
+        finally:
+            set_run_name(b"")
 
 
 def wait_for_traces(
@@ -203,7 +173,7 @@ def check_tree(spans: list[Span]) -> None:
 
 
 def test_every_transaction_has_one_complete_trace(cluster: Cluster, receiver: Receiver) -> None:
-    report = json.loads(cluster.run("load", "--tps", "5", "--duration", "4", "--json"))
+    report = cluster.json("load", "--tps", "5", "--duration", "4")
     assert report["sealed"] == 20
 
     def missing(spans: list[Span]) -> set[str]:
@@ -284,7 +254,7 @@ def test_parents_follow_the_links_between_the_components(cluster: Cluster, recei
 
 
 def test_leader_kill_keeps_traces_complete_and_adds_failover_trace(cluster: Cluster, receiver: Receiver) -> None:
-    result = json.loads(cluster.run("drill", "kill-leader", "--count", "1", "--tps", "10", "--json"))
+    result = cluster.json("drill", "kill-leader", "--count", "1", "--tps", "10")
     assert result["verdict"] == "pass", result
     assert not missing_keys("drill kill-leader", result)
 
@@ -314,7 +284,7 @@ def test_leader_kill_keeps_traces_complete_and_adds_failover_trace(cluster: Clus
     assert (fault.name, fault.service) == ("fault kill", "conductor")
     assert fault.attributes[names.FAULT_TARGET] == f"{top.attributes[names.PREVIOUS_LEADER]}/conductor"
     assert top.start <= fault.start <= top.end
-    from_files = json.loads(cluster.run("trace", "last-failover", "--json"))
+    from_files = cluster.json("trace", "last-failover")
     assert (from_files["cluster"], from_files["complete"]) == (NAME, True)
     time.sleep(3.0)  # wait for spans that are still being exported
     for spans in roots_named(receiver.traces(), names.SEND):
@@ -330,7 +300,7 @@ def test_an_apps_trace_leads_to_its_send_in_a_burst(cluster: Cluster) -> None:
         last = sign_payment(endpoints, own, 0)
         post(url, [request_object(names.SEND, each) for each in payments])
         tx_hash = post(url, request_object(names.SEND, last), traceparent=f"00-{app}-{'12' * 8}-01")["result"]
-        trace = json.loads(cluster.run("trace", app, "--json"))
+        trace = cluster.json("trace", app)
         root, *hops = trace["spans"]
         assert (root["attributes"][names.TX_HASH], root["attributes"][names.CALLER_TRACE_ID]) == (tx_hash, app)
         assert names.SAMPLE_WEIGHT not in root["attributes"]
@@ -355,7 +325,7 @@ def test_jaeger_returns_the_same_spans(cluster: Cluster, receiver: Receiver, jae
     ]
     edges = {(edge["parent"], edge["child"]) for edge in graph if edge["parent"] != edge["child"]}
     assert TRANSACTION_PATH <= edges <= TRANSACTION_PATH | OTHER_LINKS
-    output = json.loads(cluster.run("trace", "last-failover", "--jaeger", jaeger_server.url, "--json"))
+    output = cluster.json("trace", "last-failover", "--jaeger", jaeger_server.url)
     assert output["complete"] and output["jaeger"].startswith(jaeger_server.url)
 
 
@@ -371,7 +341,7 @@ def stage_names(spans: list[Span]) -> set[str]:
 
 def test_dashboard_and_alerts_query_only_exported_metrics(cluster: Cluster) -> None:
     exported = {
-        *re.findall(r"^[\w:]+", cluster.run("metrics"), re.MULTILINE),
+        *re.findall(r"^[\w:]+", cluster.run("metrics").stdout, re.MULTILINE),
         "up",
     }  # Prometheus adds it for every target
     dashboard = json.loads((GRAFANA / "dashboard.json").read_text())
@@ -385,8 +355,8 @@ def test_dashboard_and_alerts_query_only_exported_metrics(cluster: Cluster) -> N
 
 
 def test_every_component_is_a_reachable_scrape_target(cluster: Cluster) -> None:
-    found = json.loads(cluster.run("metrics", "--targets"))
+    found = json.loads(cluster.run("metrics", "--targets").stdout)
     assert len(found) == 3 * 5 + 2 + 1 + 1
     assert len({target["targets"][0] for target in found}) == len(found)
-    up = re.findall(r"^flashblocks_scrape_up\{.*\} (\d)$", cluster.run("metrics"), re.MULTILINE)
+    up = re.findall(r"^flashblocks_scrape_up\{.*\} (\d)$", cluster.run("metrics").stdout, re.MULTILINE)
     assert up == ["1"] * len(found)
