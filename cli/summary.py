@@ -33,12 +33,16 @@ def format_summary(endpoints: Endpoints, is_dev_chain: bool = False) -> list[str
         "live page": endpoints.page,
         "dashboard": dashboard,
         "its token": dashboard and f'eval "$(flashblocks env{name})"; ray get-auth-token',
-        "Jaeger": endpoints.jaeger,
+        "Jaeger": endpoints.jaeger and endpoints.jaeger + (_tunnel_hint(endpoints.jaeger) if endpoints.hosts else ""),
         "logs": endpoints.log_dir,
         **_account_rows(endpoints),
         "try next": f"{prefix}flashblocks {'leader kill' if can_fail_over else 'watch'}{name}",
     }
     return ["Addresses", *(f"  {label:<10} {value}" for label, value in rows.items() if value)]
+
+
+def _tunnel_hint(url: str) -> str:
+    return f"  (after: ray attach cluster.yaml -p {url.rpartition(':')[2]})"
 
 
 def _account_rows(endpoints: Endpoints) -> dict[str, str]:

@@ -10,7 +10,13 @@ from typing import TYPE_CHECKING
 from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.jaeger import STANDARD_JAEGER
-from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, RunState, running_clusters
+from flashblocks.actors.cluster.run_directory import (
+    ENDPOINTS_FILE,
+    RunDirectory,
+    RunState,
+    find_deployed_cluster,
+    running_clusters,
+)
 from flashblocks.actors.component.chain_files import read_cluster_run_id
 from flashblocks.actors.hosts.start import find_clusters
 from flashblocks.cli.discovery import find_cluster, load_endpoints
@@ -164,7 +170,8 @@ def _jaeger_source(name: str | None, directory: Path | None, url: str) -> Jaeger
 
 def _own_jaeger(directory: Path) -> str | None:
     """Return the URL of the Jaeger that runs with the cluster of this data directory, or None."""
-    endpoints = read_endpoints(directory / ENDPOINTS_FILE)
+    deployed = find_deployed_cluster(directory)
+    endpoints = read_endpoints(directory / ENDPOINTS_FILE if deployed is None else deployed.endpoints)
     return None if endpoints is None else endpoints.jaeger
 
 

@@ -9,7 +9,7 @@ import signal
 import sys
 import time
 from collections.abc import AsyncIterator, Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, redirect_stdout, suppress
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints, Process, read_endpoints
-from flashblocks.actors.cluster.jaeger import JAEGER, JaegerError, find_jaeger
+from flashblocks.actors.cluster.jaeger import JAEGER, V1_WARNING, JaegerError, find_jaeger
 from flashblocks.actors.cluster.ownership import OWNER_VARIABLE
 from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import INSTANCE_STEP, RPC_PORT, NoFreePorts
@@ -299,7 +299,9 @@ def _add_observability_options(group: argparse._ArgumentGroup, defaults: Cluster
         const=JAEGER,
         metavar="PATH",
         help="run this binary of Jaeger v2 or 1.x, or 'jaeger' or 'jaeger-all-in-one' from the PATH, or else that "
-        "of 'flashblocks jaeger install', on loopback with the cluster and send it the traces (default: no Jaeger)",
+        "of 'flashblocks jaeger install', on loopback with the cluster and send it the traces; with --address, run "
+        "this on the head, where Jaeger is installed if it is missing and also receives the hosts' spans "
+        "(default: no Jaeger)",
     )
     group.add_argument(
         "--dashboard",
@@ -491,10 +493,13 @@ def _find_jaeger(options: argparse.Namespace) -> tuple[str, int]:
         return "", ClusterOptions().jaeger_version
     if options.otlp is not None:
         raise CommandError("--jaeger and --otlp each choose the collector; use one of them", status=2)
-    if options.address is not None:
-        raise CommandError("--jaeger runs on one machine only; with --address, run Jaeger and pass --otlp", status=2)
     if "://" in options.jaeger:
         raise CommandError("--jaeger takes the path of a binary; for a running Jaeger, use --otlp URL", status=2)
+    if options.address is not None and options.jaeger == JAEGER:  # `ray up` installs none on the head
+        from flashblocks.cli.install.jaeger import install_jaeger
+
+        with redirect_stdout(sys.stderr):
+            install_jaeger(warns=False)
     try:
         return find_jaeger(options.jaeger)
     except JaegerError as error:
@@ -574,6 +579,8 @@ async def _run_cluster(
         from flashblocks.tracing.collector_check import check_collector
 
         remarks += await asyncio.to_thread(check_collector)
+    if launched.jaeger and launched.jaeger_version == 1:
+        remarks.append(V1_WARNING)
     for line in remarks:
         print_notice(line)
     if resumed and first_at is not None and not options.skip_gap:
@@ -631,6 +638,8 @@ def format_hosts(endpoints: Endpoints) -> list[str]:
         reached = sorted({str(each.port) for each in endpoints.listens if each.address == host.address})
         instances = ", ".join(host.instances) or "controller"
         lines.append(f"{host.address:<16} {instances}; exposed ports: {' '.join(reached)}")
+    collectors = (each for each in endpoints.listens if each.component == JAEGER)
+    lines += (f"{each.address:<16} Jaeger; exposed ports: {each.port}" for each in collectors)
     return lines
 
 

@@ -8,7 +8,7 @@ import os
 import shutil
 import subprocess
 import sysconfig
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +17,7 @@ import msgspec
 from flashblocks.actors.cluster.container import is_in_container
 from flashblocks.actors.cluster.placement import LOOPBACK, http_url
 from flashblocks.actors.component.own_programs import own_program
+from flashblocks.tracing.collector_variables import TRACES_PATH, collector_variables, jaeger_v1_variables
 
 JAEGER = "jaeger"
 JAEGER_V1 = "jaeger-all-in-one"
@@ -25,6 +26,7 @@ INSTALLED_JAEGER = Path(sysconfig.get_path("scripts"), JAEGER_V1)
 USER_JAEGER = f"~/.local/share/flashblocks/{JAEGER_V1}"
 """Where it goes if this user cannot write to the environment."""
 DOWNLOAD_PAGE = "https://www.jaegertracing.io/download/"
+V1_WARNING = f"Jaeger 1.x gets no security fixes. Beyond a demonstration, put v2 on the PATH: {DOWNLOAD_PAGE}"
 UI_PORT = 16686
 STANDARD_JAEGER = http_url(LOOPBACK, UI_PORT)
 OTLP_PORT = 4318
@@ -82,10 +84,22 @@ class JaegerError(ValueError):
 
 
 class JaegerPorts(msgspec.Struct, frozen=True):
-    """Jaeger's loopback ports: `ui` serves the web UI and the query API, and `otlp` receives spans over HTTP."""
+    """Jaeger's ports: `ui` serves the web UI and the query API on loopback, and `otlp` receives spans over HTTP."""
 
     ui: int
     otlp: int
+
+
+def head_jaeger_ports(port_offset: int) -> JaegerPorts:
+    """Return the ports of a multi-host cluster's Jaeger. They are fixed, because a firewall and a tunnel name them."""
+    return JaegerPorts(UI_PORT + port_offset, OTLP_PORT + port_offset)
+
+
+def span_variables(variables: Mapping[str, str], version: int, collector_url: str) -> dict[str, str]:
+    """Return the variables to add to *variables* so that spans go to the cluster's own Jaeger."""
+    if version == 1:
+        return jaeger_v1_variables(collector_url)
+    return collector_variables(variables, collector_url + TRACES_PATH)
 
 
 def find_jaeger(program: str) -> tuple[str, int]:
@@ -158,8 +172,8 @@ def spans_per_block(flashblocks: int, groups: int, edge_components: int) -> int:
     return (flashblocks + 2) * (6 + 2 * groups + edge_components)
 
 
-def jaeger_config(ports: JaegerPorts, ui_config: str = "") -> str:
-    """Return a configuration (JSON, and so YAML) with bounded in-memory storage that listens on loopback only.
+def jaeger_config(ports: JaegerPorts, ui_config: str = "", collector_host: str = LOOPBACK) -> str:
+    """Return a configuration (JSON, and so YAML) with bounded in-memory storage. Only the collector may leave loopback.
 
     Jaeger's built-in one opens a dozen more fixed ports, so two could not run side by side. The memory limiter covers
     traces that are larger than estimated, such as those of a cluster that has been scaled up.
@@ -185,7 +199,7 @@ def jaeger_config(ports: JaegerPorts, ui_config: str = "") -> str:
                 "grpc": {"endpoint": f"{LOOPBACK}:0"},  # unused, but it cannot be disabled
             },
         },
-        "receivers": {"otlp": {"protocols": {"http": {"endpoint": f"{LOOPBACK}:{ports.otlp}"}}}},
+        "receivers": {"otlp": {"protocols": {"http": {"endpoint": _host_port(collector_host, ports.otlp)}}}},
         "processors": {
             "memory_limiter": {"check_interval": "1s", "limit_mib": HEAP_MIB_MAX, "spike_limit_mib": HEAP_SPIKE_MIB},
             "batch": {},
@@ -195,13 +209,17 @@ def jaeger_config(ports: JaegerPorts, ui_config: str = "") -> str:
     return json.dumps(config, indent=2)
 
 
-def _v1_variables(ports: JaegerPorts, ui_config: str) -> dict[str, str]:
+def _host_port(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def _v1_variables(ports: JaegerPorts, ui_config: str, collector_host: str) -> dict[str, str]:
     """Return the same configuration for Jaeger 1.x. Its releases reject unknown flags, but ignore unknown variables."""
     return {
         **{f"{server}_HOST_PORT": f"{LOOPBACK}:0" for server in V1_UNUSED_SERVERS},
         "QUERY_HTTP_SERVER_HOST_PORT": f"{LOOPBACK}:{ports.ui}",
         "QUERY_UI_CONFIG": ui_config,
-        "COLLECTOR_HTTP_SERVER_HOST_PORT": f"{LOOPBACK}:{ports.otlp}",
+        "COLLECTOR_HTTP_SERVER_HOST_PORT": _host_port(collector_host, ports.otlp),
         "COLLECTOR_OTLP_ENABLED": "false",
         "COLLECTOR_ZIPKIN_HOST_PORT": "",
         "COLLECTOR_QUEUE_SIZE": str(V1_QUEUE_SPANS_MAX),
@@ -214,23 +232,30 @@ def _v1_variables(ports: JaegerPorts, ui_config: str) -> dict[str, str]:
 
 
 def jaeger_program(
-    path: str, version: int, ports: JaegerPorts, cluster_dir: Path, log_path: Path, block_spans: int
+    path: str,
+    version: int,
+    ports: JaegerPorts,
+    cluster_dir: Path,
+    log_path: Path,
+    block_spans: int,
+    collector_host: str = LOOPBACK,
 ) -> dict[str, Any]:
     """Return the `ProgramSpec` with which the external-binary actor runs Jaeger for the cluster in *cluster_dir*."""
     is_v1 = version == 1
     directory = cluster_dir / JAEGER / JAEGER
     ui_config = str(directory / UI_CONFIG_FILE)
-    collector_url = http_url(LOOPBACK, ports.otlp)
+    collector_url = http_url(collector_host, ports.otlp)
     query_url = http_url(LOOPBACK, ports.ui)
     return {
         "seat": JAEGER,
         "prepare": [],
         "command": [path] if is_v1 else [path, f"--config=file:{directory / CONFIG_FILE}"],
-        "files": {UI_CONFIG_FILE: UI_CONFIG} | ({} if is_v1 else {CONFIG_FILE: jaeger_config(ports, ui_config)}),
+        "files": {UI_CONFIG_FILE: UI_CONFIG}
+        | ({} if is_v1 else {CONFIG_FILE: jaeger_config(ports, ui_config, collector_host)}),
         "environment": {
             "OTEL_TRACES_SAMPLER": "always_off",  # or Jaeger would trace its own queries, and export them to port 4317
             "GOMEMLIMIT": f"{HEAP_TARGET_MIB}MiB",
-            **(_v1_variables(ports, ui_config) if is_v1 else {}),
+            **(_v1_variables(ports, ui_config, collector_host) if is_v1 else {}),
         },
         "url": query_url if is_v1 else collector_url,  # the server that starts last
         "log_path": str(log_path),

@@ -122,7 +122,7 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     dashboard: bool = False
     """Whether to run unmodified Ray with its dashboard. Applies only to single-machine clusters."""
     jaeger: str = ""
-    """Path of a Jaeger binary to run with the cluster; empty for none. Applies only to single-machine clusters."""
+    """Path of a Jaeger binary to run with the cluster; empty for none. On multiple hosts, it is on the head."""
     jaeger_version: int = 2
 
     def check(self) -> None:
@@ -213,6 +213,12 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     def slow_block_time_s(self) -> int:
         """The block time, in whole seconds, while blocks consist of several flashblocks."""
         return SLOW_BLOCK_TIME_S if self.single_flashblock_blocks else int(self.block_time_s)
+
+    @property
+    def block_spans(self) -> int:
+        """An estimate of the spans in a block's trace."""
+        flashblocks = max(1, round(self.block_time_s * 1000 / self.flashblock_time_ms))
+        return spans_per_block(flashblocks, self.groups, self.proxies + self.rpc_nodes)
 
     def _is_external_in_all_groups(self, component: str) -> bool:
         return all(spec_for_group(self.seats.get(component, []), group) for group in range(self.groups))
@@ -651,9 +657,9 @@ class _PlanBuilder:
     def jaeger(self, ports: JaegerPorts) -> ComponentPlan:
         log_path = self.data_dir / LOG_DIRECTORY / f"{JAEGER}-0.log"
         options = self.options
-        flashblocks = max(1, round(options.block_time_s * 1000 / options.flashblock_time_ms))
-        block_spans = spans_per_block(flashblocks, options.groups, options.proxies + options.rpc_nodes)
-        program = jaeger_program(options.jaeger, options.jaeger_version, ports, self.data_dir, log_path, block_spans)
+        program = jaeger_program(
+            options.jaeger, options.jaeger_version, ports, self.data_dir, log_path, options.block_spans
+        )
         otlp = "" if options.jaeger_version == 1 else http_url(LOOPBACK, ports.otlp)  # 1.x gets Thrift on that port
         addresses = Addresses(http=http_url(LOOPBACK, ports.ui), otlp=otlp)
         return self._plan(JAEGER, JAEGER, 0, LOOPBACK, addresses, {"program": program})

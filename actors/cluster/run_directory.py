@@ -253,6 +253,15 @@ def running_clusters() -> dict[str, RunDirectory]:
     return {run.name: run for run in all_runs() if run.is_running()}
 
 
+def find_deployed_cluster(data_dir: Path) -> RunDirectory | None:
+    """Return the running multi-host cluster whose hosts use *data_dir*, or None."""
+    for run in all_runs():
+        state = run.read_state()
+        if state is not None and state.ray_address and Path(state.data_dir).resolve() == data_dir.resolve():
+            return run
+    return None
+
+
 def ports_of_running_clusters() -> frozenset[int]:
     """Return the ports reserved by running clusters, whether or not they are bound yet."""
     states = [run.read_state() for run in running_clusters().values()]

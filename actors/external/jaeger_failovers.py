@@ -10,11 +10,12 @@ import asyncio
 import time
 import urllib.error
 from collections import OrderedDict
+from collections.abc import Callable
 from contextlib import suppress
 from http import HTTPStatus
 from http.client import HTTPException
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import orjson
@@ -26,6 +27,7 @@ from flashblocks.tracing.otlp_json import FAILOVERS_SUFFIX, FAULTS_SUFFIX
 
 POLL_S = 0.1
 READ_PERIOD_S = 1.0
+PADDING_TRACES_MAX = 10_000  # in one request; a host that was cut off reports all its blocks at once
 STORE_S = 1.0
 """Time in which Jaeger stores a trace that it has received. Sending it again earlier would duplicate its spans."""
 
@@ -41,16 +43,46 @@ class KeeperSpec(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     padding_per_block: int = 0
 
 
-class FailoverKeeper:
-    """Keeps the newest failovers of the trace files, and as many faults, in Jaeger. Times are monotonic seconds."""
+class TraceChanges(NamedTuple):
+    """What has changed in a cluster's trace files."""
 
-    def __init__(self, spec: KeeperSpec) -> None:
-        self._spec = spec
-        self._blocks = BlockCounter(Path(spec.cluster_dir))
-        self._read_at = -READ_PERIOD_S
+    new_blocks: int
+    kept: list[bytes]
+    """The lines of all failovers, and those of all faults. Empty if neither has changed."""
+
+
+class TraceFollower:
+    """Follows the trace files under a directory."""
+
+    def __init__(self, cluster_dir: Path) -> None:
+        self._cluster_dir = cluster_dir
+        self._blocks = BlockCounter(cluster_dir)
         self._file_sizes: dict[Path, int] = {}
+
+    def read_changes(self, from_start: bool = False) -> TraceChanges:
+        """Return the changes since the last call. With *from_start*, that is all failovers and faults, and no block."""
+        kinds = [list(self._cluster_dir.glob(f"*/*/traces/*{suffix}*")) for suffix in (FAILOVERS_SUFFIX, FAULTS_SUFFIX)]
+        sizes = {path: path.stat().st_size for paths in kinds for path in paths}
+        has_changed = from_start or sizes != self._file_sizes
+        kept = [b"\n".join(map(Path.read_bytes, paths)) for paths in kinds if has_changed]
+        self._file_sizes = sizes
+        new_blocks = self._blocks.count_new()
+        return TraceChanges(0 if from_start else new_blocks, kept)
+
+
+class FailoverKeeper:
+    """Keeps the newest failovers of the trace files, and as many faults, in Jaeger. Times are monotonic seconds.
+
+    The files are those in the cluster's directory, unless *read_changes* follows others.
+    """
+
+    def __init__(self, spec: KeeperSpec, read_changes: Callable[[], TraceChanges] | None = None) -> None:
+        self._spec = spec
+        self._read_changes = read_changes or TraceFollower(Path(spec.cluster_dir)).read_changes
+        self._read_at = -READ_PERIOD_S
         self._traces: dict[str, dict[str, Any]] = {}  # as OTLP JSON, by trace id
         self._sent_at: OrderedDict[str, float] = OrderedDict()  # in the order in which Jaeger evicts them
+        self._unchecked: set[str] = set()
 
     async def run(self) -> None:
         """Poll until cancelled."""
@@ -63,34 +95,41 @@ class FailoverKeeper:
         with suppress(OSError, HTTPException):
             if now - self._read_at >= READ_PERIOD_S:
                 self._read_at = now
-                if padding := self._blocks.count_new() * self._spec.padding_per_block:
-                    send_traces(self._spec, empty_traces(padding))
-                self._read_files(now)
-            for trace_id, sent_at in list(self._sent_at.items()):
-                if now - sent_at < STORE_S or self._is_stored(trace_id):
-                    return
-                send_traces(self._spec, self._traces[trace_id])
-                self._sent_at[trace_id] = now
-                self._sent_at.move_to_end(trace_id)
+                changes = self._read_changes()
+                if changes.kept:
+                    self._keep(changes.kept, now)
+                if padding := changes.new_blocks * self._spec.padding_per_block:
+                    send_traces(self._spec, empty_traces(min(padding, PADDING_TRACES_MAX)))
+            for trace_id in list(self._sent_at):
+                if not self._send_if_missing(trace_id, now):
+                    break
+            for trace_id in list(self._unchecked):  # Jaeger may have been restarted or unreachable since their export
+                self._send_if_missing(trace_id, now)
 
-    def _read_files(self, now: float) -> None:
-        directory = Path(self._spec.cluster_dir)
-        kinds = [list(directory.glob(f"*/*/traces/*{suffix}*")) for suffix in (FAILOVERS_SUFFIX, FAULTS_SUFFIX)]
-        sizes = {path: path.stat().st_size for paths in kinds for path in paths}
-        if sizes == self._file_sizes:
-            return
-        self._traces = {trace_id: trace for paths in kinds for trace_id, trace in self._read_newest(paths).items()}
-        self._file_sizes = sizes
+    def _send_if_missing(self, trace_id: str, now: float) -> bool:
+        if now - self._sent_at[trace_id] < STORE_S:
+            return False
+        is_missing = not self._is_stored(trace_id)
+        if is_missing:
+            send_traces(self._spec, self._traces[trace_id])
+            self._sent_at[trace_id] = now
+            self._sent_at.move_to_end(trace_id)
+        self._unchecked.discard(trace_id)
+        return is_missing
+
+    def _keep(self, kinds: list[bytes], now: float) -> None:
+        self._traces = {trace_id: trace for lines in kinds for trace_id, trace in self._parse_newest(lines).items()}
+        self._unchecked = {each for each in self._traces if each in self._unchecked or each not in self._sent_at}
         self._sent_at = OrderedDict(
             (trace_id, self._sent_at.get(trace_id, now))
             for trace_id in (*self._sent_at, *self._traces)
             if trace_id in self._traces
         )
 
-    def _read_newest(self, paths: list[Path]) -> dict[str, dict[str, Any]]:
+    def _parse_newest(self, lines: bytes) -> dict[str, dict[str, Any]]:
         found: dict[str, dict[str, Any]] = {}
         started: dict[str, int] = {}
-        for line in (line for path in paths for line in path.read_bytes().splitlines()):
+        for line in lines.splitlines():
             with suppress(KeyError, TypeError, ValueError):  # a line may be unfinished
                 (batch,) = orjson.loads(line)["resourceSpans"]
                 (scope,) = batch["scopeSpans"]

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints, HostEntry, Listener, describe_endpoints
+from flashblocks.actors.cluster.jaeger import JAEGER
 from flashblocks.actors.cluster.placement import EDGE, LOOPBACK, SEQUENCER
 from flashblocks.actors.cluster.plan import ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
@@ -28,6 +29,7 @@ CLIENTS_BY_SERVER: Mapping[tuple[str, str], str] = {
     ("rpc-node", "http"): "users",
     ("ingress", "http"): "the rpc-nodes, users",
     (CONTROLLER_NAME, "http"): "the command line on other hosts; read-only",
+    (JAEGER, "collector"): "the sequencer and edge hosts",
 }
 
 
@@ -55,6 +57,9 @@ def exposed_listeners(spec: ClusterSpec, plan: Sequence[ComponentPlan]) -> list[
     for address in spec.placement.keepers:
         port = CONTROLLER_PORT + spec.port_offset
         found[address, port] = _listener(address, port, CONTROLLER_NAME, "http")
+    if spec.jaeger_host:
+        address, port = parse_host_port(spec.jaeger_urls()[1])
+        found[address, port] = _listener(address, port, JAEGER, "collector")
     return [found[key] for key in sorted(found)]
 
 
@@ -79,6 +84,7 @@ def describe_hosts(
     )
     return msgspec.structs.replace(
         found,
+        jaeger=spec.jaeger_urls()[0] if spec.jaeger_host else None,
         hosts=[
             HostEntry(
                 address=address,

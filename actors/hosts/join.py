@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from flashblocks.actors.cluster.jaeger import JAEGER, span_variables
 from flashblocks.actors.cluster.placement import (
     Host,
     PlacementError,
@@ -24,7 +25,7 @@ from flashblocks.actors.cluster.placement import (
     resize_placement,
 )
 from flashblocks.actors.cluster.plan import JWT_FILE, ClusterOptions, OptionsError
-from flashblocks.actors.cluster.ports import CONTROLLER_PORT, INGRESSES_MAX, PROXIES_MAX, RPC_NODES_MAX
+from flashblocks.actors.cluster.ports import CONTROLLER_PORT, INGRESSES_MAX, PROXIES_MAX, RPC_NODES_MAX, can_listen
 from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.size import StoredSize
@@ -32,13 +33,16 @@ from flashblocks.actors.cluster.storage.stored_cluster import NOTE_EVENT, Stored
 from flashblocks.actors.cluster.storage.stored_history import check_history
 from flashblocks.actors.component.override_file import StoredOverride
 from flashblocks.actors.hosts import ray_cluster
+from flashblocks.actors.hosts.endpoints import parse_host_port
 from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, SPEC_FILE, ClusterSpec, JoinRequest
+from flashblocks.tracing.cluster_variables import cluster_variables
 from flashblocks.wire.durable import write_file
 
 HOSTS_POLL_S = 1.0
 CONTROLLER_SILENT_S_MAX = 120.0
 SECRET_S_MAX = 10.0
 STORED_SIZE_S_MAX = 60.0
+JAEGER_START_S_MAX = 90.0
 
 
 class AlreadyDeployed(Exception):
@@ -138,7 +142,7 @@ def with_every_edge_host(request: JoinRequest, hosts: Sequence[Host]) -> Cluster
 
 def describe_collector_problems(spec: ClusterSpec) -> list[str]:
     """Return a warning if the OTLP collector does not take spans from every host, each with its own network."""
-    if not spec.otel_variables:
+    if not spec.otel_variables or spec.jaeger_host:
         return []
     found = ray_cluster.check_collector_from(spec.placement.hosts(), spec.otel_variables, STORED_SIZE_S_MAX)
     failed = [address for address in spec.placement.hosts() if found.get(address)]
@@ -146,6 +150,36 @@ def describe_collector_problems(spec: ClusterSpec) -> list[str]:
         return []
     advice = "Each host sends its own spans, so a loopback address means that host, and not the head."
     return [*found[failed[0]], f"This was checked on {', '.join(failed)}. {advice}"]
+
+
+def with_jaeger_on_head(spec: ClusterSpec, hosts: Sequence[Host]) -> ClusterSpec:
+    """Return *spec* with the spans going to a Jaeger on the head. Raise `OptionsError` if it cannot run there."""
+    head = next((host.address for host in hosts if host.head), "")
+    if head != ray_cluster.own_address():
+        raise OptionsError(f"--jaeger runs Jaeger on the Ray head, so run this command there, on {head}")
+    spec = msgspec.structs.replace(spec, jaeger_host=head)
+    for host, port in map(parse_host_port, spec.jaeger_urls()):
+        if not can_listen(host, port):
+            raise OptionsError(
+                f"--jaeger: {host}:{port} is in use; stop the Jaeger that runs there, or pass --port-offset"
+            )
+    variables = spec.otel_variables or cluster_variables({}, spec.options.name)
+    added = span_variables(variables, spec.options.jaeger_version, spec.jaeger_urls()[1])
+    return msgspec.structs.replace(spec, otel_variables=variables | added)
+
+
+def wait_for_jaeger(jaeger: Any, spec: ClusterSpec) -> list[str]:
+    """Wait until the actor *jaeger* serves, and return a warning if a host cannot reach it. Raise `OptionsError`."""
+    results = ray_cluster.call_all({JAEGER: jaeger}, "wait_until_started", timeout_s=JAEGER_START_S_MAX)
+    if error := results.get(JAEGER, f"Ray did not start it on {spec.jaeger_host}; see `ray status`"):
+        raise OptionsError(f"--jaeger: {error}")
+    host, port = parse_host_port(spec.jaeger_urls()[1])
+    if blocked := ray_cluster.find_hosts_without_access(spec.placement.hosts(), (host, port), STORED_SIZE_S_MAX):
+        return [
+            f"WARNING: {', '.join(blocked)} cannot reach Jaeger's collector at {host}:{port}. Open that port to the "
+            "cluster's hosts; until then, their spans go only to files."
+        ]
+    return []
 
 
 def build_spec(
@@ -197,15 +231,27 @@ def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter
     check_name_is_free(request)  # again, because the wait for hosts takes minutes
     check_data_directory_is_free(spec)
     check_controller_port_is_free(spec)
+    if options.jaeger:
+        spec = with_jaeger_on_head(spec, hosts)
     for warning in (*check_stored_history(spec, hosts), *describe_collector_problems(spec)):
         progress.emit(NOTE_EVENT, text=warning)
     progress.emit("placed", hosts=list(placement.hosts()), remarks=list(placement.remarks))
     write_file(directory.path / SPEC_FILE, msgspec.json.encode(spec), private=True)
     write_file(directory.state, msgspec.json.encode(spec.run_state()), durable=False)
     seed_files = {path.name: path.read_text() for path in (directory.path / SEED_FILES_DIRECTORY).glob("*")}
+    actors = ray_cluster.ClusterActors(spec)
+    jaeger = None
     try:
-        controller = ray_cluster.ClusterActors(spec).ensure_controller(seed_files, is_first=True)
+        if spec.jaeger_host:  # first, so that it gets every span
+            jaeger = actors.create_jaeger()
+            for warning in wait_for_jaeger(jaeger, spec):
+                progress.emit(NOTE_EVENT, text=warning)
+        controller = actors.ensure_controller(seed_files, is_first=True)
+    except OptionsError:
+        raise
     except ValueError:  # another `up` was faster
+        if jaeger is not None:
+            ray_cluster.kill_actor(jaeger)
         (directory.path / SPEC_FILE).unlink()  # so that this one tears nothing down
         raise already_deployed(request.options.name, request.address) from None
     return forward_controller_events(controller, spec, directory, progress)

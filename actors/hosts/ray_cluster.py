@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import socket
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -24,6 +25,7 @@ from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.inventory import runtime_env_for
+from flashblocks.actors.cluster.jaeger import JAEGER
 from flashblocks.actors.cluster.placement import NODE_PREFIX, SEQUENCER
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ClusterOptions, ComponentPlan
 from flashblocks.actors.cluster.ports import can_listen
@@ -51,6 +53,7 @@ STATUS_RESPONSE_S_MAX = 6.0
 GONE_S_MAX = 20.0
 GONE_POLL_S = 0.1
 REMOVE_S_MAX = 10.0
+CONNECT_S_MAX = 3.0
 
 
 @contextlib.contextmanager
@@ -143,6 +146,24 @@ class ClusterActors:
             .remote(spec.run_dir, spec.data_dir, spec.marker, recreate_controller)
         )
 
+    def create_jaeger(self) -> Any:
+        """Create the actor that runs Jaeger on the head. Raise `ValueError` if there is one already."""
+        from flashblocks.actors.hosts.jaeger import HeadJaeger, head_jaeger_program
+
+        spec = self._spec
+        return (
+            ray.remote(HeadJaeger)
+            .options(  # type: ignore[attr-defined]
+                name=JAEGER,
+                namespace=spec.namespace,
+                lifetime="detached",
+                max_restarts=-1,
+                num_cpus=0,
+                resources=_pinned_to(spec.jaeger_host),
+            )
+            .remote(spec.run_dir, head_jaeger_program(spec), AgentPoller(spec.options.name).poll)
+        )
+
     def ensure_components(self, plan: Sequence[ComponentPlan]) -> dict[str, Any]:
         """Return the actors of *plan* by name, creating missing ones. Does not wait for them to start."""
         groups = {
@@ -233,6 +254,30 @@ class ClusterActors:
         )
 
 
+class AgentPoller:
+    """Repeats a request to all agents of the cluster *name* without waiting. An agent has one request at a time."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._pending: dict[str, Any] = {}  # by host address
+
+    def poll(self, request: str, arguments_for: Callable[[str], dict[str, Any]]) -> dict[str, Any]:
+        """Ask the idle agents, and return the results that have arrived by address, with None for a failure."""
+        results: dict[str, Any] = {}
+        for address, call in list(self._pending.items()):
+            if ray.wait([call], timeout=0)[0]:
+                del self._pending[address]
+                results[address] = _collect_results({call: address}, 0).get(address, (None, ""))[0]
+        namespace = namespace_of(self._name)
+        for actor in (each["name"] for each in list_named_actors(True) if each["namespace"] == namespace):
+            address = actor.removeprefix(AGENT_PREFIX)
+            if address != actor and address not in self._pending.keys() | results.keys():
+                with contextlib.suppress(ValueError):  # the agent was killed meanwhile
+                    agent = ray.get_actor(actor, namespace=namespace)
+                    self._pending[address] = agent.request.remote(request, arguments_for(address))
+        return results
+
+
 def recreate_controller(spec: ClusterSpec) -> None:
     """Create the controller of *spec* again if `ray.kill` removed it."""
     actors = ClusterActors(spec)
@@ -284,6 +329,7 @@ def actors_by_role(name: str) -> tuple[Any, dict[str, Any], dict[str, Any]]:
     """Return cluster *name*'s controller (or None), agents by host address, and components by actor name."""
     actors = named_actors(name)
     controller = actors.pop(CONTROLLER_NAME, None)
+    actors.pop(JAEGER, None)
     agents = [actor for actor in actors if actor.startswith(AGENT_PREFIX)]
     return controller, {actor.removeprefix(AGENT_PREFIX): actors.pop(actor) for actor in agents}, actors
 
@@ -381,7 +427,8 @@ def remove_run_directories(addresses: Collection[str], directory: RunDirectory, 
     """Remove a stopped cluster's run directory on hosts without an agent, where only a command has written it."""
 
     def remove(directory: RunDirectory) -> None:
-        if (state := directory.read_state()) is not None and state.keeper_urls:
+        state = directory.read_state()  # after a reboot, the head may have only the files of its Jaeger
+        if state.keeper_urls if state is not None else (directory.path / JAEGER).exists():
             directory.remove()
 
     _ask_hosts(addresses, remove, directory, timeout_s)
@@ -390,6 +437,18 @@ def remove_run_directories(addresses: Collection[str], directory: RunDirectory, 
 def find_hosts_with_busy_port(addresses: Collection[str], port: int, timeout_s: float) -> list[str]:
     """Return those of the hosts *addresses* on which another process listens at *port*."""
     found = _ask_hosts(addresses, lambda port: can_listen(ray.util.get_node_ip_address(), port), port, timeout_s)
+    return [address for address in addresses if found.get(address) is False]
+
+
+def find_hosts_without_access(addresses: Collection[str], server: tuple[str, int], timeout_s: float) -> list[str]:
+    """Return those of the hosts *addresses* that cannot connect to the (host, port) *server*."""
+
+    def can_connect(server: tuple[str, int]) -> bool:
+        with contextlib.suppress(OSError), socket.create_connection(server, CONNECT_S_MAX):
+            return True
+        return False
+
+    found = _ask_hosts(addresses, can_connect, server, timeout_s)
     return [address for address in addresses if found.get(address) is False]
 
 

@@ -16,7 +16,8 @@ import msgspec
 from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.inventory import Installations
-from flashblocks.actors.cluster.placement import Host, Placement, PlacementError, resize_placement
+from flashblocks.actors.cluster.jaeger import head_jaeger_ports
+from flashblocks.actors.cluster.placement import LOOPBACK, Host, Placement, PlacementError, http_url, resize_placement
 from flashblocks.actors.cluster.plan import (
     GENESIS_FILE,
     JWT_FILE,
@@ -85,6 +86,8 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     """Set in every later version. Without it, the controller of an earlier release kills actors with old settings."""
     replaced_hosts: dict[str, str] | None = None
     """The new address of each replaced host. None if an earlier release, which does not record them, wrote the spec."""
+    jaeger_host: str = ""
+    """The address of the head, if it runs Jaeger. Jaeger is not in the plan, because the head has no agent."""
 
     @property
     def namespace(self) -> str:
@@ -102,6 +105,11 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     def controller_urls(self) -> list[str]:
         """Return the URLs at which the controller may serve ``endpoints.json``. It runs at one of them."""
         return [f"http://{address}:{CONTROLLER_PORT + self.port_offset}" for address in self.placement.keepers]
+
+    def jaeger_urls(self) -> tuple[str, str]:
+        """Return the URL of Jaeger's UI, which is valid on the head, and that of its collector."""
+        ports = head_jaeger_ports(self.port_offset)
+        return http_url(LOOPBACK, ports.ui), http_url(self.jaeger_host, ports.otlp)
 
     def run_state(self) -> RunState:
         """Return the ``state.json`` that each host of this cluster stores."""

@@ -17,6 +17,7 @@ from pathlib import Path
 import msgspec
 import orjson
 
+from flashblocks.actors.cluster.jaeger import head_jaeger_ports
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
 from flashblocks.actors.cluster.ports import largest_cluster_ports
 from flashblocks.actors.cluster.progress import ProgressReader
@@ -105,9 +106,12 @@ def start(
         OptionsError, AlreadyRunning, PermissionError, MissingRayToken: If the cluster cannot start.
     """
     options.check()
-    if not all(0 < port <= PORT_MAX for port in largest_cluster_ports(port_offset, options.rpc_port).all_ports()):
+    ports = largest_cluster_ports(port_offset, options.rpc_port)
+    if options.jaeger:
+        ports = msgspec.structs.replace(ports, jaeger=head_jaeger_ports(port_offset))
+    if not all(0 < port <= PORT_MAX for port in ports.all_ports()):
         raise OptionsError(f"--port-offset {port_offset}: every port must be between 1 and {PORT_MAX}")
-    if shared := largest_cluster_ports(port_offset, options.rpc_port).used_twice():
+    if shared := ports.used_twice():
         raise OptionsError(f"--port {options.rpc_port}: another component may need port {shared[0]}; choose another")
     environment = checked_driver_environment()
     claim = claim_name(options.name)

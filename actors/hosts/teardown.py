@@ -42,7 +42,7 @@ def tear_down(name: str, marker: str = "") -> dict[str, Any]:
     ray_cluster.remove_placement_groups(name)
     ray_cluster.wait_until_gone(name, components)
     cleaned = ray_cluster.call_all(agents, "remove", timeout_s=ray_cluster.REMOVE_S_MAX)
-    for handle in ray_cluster.named_actors(name).values():  # the agents, and any actor that was being recreated
+    for handle in ray_cluster.named_actors(name).values():  # the agents, Jaeger, and any actor that was being recreated
         ray_cluster.kill_actor(handle)
     ray_cluster.wait_until_gone(name, ray_cluster.named_actors(name))
     if agents:

@@ -21,7 +21,7 @@ import msgspec
 
 from flashblocks.actors.cluster import reaper
 from flashblocks.actors.cluster.errors import ClusterError
-from flashblocks.actors.cluster.jaeger import choose_jaeger_ports
+from flashblocks.actors.cluster.jaeger import choose_jaeger_ports, span_variables
 from flashblocks.actors.cluster.placement import LOOPBACK, http_url
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, OptionsError, build_plan
 from flashblocks.actors.cluster.port_reservation import is_reserved, try_reserve
@@ -71,7 +71,6 @@ from flashblocks.actors.component.dev_chain import is_dev_genesis
 from flashblocks.actors.component.override_file import StoredOverride
 from flashblocks.actors.local.firewall import remove_stale_tables
 from flashblocks.tracing.cluster_variables import cluster_variables
-from flashblocks.tracing.collector_variables import TRACES_PATH, collector_variables, jaeger_v1_variables
 from flashblocks.wire.durable import make_directory, write_file
 
 DETACH_MESSAGE = b"detach"
@@ -286,10 +285,7 @@ def _jaeger_variables(spec: LaunchSpec) -> dict[str, str]:
     """Return the variables that send the spans to the cluster's own Jaeger, if it has one."""
     if spec.ports is None or spec.ports.jaeger is None:
         return {}
-    url = http_url(LOOPBACK, spec.ports.jaeger.otlp)
-    if spec.options.jaeger_version == 1:
-        return jaeger_v1_variables(url)
-    return collector_variables(os.environ, url + TRACES_PATH)
+    return span_variables(os.environ, spec.options.jaeger_version, http_url(LOOPBACK, spec.ports.jaeger.otlp))
 
 
 def launch(

@@ -19,6 +19,7 @@ from flashblocks.actors.cluster.jaeger import (
     DOWNLOAD_PAGE,
     JAEGER,
     JAEGER_V1,
+    V1_WARNING,
     JaegerError,
     find_jaeger,
     installation_paths,
@@ -38,7 +39,7 @@ REMEDY = (
 )
 
 
-def install_jaeger() -> None:
+def install_jaeger(warns: bool = True) -> None:
     """Install Jaeger if there is none: into this Python's environment or, if that is read-only, for this user.
 
     Raises:
@@ -62,7 +63,8 @@ def install_jaeger() -> None:
         ) from None
     except OSError as error:
         raise CommandError(f"Jaeger could not be installed: {error}\nInstead, {REMEDY}") from None
-    print_line(f"Jaeger 1.x gets no more fixes. Beyond a demonstration, put v2 on the PATH: {DOWNLOAD_PAGE}")
+    if warns:
+        print_line(V1_WARNING)
 
 
 def _has_jaeger() -> bool:

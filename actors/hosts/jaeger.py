@@ -1,0 +1,118 @@
+"""The Jaeger of a multi-host cluster, which a Ray actor runs on the head.
+
+The actor is in the cluster's namespace, so ``down`` on any host ends it, and Ray restarts it after the head restarts.
+A new Jaeger is empty, until the hosts' agents have sent it their failovers and faults again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+import traceback
+from collections.abc import Callable
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import structlog
+
+from flashblocks.actors.cluster.host_requests import HostPaths
+from flashblocks.actors.cluster.jaeger import JAEGER, head_jaeger_ports, jaeger_program
+from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE
+from flashblocks.actors.external.actor import ExternalBinary, ProgramSpec, Settings
+from flashblocks.actors.external.jaeger_failovers import FailoverKeeper, TraceChanges, TraceFollower
+from flashblocks.actors.hosts.spec import ClusterSpec
+
+RESTART_PAUSE_S = 2.0
+
+PollAgents = Callable[[str, Callable[[str], dict[str, Any]]], dict[str, Any]]
+"""See `ray_cluster.AgentPoller.poll`."""
+
+
+def head_jaeger_program(spec: ClusterSpec) -> dict[str, Any]:
+    """Return the `ProgramSpec` of the cluster's Jaeger. It uses the run directory: the head has no data directory."""
+    options = spec.options
+    run_dir = Path(spec.run_dir)
+    ports = head_jaeger_ports(spec.port_offset)
+    log_path = run_dir / JAEGER / f"{JAEGER}.log"
+    return jaeger_program(
+        options.jaeger, options.jaeger_version, ports, run_dir, log_path, options.block_spans, spec.jaeger_host
+    )
+
+
+class HeadJaeger:
+    """Runs Jaeger, and restarts it when it exits. `ray_cluster` makes this class a Ray actor."""
+
+    def __init__(self, run_dir: str, program: dict[str, Any], poll_agents: PollAgents) -> None:
+        self._outcome = StartOutcome()
+        running = _keep_running(Path(run_dir), msgspec.convert(program, ProgramSpec), poll_agents, self._outcome)
+        threading.Thread(target=asyncio.run, args=(running,), daemon=True).start()
+
+    def wait_until_started(self) -> str:
+        """Wait for the first start, and return why it failed, or an empty string."""
+        self._outcome.is_known.wait()
+        return self._outcome.error
+
+
+class StartOutcome:
+    """Whether Jaeger has started, or why not."""
+
+    def __init__(self) -> None:
+        self.is_known = threading.Event()
+        self.error = ""
+
+
+async def _keep_running(run_dir: Path, program: ProgramSpec, poll_agents: PollAgents, outcome: StartOutcome) -> None:
+    assert program.failover_keeper is not None
+    without_keeper = msgspec.structs.replace(program, failover_keeper=None)
+    settings = Settings(name=JAEGER, data_dir=str(run_dir / JAEGER / JAEGER), program=without_keeper)
+    keeper = FailoverKeeper(program.failover_keeper, HostFollower(poll_agents).read_changes)
+    while True:
+        jaeger = ExternalBinary(settings, structlog.wrap_logger(structlog.ReturnLogger()))
+        try:
+            for path in (run_dir.parent, run_dir):  # a reboot removes them
+                os.makedirs(path, PRIVATE_DIRECTORY_MODE, exist_ok=True)
+            await jaeger.start()
+            outcome.is_known.set()
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(keeper.run())
+                await jaeger.run()
+        except Exception as error:
+            traceback.print_exc()
+            outcome.error = str(error)
+            outcome.is_known.set()
+        finally:
+            await jaeger.close()
+        await asyncio.sleep(RESTART_PAUSE_S)
+
+
+class HostFollower:
+    """Follows the trace files of all hosts, through their agents. A host that does not respond delays nothing."""
+
+    def __init__(self, poll_agents: PollAgents) -> None:
+        self._poll_agents = poll_agents
+        self._kept: dict[str, list[bytes]] = {}  # by host address
+        self._in_sync: set[str] = set()
+
+    def read_changes(self) -> TraceChanges:
+        """Return the changes that the agents have reported since the last call."""
+        results = self._poll_agents("read-trace-changes", lambda host: {"from_start": host not in self._in_sync})
+        changes = {host: TraceChanges(*result) for host, result in results.items() if result is not None}
+        self._in_sync = (self._in_sync - results.keys()) | changes.keys()
+        changed = {host: each.kept for host, each in changes.items() if each.kept}
+        self._kept |= changed
+        kept = [b"\n".join(kind) for kind in zip(*self._kept.values(), strict=True)] if changed else []
+        return TraceChanges(sum(each.new_blocks for each in changes.values()), kept)
+
+
+def read_trace_changes(host: HostPaths, from_start: bool) -> tuple[int, list[bytes]]:
+    """Return the `TraceChanges` of this host since the last request."""
+    new_blocks, kept = _follower(host.data_dir).read_changes(from_start)
+    return new_blocks, kept
+
+
+@cache
+def _follower(data_dir: Path) -> TraceFollower:
+    return TraceFollower(data_dir)
