@@ -344,7 +344,8 @@ def _run_drills(
                     print_progress(_format_with_bound(found[-1][2]))
         finally:
             if store.directory.exists():
-                store.save_cluster_files(Path(chain.endpoints["data_dir"]), started_at)
+                for gap in store.save_cluster_files(Path(chain.endpoints["data_dir"]), started_at):
+                    print_progress(f"warning: {gap}")
                 (store.directory / REPORT_FILE).write_text(render_report(found, CATALOGUE, store.directory))
                 (store.directory / SUMMARY_FILE).write_bytes(pretty_json([result for _, _, result in found]))
                 print_progress(f"results saved in {store.directory}; report: {store.directory / REPORT_FILE}")

@@ -150,6 +150,7 @@ def run(options: argparse.Namespace, print_progress: Callable[[str], None]) -> i
         if not report.passed:
             store = ResultStore(Path(f"soak-{os.getpid()}").absolute())
             print_progress(f"history: {store.save(SOAK.name, report.history, report.result)}")
-            store.save_cluster_files(report.data_dir, report.started_at)
+            for gap in store.save_cluster_files(report.data_dir, report.started_at):
+                print_progress(f"warning: {gap}")
     print_result(soak_result, format_soak_result(soak_result), as_json=options.json)
     return EXIT_STATUSES[soak_result.result.verdict]

@@ -35,6 +35,7 @@ NAME_CHARACTERS_MAX = 30
 FAILOVER_S_MAX = 5.0
 EVIDENCE = "flashblocks_evidence"
 WARNINGS = "flashblocks_warnings"
+TUNNEL_HINT = "run these commands on this host; from your workstation, log in with: ray attach cluster.yaml -p {port}"
 
 
 @dataclass
@@ -52,6 +53,17 @@ class _Test:
     """The clusters' logs and traces. A cluster may stop before the test is known to fail."""
     jaeger: str = ""
     """The Jaeger program that a cluster was started with."""
+    deployed: list[Chain] = field(default_factory=list)
+    """The multi-host chains that it has closed before any failure. Their files can still be fetched after one."""
+    gaps: list[str] = field(default_factory=list)
+    """What is missing from the copies."""
+    tunnel_port: int = 0
+    """If it has used a multi-host cluster, the port of Jaeger's UI on this host."""
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the test has failed, or an exception is on its way out of it."""
+        return self.has_failed or isinstance(sys.exception(), Exception)
 
 
 class EvidencePlugin(ChainObserver):
@@ -86,8 +98,11 @@ class EvidencePlugin(ChainObserver):
     def on_closing(self, chain: Chain) -> None:
         """Copy the files of a chain that the running test has used, while they exist."""
         if chain in self._test.chains and not self._reason_to_keep_nothing():
-            with suppress(OSError):
-                self._copy_files(chain)
+            if chain.endpoints.get("hosts") and not self._test.is_failing:
+                self._test.deployed.append(chain)
+            else:
+                with suppress(OSError):
+                    self._copy_files(chain)
         for chains in (self._open_chains, self._test.chains):
             if chain in chains:
                 chains.remove(chain)
@@ -160,7 +175,8 @@ class EvidencePlugin(ChainObserver):
             return f"{KEPT_TESTS_MAX} failed tests have kept theirs; run this test alone"
         return ""
 
-    def _copy_files(self, chain: Chain) -> None:
+    def _copy_files(self, chain: Chain, is_open: bool = True) -> None:
+        from flashblocks.actors.cluster.jaeger import STANDARD_JAEGER
         from flashblocks.actors.cluster.run_directory import RunDirectory
         from flashblocks.chaos.api import ClusterError
         from flashblocks.chaos.reports.result_store import ResultStore
@@ -168,19 +184,21 @@ class EvidencePlugin(ChainObserver):
         from flashblocks.tracing.cluster_variables import EXPORT_S
 
         test = self._test
-        is_failing = test.has_failed or isinstance(sys.exception(), Exception)
-        if is_failing:  # possibly in the middle of a failover, and always before the last spans were written
+        if test.is_failing:  # possibly in the middle of a failover, and always before the last spans were written
             with suppress(ClusterError):
-                chain.loop.run(chain.target.wait_for_established_leader(FAILOVER_S_MAX))
+                if is_open:
+                    chain.loop.run(chain.target.wait_for_established_leader(FAILOVER_S_MAX))
                 time.sleep(EXPORT_S)
         if chain.endpoints["jaeger"]:
             with suppress(OSError, ValueError):
                 test.jaeger = read_launched(RunDirectory(chain.name))[0].jaeger
         test.copies = test.copies or tempfile.TemporaryDirectory(prefix="flashblocks-test-")
         since = min([test.started_at, *(report.started_at for report in test.reports)])
-        ResultStore(Path(test.copies.name)).save_cluster_files(Path(chain.endpoints["data_dir"]), since)
-        if is_failing and chain.endpoints.get("hosts"):
-            _copy_failovers_of_hosts(chain.name, Path(test.copies.name), since)
+        test.gaps += ResultStore(Path(test.copies.name)).save_cluster_files(Path(chain.endpoints["data_dir"]), since)
+        if chain.endpoints.get("hosts"):
+            test.tunnel_port = int((chain.endpoints["jaeger"] or STANDARD_JAEGER).rpartition(":")[2])
+            if not RunDirectory(chain.name).is_multi_host():
+                test.gaps.append(f"cluster {chain.name} has stopped, so its hosts sent no files")
 
     def _keep_files(self, test_name: str) -> list[str]:
         """Save the failed test's files, and return the lines that say where they are and how to open them."""
@@ -190,27 +208,22 @@ class EvidencePlugin(ChainObserver):
         name = re.sub(r"\W", "_", test_name, flags=re.ASCII)[:NAME_CHARACTERS_MAX]
         try:
             directory: Path = self._config._tmp_path_factory.mktemp(f"{name}-flashblocks")  # type: ignore[attr-defined]
-            for chain in list(self._test.chains):
+            test = self._test
+            for chain in {each.name: each for each in test.deployed}.values():
+                if all(each.name != chain.name for each in test.chains):
+                    self._copy_files(chain, is_open=False)
+            for chain in list(test.chains):
                 self._copy_files(chain)
-            if self._test.copies is not None:
-                shutil.copytree(self._test.copies.name, directory, dirs_exist_ok=True)
-            return [*_save_reports(self._test.reports, directory), *_jaeger_commands(self._test, directory)]
+            if test.copies is not None:
+                shutil.copytree(test.copies.name, directory, dirs_exist_ok=True)
+            return [
+                *_save_reports(test.reports, directory),
+                *(f"warning: {gap}" for gap in dict.fromkeys(test.gaps)),
+                *_jaeger_commands(test, directory),
+                *([TUNNEL_HINT.format(port=test.tunnel_port)] if test.tunnel_port else []),
+            ]
         except OSError as error:
             return [f"the files could not be kept: {error}"]
-
-
-def _copy_failovers_of_hosts(name: str, directory: Path, since: float) -> None:
-    """Copy the failovers and faults of a multi-host cluster. Its other traces, and its logs, stay on their hosts."""
-    from flashblocks.chaos.reports.saved_traces import save_failovers
-    from flashblocks.cli.output import CommandError
-    from flashblocks.cli.trace_source import open_source
-    from flashblocks.tracing import names, reader
-
-    with suppress(CommandError), open_source(name) as source:
-        spans = source.find_root_candidates(names.FAILOVER, "", names.CAUSE)
-        recent = {span.trace_id for span in spans if span.name == names.FAILOVER and span.end >= since}
-        faults = reader.faults_between(source.find_root_candidates(names.FAULT, "", names.FAULT_KIND), since)
-        save_failovers([*(span for span in spans if span.trace_id in recent), *faults], directory)
 
 
 def _save_reports(reports: list[Report], directory: Path) -> list[str]:

@@ -52,6 +52,7 @@ NO_FAILOVER_HINT = "there has been no failover yet; to trigger one, run: flashbl
 ONE_GROUP_HINT = "a single group only restarts; for a failover, first run: flashblocks scale --groups 3"
 NOT_EXPORTED_HINT = "it ended in epoch {epoch}, but tracing is disabled or its spans were lost"
 MULTI_HOST_HINT = "each host keeps only its own spans; without --data-dir, all hosts are read"
+OTHER_MACHINE_HINT = "run the command where it was printed, such as on the head after: ray attach cluster.yaml -p 16686"
 
 
 def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
@@ -163,6 +164,7 @@ def _show_summary(source: Source, cluster: RunDirectory | None, options: argpars
 
 
 def _show_trace(source: Source, cluster: RunDirectory | None, options: argparse.Namespace) -> None:
+    from flashblocks.cli.trace_source import HostFiles
     from flashblocks.cli.trace_summary import format_options
 
     if options.what == LAST_FAILOVER:
@@ -175,6 +177,8 @@ def _show_trace(source: Source, cluster: RunDirectory | None, options: argparse.
     if not spans:
         if options.jaeger is None and options.data_dir and cluster is not None and cluster.is_multi_host():
             hint = MULTI_HOST_HINT
+        elif options.jaeger is None and options.data_dir and not options.data_dir.exists():
+            hint = OTHER_MACHINE_HINT
         raise CommandError(f"no trace of {options.what} {source.location}; {hint}")
     if options.save is not None:
         _save(options.save, spans)
@@ -187,7 +191,7 @@ def _show_trace(source: Source, cluster: RunDirectory | None, options: argparse.
             _print_trace(spans, link, source_options)
 
     link = _link(source, spans)
-    if link is None and options.open is not None:
+    if options.open is not None and (link is None or isinstance(source, HostFiles)):
         from flashblocks.cli.trace_viewer import serve_trace
 
         serve_trace(options.open, source, spans, show)

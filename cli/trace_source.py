@@ -25,7 +25,7 @@ from flashblocks.cli.output import CommandError
 from flashblocks.tracing import names, reader
 from flashblocks.tracing.context import run_name, set_run_name
 from flashblocks.tracing.reader import Span
-from flashblocks.tracing.window import LEAD_S, Window, read_window
+from flashblocks.tracing.window import LEAD_S, Window, read_batches, read_window
 
 if TYPE_CHECKING:
     from flashblocks.actors.operations.traces import HostTraces
@@ -42,6 +42,8 @@ class TraceFiles:
     @property
     def location(self) -> str:
         """Where a trace was looked for, as part of a sentence."""
+        if not self.directory.exists():
+            return f"in {self.directory}, which does not exist on this machine"
         collector = ", where there are none (if the spans went to a collector only, use --jaeger URL)"
         has_files = any(self.directory.glob(reader.TRACE_FILES))
         return f"in the files under {self.directory}" + ("" if has_files else collector)
@@ -66,6 +68,11 @@ class TraceFiles:
         """Return the spans between two Unix times."""
         return read_window(self.directory, since, until)
 
+    def read_period(self, since: float, until: float) -> Window:
+        """Return all spans of the batches that ended between two Unix times, with their attributes."""
+        lines = (line for _, batches in read_batches(self.directory, since, until) for line in batches)
+        return Window(since, until, [span for line in lines for span in reader.parse_line(line)])
+
     def _read(self, needle: str) -> list[Span]:
         return reader.read_files(self.directory, needle)
 
@@ -87,6 +94,15 @@ class HostFiles(TraceFiles):
         window = self._read_from(since, since, until)
         earliest = window.earliest_start  # a host without a trace's root does not know how early it began
         return window if earliest >= since - LEAD_S else self._read_from(earliest, since, until)
+
+    def read_period(self, since: float, until: float) -> Window:
+        """Return all spans of the batches that ended between two Unix times, with their attributes."""
+        periods = self._hosts.read_periods(since, until, with_logs=False)
+        lines = (line for files in periods.values() for each in files.traces.values() for line in each.splitlines())
+        spans = [span for line in lines for span in reader.parse_line(line)]
+        if self._hosts.failures:
+            spans += super().read_period(since, until).spans
+        return Window(since, until, spans, self._hosts.describe_gaps(periods))
 
     def _read_from(self, earliest: float, since: float, until: float) -> Window:
         parts = self._hosts.read_windows(earliest, until)
@@ -129,12 +145,9 @@ def open_source(name: str | None, data_dir: Path | None = None, jaeger: str | No
         hosts = load_endpoints(cluster).hosts
         with ExitStack() as stack:
             try:
-                traces = stack.enter_context(
-                    open_host_traces(cluster.name, state.ray_address, [host.address for host in hosts])
-                )
+                traces = stack.enter_context(open_host_traces(cluster.name, state.ray_address, hosts))
             except ClusterError as error:
                 raise CommandError(f"{error}; to read only this host's files: --data-dir {state.data_dir}") from None
-            traces.failures |= {host.address: "the host is down" for host in hosts if not host.alive}
             yield HostFiles(Path(state.data_dir), traces)
 
 
@@ -147,8 +160,10 @@ def open_cached_trace(trace_id: str) -> TraceFiles | None:
         return None
     states = (cluster.read_state() for cluster in running_clusters().values())
     running = (Path(state.data_dir) for state in states if state is not None)
-    having = (each for each in running if traces_in(each, [trace_id]))
-    return TraceFiles(next(having, cached))
+    directory = next((each for each in running if traces_in(each, [trace_id])), cached)
+    if find_deployed_cluster(directory) and len(running_clusters()) == 1:
+        return None  # the other hosts have spans of that time too
+    return TraceFiles(directory)
 
 
 def _jaeger_source(name: str | None, directory: Path | None, url: str) -> Jaeger:

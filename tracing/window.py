@@ -86,6 +86,12 @@ def read_batches(directory: Path, since: float, until: float = math.inf) -> Iter
             yield paths[0], lines[::-1]
 
 
+def read_named_batches(directory: Path, since: float, until: float = math.inf) -> Iterator[tuple[str, bytes]]:
+    """Yield the lines of `read_batches` for each file, with a file name that is unique in the cluster."""
+    for path, lines in read_batches(directory, since, until):
+        yield "-".join([*path.relative_to(directory).parent.parent.parts, path.name]), b"".join(lines)
+
+
 def last_span_time(directory: Path) -> float | None:
     """Return the time at which the newest span under `directory` ended, or None if there is none."""
     newest = (next(_batches_newest_first(paths), None) for paths in _files_by_component(directory))

@@ -9,9 +9,11 @@ from pathlib import Path
 
 import msgspec
 
+from flashblocks.actors.cluster.run_directory import find_deployed_cluster
 from flashblocks.chaos import history as histories
 from flashblocks.chaos.checking.evaluation import DrillResult, evaluate
 from flashblocks.chaos.history import HistoryEvent
+from flashblocks.chaos.reports.host_files import fetch_host_files, save_host_files
 from flashblocks.chaos.reports.saved_traces import copy_traces
 from flashblocks.chaos.target import DrillError
 
@@ -45,11 +47,22 @@ class ResultStore:
             return destination
         return None
 
-    def save_cluster_files(self, data_dir: Path, since: float) -> None:
-        """Copy the logs, and the traces from the Unix time `since` on, as far as they are available."""
-        self.save_logs(data_dir / LOG_DIRECTORY)
+    def save_cluster_files(self, data_dir: Path, since: float) -> list[str]:
+        """Copy the logs, and the traces from the Unix time `since` on, as far as they are available.
+
+        Returns:
+            A sentence for each host of a multi-host cluster whose files are missing or incomplete.
+        """
+        gaps: list[str] = []
         with contextlib.suppress(OSError):
+            if (deployed := find_deployed_cluster(data_dir)) is not None:
+                periods, gaps = fetch_host_files(deployed, since)
+                save_host_files(periods, gaps, self.directory / LOG_DIRECTORY, since)
+                if periods:
+                    return gaps
+            self.save_logs(data_dir / LOG_DIRECTORY)
             copy_traces(data_dir, self.directory, since)
+        return gaps
 
 
 def load_results(path: Path) -> list[tuple[str, list[HistoryEvent], DrillResult]]:

@@ -27,7 +27,7 @@ from flashblocks.tracing.reader import (
     select_trace,
     spans_to_otlp,
 )
-from flashblocks.tracing.window import read_batches
+from flashblocks.tracing.window import read_batches, read_named_batches
 
 TRACE_DIRECTORY = "traces"
 FAILOVER_FILES = f"**/{TRACE_DIRECTORY}/*{FAILOVERS_SUFFIX}*"
@@ -44,11 +44,15 @@ def trace_command(trace_id: str, directory: Path | None = None, program: str = "
 
 def copy_traces(data_dir: Path, directory: Path, since: float) -> None:
     """Copy the spans that ended after the Unix time `since` into `directory`. Raises OSError if it cannot write."""
-    for path, batches in read_batches(data_dir, since):
-        # The time keeps the traces of an earlier drill that was saved in the same directory.
-        name = "-".join([f"{since:.0f}", *path.relative_to(data_dir).parent.parent.parts, path.name])
+    save_trace_files(read_named_batches(data_dir, since), directory, since)
+
+
+def save_trace_files(files: Iterable[tuple[str, bytes]], directory: Path, since: float) -> None:
+    """Write the (name, content) of trace files that begin at `since` into `directory`. Raises OSError if it cannot."""
+    for name, content in files:
         (directory / TRACE_DIRECTORY).mkdir(parents=True, exist_ok=True)
-        (directory / TRACE_DIRECTORY / name).write_bytes(b"".join(batches))
+        # The time keeps the traces of an earlier drill that was saved in the same directory.
+        (directory / TRACE_DIRECTORY / f"{since:.0f}-{name}").write_bytes(content)
 
 
 def save_failovers(spans: Iterable[Span], directory: Path) -> None:
