@@ -11,6 +11,7 @@ FIRST_FILES = (
     "test_installation.py",
     "test_installation_from_a_wheel.py",
     "test_documented_commands.py",
+    "test_jaeger_on_the_head.py",
     "test_second_day.py",
     "test_replaced_sequencers.py",
 )

@@ -15,6 +15,7 @@ from tests.hosts.deployment import (
     EDGE,
     HEAD,
     NAME,
+    RUN_DIRECTORY,
     SEQUENCERS,
     Deployment,
     deployed,
@@ -62,8 +63,7 @@ def in_jaeger(head: Machine, subject: str) -> dict:
 
 
 def has_new_block_from_every_host(head: Machine) -> bool:
-    status = head.run("flashblocks", "status", "--json", check=False)
-    url = json.loads(status.stdout)["endpoints"]["rpc"]["http"]
+    url = json.loads(head.file(f"{RUN_DIRECTORY}/endpoints.json").read_bytes())["rpc"]["http"]
     body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "eth_blockNumber", "params": []})
     number = json.loads(head.run("curl", "-s", "-H", "content-type: application/json", url, "-d", body).stdout)
     instances = {span["instance"] for span in in_jaeger(head, str(int(number["result"], 16) + 1)).get("spans", ())}
