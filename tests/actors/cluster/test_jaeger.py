@@ -71,7 +71,7 @@ def test_remedy_in_a_container_is_compose(program, monkeypatch, capsys):
     assert "docker compose up" in error and "jaeger install" not in error and "127.0.0.1" not in error
 
 
-@pytest.mark.parametrize("words", [["--otlp", "http://127.0.0.1:1"], ["--address", "auto"], ["http://127.0.0.1:1"]])
+@pytest.mark.parametrize("words", [["--otlp", "http://127.0.0.1:1"], ["http://127.0.0.1:1"]])
 def test_conflicting_options_point_to_otlp(words, capsys):
     assert main(["up", "--jaeger", *words]) == 2
     assert "--otlp" in capsys.readouterr().err
