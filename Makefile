@@ -135,6 +135,7 @@ lock: tools  ## update the lock files; versions stay as they are, except those o
 		$(COMPILE_LOCK) pyproject.toml - -o $$more || exit 1; \
 	done
 	echo py-rattler | $(COMPILE_LOCK) - -o cli/install/conda-client.lock
+	awk '/^[a-z]/ { keep = /^(iniconfig|pluggy|pytest)==/ } keep || /^#/' requirements-test.lock > cli/install/pytest.lock
 
 engine:  ## rebuild the EVM engine from its crate; needs Rust with the target wasm32-unknown-unknown
 	cd $(ENGINE) && cargo build --release --locked --target-dir $(CURDIR)/build/engine \

@@ -3,7 +3,7 @@
 # `ray up`, also while the chain runs. Its argument is the Python with which it creates the virtual environment.
 #
 # The launcher files of 0.4.0 contain the same steps, and an operator may alternate between those files and this script.
-# STAMP and INSTALLED_HASH must therefore keep their paths and their meaning.
+# STAMP and INSTALLED_HASH must therefore keep their paths and their meaning. `flashblocks rollout` reads both too.
 set -euo pipefail
 
 PYTHON=${1:-python3}
@@ -11,7 +11,7 @@ TREE=~/flashblocks
 STAMP=$TREE/.stamp
 VENV=~/.flashblocks/venv
 INSTALLED_HASH=$VENV/tree
-STEPS=(check_python create_environment remove_stale_files install_dependencies install_package add_to_path)
+STEPS=(check_python create_environment remove_stale_files install_dependencies install_package install_pytest set_up_shell)
 
 check_python() {
     "$PYTHON" -c 'import sys; sys.exit(0 if (3, 11) <= sys.version_info < (3, 15) else "Python 3.11 to 3.14 is needed")'
@@ -58,9 +58,18 @@ install_package() {
     echo "$hash" >"$INSTALLED_HASH"
 }
 
-add_to_path() {
+# Chaos tests run on the head, which alone has the launcher's config. The chain does not need pytest.
+install_pytest() {
+    if [[ -f ~/ray_bootstrap_config.yaml ]] && ! pip_install --require-hashes -r "$TREE/cli/install/pytest.lock"; then
+        echo "flashblocks setup: pytest could not be installed; continuing without it" >&2
+    fi
+}
+
+set_up_shell() {
     # shellcheck disable=SC2016 # the shell that reads the line expands it
     grep -qs flashblocks/venv ~/.bashrc || echo 'export PATH="$HOME/.flashblocks/venv/bin:$PATH"' >>~/.bashrc
+    # Ray's own commands, such as `ray status`, send the token only in this mode.
+    grep -qs RAY_AUTH_MODE ~/.bashrc || echo 'export RAY_AUTH_MODE=token' >>~/.bashrc
 }
 
 pip_install() {

@@ -3,7 +3,8 @@
 Five top-level directories are subpackages of `flashblocks` through symlinks. A zip archive, or git with
 `core.symlinks=false`, turns these into text files, so the directories are then mapped by name.
 
-The package also gets a copy of the root's files that `ray up` needs; see cli/launcher_file.py.
+The package also gets a copy of the root's files that `ray up` needs; see cli/launcher_file.py. A hash of its
+files tells it from other builds of the same version.
 """
 
 import shutil
@@ -16,6 +17,7 @@ from setuptools.command.build_py import build_py
 
 SUBPACKAGES = ("actors", "chaos", "cli", "raft", "tracing")
 PROJECT_FILES = ("cluster.yaml", "cluster-setup.sh", "pyproject.toml", "setup.py", "requirements.lock", "README.md")
+VERSION_MODULE = run_path("flashblocks/_version.py")
 
 
 class WholeDistribution(Distribution):
@@ -24,7 +26,7 @@ class WholeDistribution(Distribution):
     def parse_config_files(self, *args: Any, **kwargs: Any) -> None:
         """Read pyproject.toml, then add the commit and the missing subpackages."""
         super().parse_config_files(*args, **kwargs)
-        self.metadata.version = run_path("flashblocks/_version.py")["with_commit"](self.metadata.version, Path())
+        self.metadata.version = VERSION_MODULE["with_commit"](self.metadata.version, Path())
         for name in SUBPACKAGES:
             if Path("flashblocks", name, "__init__.py").is_file():
                 continue
@@ -49,6 +51,7 @@ class BuildWithProjectFiles(build_py):
             directory.mkdir(exist_ok=True)
             for name in _find_project_files():
                 shutil.copyfile(name, directory / name)
+            VERSION_MODULE["write_build"](directory.parent, self.distribution.get_version())
 
 
 def _find_project_files() -> list[str]:

@@ -11,7 +11,13 @@ from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.run_directory import RunDirectory, all_runs
 from flashblocks.actors.component.switches import SWITCHES_FILE_SUFFIX
 from flashblocks.actors.hosts.ray_watchdog import watched_addresses
-from flashblocks.actors.hosts.start import MissingRayToken, TeardownResult, find_clusters, tear_down
+from flashblocks.actors.hosts.start import (
+    MissingRayToken,
+    TeardownResult,
+    find_clusters,
+    rediscover_clusters,
+    tear_down,
+)
 from flashblocks.actors.local.start import stop
 from flashblocks.cli.discovery import DEFAULT_NAME, describe_missing_ray, parse_name
 from flashblocks.cli.output import CommandError, print_line, print_notice
@@ -34,15 +40,47 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     parser.add_argument(
         "--all", action="store_true", help="stop all clusters of this user and clean up after crashed ones"
     )
+    parser.add_argument(
+        "--stop-ray",
+        action="store_true",
+        help="on the head of a multi-host cluster: also stop Ray on every host, until the next 'ray up'",
+    )
 
 
 def run(options: argparse.Namespace) -> int:
     """Stop the selected clusters. Exit with 0 even if none was running, and with 1 if anything may be left."""
     if options.all and (options.name is not None or options.address is not None):
         print_notice("--all has no effect with --name or --address")
+    if options.stop_ray:
+        return _stop_with_ray(options)
+    runs = _select(options)
+    if not runs:
+        print_line("nothing is running")
+        if hint := describe_missing_ray():
+            print_line(hint)
+        elif watched_addresses():
+            print_line(
+                "to stop a multi-host cluster whose files this host lost: flashblocks down --address auto [--name NAME]"
+            )
+    return _stop_all(runs, options)
+
+
+def _stop_with_ray(options: argparse.Namespace) -> int:
+    from flashblocks.cli.stop_ray import check_no_other_cluster, find_head, stop_ray
+
+    head = find_head()
+    rediscover_clusters()
+    runs = _select(options)
+    check_no_other_cluster([each.name for each in runs])
+    status = _stop_all(runs, options)
+    if any(each.is_multi_host() for each in runs):  # its files are kept only if it is still running
+        return 1
+    return max(status, stop_ray(head))
+
+
+def _select(options: argparse.Namespace) -> list[RunDirectory]:
     if options.address is not None:
-        directory = RunDirectory(options.name or DEFAULT_NAME)
-        return _tear_down(directory, options.address)
+        return [RunDirectory(options.name or DEFAULT_NAME)]
     find_clusters(options.name)
     runs = list(all_runs())
     if options.name is not None:
@@ -52,15 +90,15 @@ def run(options: argparse.Namespace) -> int:
         if len(runs) > 1:
             names = ", ".join(run.name for run in runs)
             raise CommandError(f"several clusters are running; use --all, or --name with one of: {names}")
-    if not runs:
-        print_line("nothing is running")
-        if hint := describe_missing_ray():
-            print_line(hint)
-        elif watched_addresses():
-            print_line(
-                "to stop a multi-host cluster whose files this host lost: flashblocks down --address auto [--name NAME]"
-            )
-    return max([_tear_down(each) if each.is_multi_host() else _stop(each) for each in runs], default=0)
+    return runs
+
+
+def _stop_all(runs: list[RunDirectory], options: argparse.Namespace) -> int:
+    statuses = [
+        _tear_down(each, options) if options.address is not None or each.is_multi_host() else _stop(each)
+        for each in runs
+    ]
+    return max(statuses, default=0)
 
 
 def _stop(directory: RunDirectory) -> int:
@@ -99,19 +137,19 @@ def _describe_kept_switches(directory: RunDirectory) -> list[str]:
     return [*lines, kept] if lines else []
 
 
-def _tear_down(directory: RunDirectory, address: str = "") -> int:
+def _tear_down(directory: RunDirectory, options: argparse.Namespace) -> int:
     print_notice(f"{directory.name}: stopping actors on all hosts …")
     try:
-        result = tear_down(directory, address)
+        result = tear_down(directory, options.address or "")
     except MissingRayToken as error:
         print_notice(f"flashblocks down: {error}")
         return 1
-    for line in format_teardown(directory, result):
+    for line in format_teardown(directory, result, keeps_ray=not options.stop_ray):
         print_line(line)
     return 1 if result.error or result.silent or result.is_still_running else 0
 
 
-def format_teardown(directory: RunDirectory, result: TeardownResult) -> list[str]:
+def format_teardown(directory: RunDirectory, result: TeardownResult, *, keeps_ray: bool = True) -> list[str]:
     """Return output lines that summarize a multi-host teardown, including hosts that need manual cleanup."""
     name = directory.name
     if result.is_still_running:
@@ -122,9 +160,8 @@ def format_teardown(directory: RunDirectory, result: TeardownResult) -> list[str
             f"{name}: Ray did not respond ({result.error}); only this host's files were removed. "
             f"To stop the chain once Ray responds: flashblocks down --name {name} --address auto"
         ]
-    lines = [
-        f"{name}: {result.actors} actors stopped, files removed on {len(result.cleaned)} hosts; Ray is still running"
-    ]
+    ray = "; Ray is still running" if keeps_ray else ""
+    lines = [f"{name}: {result.actors} actors stopped, files removed on {len(result.cleaned)} hosts{ray}"]
     if result.silent:
         lines.append(f"{name}: no response from {', '.join(result.silent)}: remove {directory.path} there manually")
     return lines

@@ -186,7 +186,7 @@ def _start(options: argparse.Namespace) -> int:
         return _restart_watchdog(files, config, wanted.address)
     if options.restart:
         _check_head_keeps_actors(files, config)
-        _stop_watchdog(files)
+        stop_watchdog(files)
     if options.foreground:
         return ray_watchdog.run_in_foreground(files, config)
     if files.read_status() is not None:
@@ -210,7 +210,7 @@ def _keep_cluster_token(files: ray_watchdog.WatchdogFiles) -> None:
 def _restart_watchdog(files: ray_watchdog.WatchdogFiles, config: ray_watchdog.WatchdogConfig, address: str) -> int:
     _check_head_keeps_actors(files, config)
     with files.restarting():
-        _stop_watchdog(files)
+        stop_watchdog(files)
         return _start_watchdog(files, config, address)
 
 
@@ -354,7 +354,7 @@ def _stop(options: argparse.Namespace) -> int:
         if (others := ray_watchdog.watched_addresses()) and options.node_address is None:
             raise CommandError(f"Ray is still running on {', '.join(others)}; specify --node-address")
         return 0
-    _stop_watchdog(files)
+    stop_watchdog(files)
     print_line(f"stopped Ray on {address}")
     return 0
 
@@ -370,7 +370,8 @@ def _restart(options: argparse.Namespace) -> int:
     return _restart_watchdog(files, config, address)
 
 
-def _stop_watchdog(files: ray_watchdog.WatchdogFiles) -> None:
+def stop_watchdog(files: ray_watchdog.WatchdogFiles) -> None:
+    """Stop a watchdog of this host, and wait until it has stopped Ray."""
     deadline = time.monotonic() + STOPPED_S_MAX
     while (found := files.read_status()) is not None:
         if time.monotonic() > deadline:

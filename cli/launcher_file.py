@@ -18,7 +18,7 @@ PROJECT_FILES = "_project"
 """The package's directory into which setup.py copies files of the repository's root. Users' launcher files name it."""
 TEMPLATE = "cluster.yaml"
 MOUNT = re.compile(r"^(?P<target> +~/flashblocks/\S+: +)(?P<source>[\w.-]+)", re.MULTILINE)
-EXCLUDES = "\nrsync_exclude: ["
+FIRST_COMMANDS = "\ninitialization_commands:\n"
 
 
 def write_launcher_file(path: Path) -> None:
@@ -41,13 +41,15 @@ def write_launcher_file(path: Path) -> None:
 def _adapt_template() -> str:
     text = _locate(TEMPLATE).read_text(encoding="utf-8")
     sources = {mount["source"]: _locate(mount["source"]) for mount in MOUNT.finditer(text)}
-    # An installed package contains its subpackages. On the hosts, they must not take the place of a checkout's
-    # symlinks, because rsync could not undo that.
-    nested = "".join(f'"/{name}/", ' for name, source in sources.items() if source.parent == PACKAGE.resolve())
     text = MOUNT.sub(
         lambda mount: mount["target"] + json.dumps(str(sources[mount["source"]]), ensure_ascii=False), text
     )
-    return text.replace(EXCLUDES, EXCLUDES + nested)
+    # An installed package contains its subpackages. On the hosts, they must not keep the place of a checkout's
+    # symlinks, because rsync could not undo that. `rsync_exclude` would apply to the user's `ray rsync-up` too.
+    if nested := ",".join(name for name, source in sources.items() if source.parent == PACKAGE.resolve()):
+        command = f"  - rm -rf ~/flashblocks/flashblocks/{{{nested}}}  # these have file mounts of their own\n"
+        text = text.replace(FIRST_COMMANDS, FIRST_COMMANDS + command)
+    return text
 
 
 def _locate(name: str) -> Path:

@@ -19,7 +19,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         "--python",
         metavar="PATH",
         help="Python interpreter of the installation to move to, at the same path on every host "
-        "(default: each component stays with its installation)",
+        "(default: each component stays with its installation; after 'ray up', that has the new code)",
     )
     parser.add_argument(
         "--timeout",

@@ -47,8 +47,8 @@ def _create_environment(directory: Path, package: Path, release: str) -> Path:
 
 
 def check_out_release(release: str, directory: Path, *paths: str) -> Path:
-    """Put a release's files, or only its *paths*, into *directory* and return it. Skip the test without its commit."""
-    commit = RELEASES[release].commit
+    """Put the files of a release or commit, or only its *paths*, into *directory*. Skip the test without the commit."""
+    commit = RELEASES[release].commit if release in RELEASES else release
     with tempfile.NamedTemporaryFile() as archive:
         command = ["git", "-C", Path(__file__).parents[1], "archive", f"--output={archive.name}", commit, *paths]
         if shutil.which("git") is None or subprocess.run(command, capture_output=True, check=False).returncode:

@@ -5,6 +5,7 @@ import re
 import subprocess
 import sys
 import zipfile
+from importlib.metadata import requires
 from pathlib import Path
 
 import pytest
@@ -57,6 +58,13 @@ def test_the_test_lock_has_the_versions_of_the_runtime_lock() -> None:
     tests = read_pins(ROOT / "requirements-test.lock")
     assert "cryptography" in runtime
     assert {name: tests.get(name) for name in runtime} == runtime
+
+
+def test_the_heads_pytest_is_the_tested_one_and_has_its_dependencies() -> None:
+    pins = read_pins(ROOT / "cli/install/pytest.lock")
+    assert pins.items() <= read_pins(ROOT / "requirements-test.lock").items()
+    needed = [each for each in map(Requirement, requires("pytest")) if not each.marker or each.marker.evaluate()]
+    assert {"pytest", *(each.name for each in needed)} <= {*pins, *read_pins(ROOT / "requirements.lock")}
 
 
 def add_wheel(directory: Path, name: str, version: str, *requirements: str) -> None:

@@ -1,4 +1,4 @@
-"""A development version names its commit where that is known."""
+"""A development version names its commit where that is known, and a build tells installations of one version apart."""
 
 import shutil
 import subprocess
@@ -6,7 +6,7 @@ import subprocess
 import pytest
 from packaging.version import Version
 
-from flashblocks._version import with_commit
+from flashblocks._version import read_build, with_commit, write_build
 
 
 @pytest.mark.extended
@@ -30,3 +30,26 @@ def test_two_commits_have_different_development_versions_and_a_release_has_none(
 def test_unreadable_checkout_leaves_the_version_as_it_is(tmp_path):
     (tmp_path / ".git").mkdir()
     assert with_commit("0.4.0.dev0", tmp_path) == "0.4.0.dev0"
+
+
+def test_copy_of_a_built_package_keeps_its_commit(tmp_path):
+    (tmp_path / "flashblocks").mkdir()
+    write_build(tmp_path / "flashblocks", "0.4.0.dev0+g1a2b3c4d")
+    assert with_commit("0.4.0.dev0", tmp_path) == "0.4.0.dev0+g1a2b3c4d"
+    assert with_commit("0.5.0.dev0", tmp_path) == "0.5.0.dev0"
+
+
+def test_build_changes_with_the_files_and_with_nothing_else(tmp_path):
+    def build():
+        write_build(tmp_path, "0.4.0")
+        return read_build(tmp_path)
+
+    assert read_build(tmp_path) == ("", "")
+    (tmp_path / "a.py").write_text("first")
+    first = build()
+    (tmp_path / "a.pyc").write_text("compiled")
+    assert build() == first
+    (tmp_path / "a.py").write_text("other")
+    second = build()
+    (tmp_path / "a.py").rename(tmp_path / "b.py")
+    assert len({first, second, build()}) == 3

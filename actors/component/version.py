@@ -7,21 +7,26 @@ from typing import Any
 
 import msgspec
 
-from flashblocks._version import package_version
+from flashblocks._version import package_version, read_build
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
 
 
-class Version(msgspec.Struct, frozen=True):
-    """A release, and the protocol versions that it speaks."""
+class Version(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A release, the protocol versions that it speaks, and the hash of its files."""
 
     release: str
     protocol: VersionRange
+    build: str = ""  # unknown in a checkout, and in releases up to 0.6.0
 
     def __str__(self) -> str:
-        return f"{self.release} (protocol {self.protocol})"
+        return f"{self.release} (protocol {self.protocol})" + (f", build {self.build}" if self.build else "")
+
+    def matches(self, other: Version) -> bool:
+        """Return whether *other* is this version, and of this build if that is known."""
+        return (self.release, self.protocol) == (other.release, other.protocol) and self.build in ("", other.build)
 
 
-VERSION = Version(package_version(), PROTOCOL)
+VERSION = Version(package_version(), PROTOCOL, read_build()[1])
 """Read when the code is loaded, because the installed files may be replaced while it runs."""
 
 

@@ -382,7 +382,7 @@ def read_stored_clusters(
     addresses: Collection[str], data_dir: str, wants_dev_chain: bool, timeout_s: float
 ) -> list[StoredCluster]:
     """Return what the hosts *addresses* store in *data_dir*, as far as they respond in time."""
-    found = _ask_hosts(addresses, lambda path: read_stored_cluster(path, wants_dev_chain), Path(data_dir), timeout_s)
+    found = ask_hosts(addresses, lambda path: read_stored_cluster(path, wants_dev_chain), Path(data_dir), timeout_s)
     return list(found.values())
 
 
@@ -391,7 +391,7 @@ def read_stored_histories(
 ) -> dict[str, StoredHistory | None]:
     """Return what *data_dir* shows of the chain on each of the hosts *addresses* that responds in time."""
     # The worker exits afterwards, so that no actor inherits the memory of a replayed log.
-    return _ask_hosts(
+    return ask_hosts(
         addresses,
         lambda path: read_stored_history(path, with_logs),
         Path(data_dir),
@@ -404,18 +404,18 @@ def announce_overrides(
     addresses: Collection[str], data_dir: str, override: StoredOverride, timeout_s: float
 ) -> set[str]:
     """Run `announce_override` on the hosts *addresses*, and return those on which it has succeeded in time."""
-    return set(_ask_hosts(addresses, lambda path: announce_override(path, override), Path(data_dir), timeout_s))
+    return set(ask_hosts(addresses, lambda path: announce_override(path, override), Path(data_dir), timeout_s))
 
 
 def list_data_directories(addresses: Collection[str], data_dir: str, timeout_s: float) -> dict[str, list[str]]:
     """Return the names in *data_dir* on each of the hosts *addresses* that has it and responds in time."""
     # Ray sends a lambda's code, so the hosts may run any release.
-    return _ask_hosts(addresses, lambda path: [each.name for each in path.iterdir()], Path(data_dir), timeout_s)
+    return ask_hosts(addresses, lambda path: [each.name for each in path.iterdir()], Path(data_dir), timeout_s)
 
 
 def read_specs(addresses: Collection[str], data_dir: str, timeout_s: float) -> list[ClusterSpec]:
     """Return the cluster specs that the hosts *addresses* have in *data_dir*. `down` removes them."""
-    found = _ask_hosts(addresses, lambda path: path.read_bytes(), Path(data_dir, SPEC_FILE), timeout_s)
+    found = ask_hosts(addresses, lambda path: path.read_bytes(), Path(data_dir, SPEC_FILE), timeout_s)
     specs = []
     for content in found.values():
         with contextlib.suppress(msgspec.DecodeError):
@@ -431,12 +431,12 @@ def remove_run_directories(addresses: Collection[str], directory: RunDirectory, 
         if state.keeper_urls if state is not None else (directory.path / JAEGER).exists():
             directory.remove()
 
-    _ask_hosts(addresses, remove, directory, timeout_s)
+    ask_hosts(addresses, remove, directory, timeout_s)
 
 
 def find_hosts_with_busy_port(addresses: Collection[str], port: int, timeout_s: float) -> list[str]:
     """Return those of the hosts *addresses* on which another process listens at *port*."""
-    found = _ask_hosts(addresses, lambda port: can_listen(ray.util.get_node_ip_address(), port), port, timeout_s)
+    found = ask_hosts(addresses, lambda port: can_listen(ray.util.get_node_ip_address(), port), port, timeout_s)
     return [address for address in addresses if found.get(address) is False]
 
 
@@ -448,7 +448,7 @@ def find_hosts_without_access(addresses: Collection[str], server: tuple[str, int
             return True
         return False
 
-    found = _ask_hosts(addresses, can_connect, server, timeout_s)
+    found = ask_hosts(addresses, can_connect, server, timeout_s)
     return [address for address in addresses if found.get(address) is False]
 
 
@@ -461,12 +461,13 @@ def check_collector_from(addresses: Collection[str], variables: Mapping[str, str
         os.environ.update(variables)
         return check_collector()
 
-    return _ask_hosts(addresses, check, variables, timeout_s, max_calls=1)  # no actor inherits that environment
+    return ask_hosts(addresses, check, variables, timeout_s, max_calls=1)  # no actor inherits that environment
 
 
-def _ask_hosts(
+def ask_hosts(
     addresses: Collection[str], read: Callable[[T], Any], argument: T, timeout_s: float, max_calls: int = 0
 ) -> dict[str, Any]:
+    """Run *read* as a task on each of the hosts *addresses*, and return the results that arrive in time."""
     task = ray.remote(max_calls=max_calls)(read)
     calls = {task.options(num_cpus=0, resources=_pinned_to(each)).remote(argument): each for each in addresses}
     return _collect_results(calls, timeout_s)
@@ -509,6 +510,11 @@ def _call(call: tuple[Callable[..., None], Sequence[Any]]) -> None:
 def kill_actor(handle: Any) -> None:
     """SIGKILL an actor permanently."""
     ray.kill(handle, no_restart=True)
+
+
+def restart_actor(handle: Any) -> None:
+    """SIGKILL an actor, which Ray then restarts."""
+    ray.kill(handle, no_restart=False)
 
 
 def remove_placement_groups(name: str, except_for: Iterable[str] = ()) -> None:

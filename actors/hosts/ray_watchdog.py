@@ -47,6 +47,7 @@ GRACEFUL_EXIT_STATUSES = (0, -signal.SIGTERM)
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 HEAD_ADDRESS_FILE = "ray_current_cluster"
 LOG_MONITOR_PROGRAM = b"log_monitor.py"
+AUTOSCALER_PROGRAM = b"autoscaler/_private/monitor.py"
 RAY_STOP_S_MAX = 10.0  # from the raylet's exit until ``ray stop`` has ended the log monitor
 RESTART_PAUSE_S = 2.0
 START_S_MAX = 120.0
@@ -64,6 +65,10 @@ class WatchdogConfig(msgspec.Struct, frozen=True, kw_only=True):
     command: list[str]
     environment: dict[str, str]
     again: bool = True  # whether to restart Ray after an unexpected exit
+
+    def option(self, name: str) -> str:
+        """Return the value of the command's option *name*, or "" if it has none."""
+        return next((word.partition("=")[2] for word in self.command if word.startswith(f"{name}=")), "")
 
 
 class WatchdogFiles:
@@ -298,11 +303,26 @@ def _remove_head_address(command: Sequence[str]) -> None:
 
 def _has_log_monitor() -> bool:
     """Return whether Ray's log monitor is running. It outlives the raylet, unless all of Ray is stopped."""
-    for pid in descendants(os.getpid()):
+    return bool(_find_program(os.getpid(), LOG_MONITOR_PROGRAM))
+
+
+def kill_autoscaler(files: WatchdogFiles) -> None:
+    """Kill the autoscaler of a head's watchdog, and its SSH commands. It returns only when Ray restarts."""
+    status = files.read_status()
+    for autoscaler in _find_program(status[0], AUTOSCALER_PROGRAM) if status is not None and status[0] else ():
+        for pid in (autoscaler, *descendants(autoscaler)):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+
+
+def _find_program(watchdog: int, program: bytes) -> list[int]:
+    """Return the descendants of *watchdog* whose command line contains *program*."""
+    found = []
+    for pid in descendants(watchdog):
         with contextlib.suppress(OSError):
-            if LOG_MONITOR_PROGRAM in Path(f"/proc/{pid}/cmdline").read_bytes():
-                return True
-    return False
+            if program in Path(f"/proc/{pid}/cmdline").read_bytes():
+                found.append(pid)
+    return found
 
 
 def _reap_children() -> list[tuple[int, int]]:

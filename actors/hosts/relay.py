@@ -17,7 +17,7 @@ from typing import Any
 
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.requests import Request, serve_requests
-from flashblocks.actors.hosts import ray_cluster
+from flashblocks.actors.hosts import host_updates, ray_cluster
 from flashblocks.actors.hosts.lease import RENEWAL_PERIOD_S
 from flashblocks.actors.hosts.replace import HostReplacement
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME
@@ -30,6 +30,12 @@ REPLACEMENT_STEPS: dict[str, Callable[[HostReplacement], Any]] = {
     "outdated-instances": HostReplacement.outdated,
 }
 """The requests that the relay runs itself, so that they work with a controller of any release."""
+ROLLOUT_STEPS: dict[str, Callable[..., Any]] = {
+    "read-head-setup": host_updates.read_head_setup,
+    "read-setups": host_updates.read_setups,
+    "restart-agents-and-controller": host_updates.restart_agents_and_controller,
+}
+"""More such requests. The function takes the cluster's name and the request's arguments."""
 
 
 class Relay:
@@ -58,6 +64,8 @@ class Relay:
             await self._renew_lease()
         if step := REPLACEMENT_STEPS.get(request.name):
             return await asyncio.to_thread(lambda: step(HostReplacement(self._name, **request.arguments)))
+        if request.name in ROLLOUT_STEPS:
+            return await asyncio.to_thread(ROLLOUT_STEPS[request.name], self._name, **request.arguments)
         return await self._ask(request.host, request.name, request.arguments)
 
     async def _keep_lease(self) -> None:

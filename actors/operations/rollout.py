@@ -30,12 +30,20 @@ from flashblocks.actors.operations.health import (
     is_builder_switched_off,
     wait_until,
 )
+from flashblocks.actors.operations.host_setup import (
+    HostsOutdated,
+    Setup,
+    check_hosts_respond,
+    read_head_setup,
+    wait_for_hosts,
+)
 from flashblocks.actors.operations.installation import INSPECT_S_MAX, NEEDS_STOP
 from flashblocks.wire.protocol import LIMIT_PROTOCOL_METHOD, IncompatibleProtocol, negotiate
 
 STEADY_S = 1.0  # also lets proxies and ingresses reconnect to a restarted group
 LEADER_S_MAX = 30.0
 RESTART_S_MAX = 60.0
+AGENTS_S_MAX = 360.0
 TRANSFER_TRIES_MAX = 3
 EDGE_ORDER = ("websocket-proxy", "ingress", "rpc-node", "page")
 """Each comes after those that it connects to. The simulated L1, the batcher and Jaeger are not restarted."""
@@ -54,6 +62,7 @@ class Rollout:
         self._python = python
         self._timeout_s = timeout_s
         self._versions: dict[str, Version] = {}  # by installation
+        self._setup: Setup | None = None  # the head's, if the rollout uses the installation of `ray up`
         self._restarted: list[str] = []  # instance names
 
     async def run(self) -> dict[str, Any]:
@@ -70,6 +79,8 @@ class Rollout:
             await self.restart(groups, edge)
             if self._python:
                 await self._adopt()
+            if self._setup is not None and inventory.python in self._setup.matching:
+                await self._restart_agents_and_controller()
         except ClusterError as error:
             raise ClusterError(f"{error}\n{self._describe_stop(inventory.python)}") from None
         python = self._python or inventory.python
@@ -144,19 +155,45 @@ class Rollout:
         wanted = {(each.host, self._python or each.python) for each in inventory.components}
         if self._python:  # also hosts that run only an agent
             wanted |= {(host, self._python) for host in self._cluster.hosts()}
-        for python in sorted({python for _, python in wanted}):
+        pythons = {python for _, python in wanted}
+        check_hosts_respond(self._cluster)
+        await self._wait_for_ray_up(pythons)
+        for python in sorted(pythons):
             self._cluster.progress(f"checking {python}")
             await self._inspect(python, sorted(host for host, each in wanted if each == python))
         statuses = await self._statuses()
         self._check_protocols(statuses)
-        if self._python and groups:
-            await self._limit_protocol(self._versions[self._python].protocol.highest, statuses)
+        if (self._python or self._setup) and groups:
+            await self._limit_protocol(min(each.protocol.highest for each in self._versions.values()), statuses)
         for kind, processes in self._cluster.endpoints().edge().items():
             if len(processes) == 1 and processes[0].name in edge:
                 self._cluster.progress(f"there is only one {kind}: its clients will reconnect when it restarts")
         if not self._cluster.is_multi_host:
             for python in self._versions:
                 await self._cluster.ask_manager("load", python=python)
+
+    async def _wait_for_ray_up(self, pythons: Collection[str]) -> None:
+        """If one of *pythons* is the installation of `ray up`, wait until that is the same on all hosts."""
+        head = await read_head_setup(self._cluster, pythons)
+        if head is None:
+            return
+        if not head.matching:
+            if not self._python:
+                self._cluster.progress(
+                    "the cluster does not run from the installation of `ray up`; "
+                    f"to move it there: flashblocks rollout --python {head.python}"
+                )
+            return
+        try:
+            await wait_for_hosts(self._cluster, head)
+        except HostsOutdated as error:
+            if not self._python:
+                raise ClusterError(
+                    f"{error}, so nothing was restarted. `ray monitor cluster.yaml` shows why an update failed; "
+                    "mend that, and repeat `ray up` and the rollout"
+                ) from None
+            self._cluster.progress(f"{error}; continuing with what the hosts have")
+        self._setup = head
 
     async def _inspect(self, python: str, hosts: Sequence[str]) -> None:
         async def inspect(host: str) -> Version:
@@ -166,13 +203,16 @@ class Rollout:
                 raise ClusterError(f"on {host}: {error}" if host else str(error)) from None
             return msgspec.convert(found, Version)
 
-        if down := [each.address for each in self._cluster.endpoints().hosts if not each.alive]:
-            raise ClusterError(f"host {down[0]} is not responding; bring it back, or use `flashblocks replace-host`")
+        check_hosts_respond(self._cluster)
         versions = await asyncio.gather(*map(inspect, hosts))
-        if len(set(versions)) > 1:
+        if len({(each.release, each.protocol) for each in versions}) > 1:
             found = ", ".join(f"{version} on {host}" for host, version in zip(hosts, versions, strict=True))
             raise ClusterError(f"{python} differs between the hosts: {found}; install the same release on all")
-        self._versions[python] = versions[0]
+        builds = {each.build for each in versions}
+        if len(builds - {""}) > 1:
+            found = ", ".join(f"{each.build} on {host}" for host, each in zip(hosts, versions, strict=True))
+            self._cluster.progress(f"{python} has different builds of one release: {found}")
+        self._versions[python] = msgspec.structs.replace(versions[0], build=builds.pop() if len(builds) == 1 else "")
 
     def _check_protocols(self, statuses: dict[str, Status | None]) -> None:
         for name, status in statuses.items():
@@ -282,7 +322,7 @@ class Rollout:
         statuses = await self._statuses(instance)
         for each in components:
             found = (statuses.get(each.name) or NO_STATUS).version
-            if found not in (None, self._versions.get(each.python, found)):
+            if found is not None and not self._versions.get(each.python, found).matches(found):
                 return f"{each.name} runs version {found} instead of {self._versions[each.python]}"
         return await self._health_problem(instance)
 
@@ -312,7 +352,15 @@ class Rollout:
         if self._cluster.is_multi_host:
             self._cluster.progress("updating the agents and the controller")
         await self._cluster.ask_manager("adopt", RESTART_S_MAX + self._timeout_s, python=self._python)
+        await self._wait_for_controller()
 
+    async def _restart_agents_and_controller(self) -> None:
+        """Make them load the code with which `ray up` has replaced theirs."""
+        self._cluster.progress("restarting the agents and the controller")
+        await self._cluster.ask_manager("restart-agents-and-controller", AGENTS_S_MAX)
+        await self._wait_for_controller()
+
+    async def _wait_for_controller(self) -> None:
         async def problem() -> str:
             with suppress(ClusterError):
                 if (await self.inventory()).is_settled:

@@ -25,6 +25,7 @@ PIP = """#!/bin/bash
 [[ $* == *--no-deps* ]] && mkdir ~/flashblocks/build && rm -rf ~/installed
 [[ $* == *$FAILING* ]] && exit 1
 [[ $* == *"--require-hashes -r $HOME/flashblocks/requirements.lock" ]] && exit
+[[ $* == *"--require-hashes -r $HOME/flashblocks/cli/install/pytest.lock" ]] && exec touch ~/pytest
 cp -r ~/flashblocks/raft ~/installed && echo "the package is installed"
 """
 
@@ -92,6 +93,17 @@ def test_same_tree_is_installed_again_after_a_failed_update_or_an_installation_b
     assert host.update("a")
     host.run("touch -d tomorrow ~/.flashblocks/venv/bin/flashblocks")
     assert host.update("a")
+
+
+@pytest.mark.parametrize("failing", ["no argument", "pytest.lock"])
+def test_only_the_head_gets_pytest_and_is_set_up_without_it_too(failing: str, tmp_path: Path) -> None:
+    host = Host(tmp_path)
+    host.update("a")
+    assert not (host.home / "pytest").exists()
+    (host.home / "ray_bootstrap_config.yaml").touch()
+    assert host.update("b", failing=failing)
+    assert (host.home / "pytest").exists() == (failing != "pytest.lock")
+    assert host.run(". ~/.bashrc && printenv RAY_AUTH_MODE") == "token\n"
 
 
 def test_script_leaves_a_checkout_alone(tmp_path: Path) -> None:

@@ -135,9 +135,12 @@ def test_launcher_file_gives_a_host_the_tree_of_a_checkout_and_can_alternate_wit
             if target.startswith("~/flashblocks/"):
                 slash = "/" if (launcher.parent / source).is_dir() else ""
                 run(["rsync", "-a", *excludes, source + slash, str(tree / Path(target).name)], launcher.parent)
+        for command in config["initialization_commands"]:
+            run(["bash", "-c", command], tmp_path, {"HOME": str(tmp_path)})
+        assert config["rsync_exclude"] == ["**/__pycache__"], "`ray rsync-up` would skip the user's files"
         return read_package(tree)
 
-    (tree := tmp_path / "host").mkdir()
+    (tree := tmp_path / "flashblocks").mkdir()
     project.run("flashblocks", "ray", "config", str(tmp_path / "mine.yaml"))
     assert str(ROOT) not in (tmp_path / "mine.yaml").read_text()
     installed = copy_to_host(tmp_path / "mine.yaml")

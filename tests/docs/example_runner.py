@@ -49,10 +49,11 @@ EXEMPT = {
     ),
     "ray exec cluster.yaml 'flashblocks status'": NEEDS_HOSTS,
     "ray exec cluster.yaml 'flashblocks replace-host --address auto 192.0.2.13 192.0.2.16'": NEEDS_HOSTS,
-    "flashblocks down --address auto": NEEDS_HOSTS,
-    "flashblocks ray restart": NEEDS_HOSTS,
+    "ray exec cluster.yaml 'flashblocks rollout'": NEEDS_HOSTS,
+    "ray exec cluster.yaml 'rm -rf ~/newer && cp -al ~/.flashblocks/venv ~/newer'": NEEDS_HOSTS,
+    "ray exec cluster.yaml '~/newer/bin/python -m flashblocks.cli.main rollout'": NEEDS_HOSTS,
+    "ray exec cluster.yaml 'flashblocks down --stop-ray'": NEEDS_HOSTS,
     "flashblocks ray stop": NEEDS_HOSTS,
-    "flashblocks up --address auto --wait 300 --detach --data-dir /var/lib/flashblocks": NEEDS_HOSTS,
 }
 """The examples that are not run, with the reason."""
 

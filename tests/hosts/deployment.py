@@ -225,7 +225,8 @@ class Deployment:
 def download_packages(tree: Path = REPOSITORY) -> Path:
     """Download the packages of requirements.lock into a directory that the hosts see, and return it."""
     directory = Path(sys.prefix, "downloads")
-    for wanted in (("-r", tree / "requirements.lock"), ("wheel",)):  # pip builds PySyncObj with the second
+    locks = ("-r", tree / "requirements.lock"), ("--no-deps", "-r", REPOSITORY / "cli/install/pytest.lock")
+    for wanted in (*locks, ("wheel",)):  # pip builds PySyncObj with the last
         subprocess.run([sys.executable, "-m", "pip", "download", "--quiet", *wanted, "-d", directory], check=True)
     return directory
 

@@ -190,7 +190,8 @@ def roll_out_and_back(deployment: Deployment) -> None:
     for installation, version, options in ((NEXT_INSTALLATION, NEXT, through_ray), (VENV, installed, ())):
         words = ("flashblocks", "rollout", *options, "--json", "--python", f"{installation}/bin/python")
         assert json.loads(head.run(*words, timeout_s=ROLLOUT_S_MAX).stdout)["version"]["release"] == version.release
-        assert {each.version for each in make_snapshot(wait_until_whole(deployment)).statuses.values()} == {version}
+        (running,) = {each.version for each in make_snapshot(wait_until_whole(deployment)).statuses.values()}
+        assert version.matches(running)
         listed = head.run(f"{VENV}/bin/python", "-c", LIST_ENVIRONMENTS, NAME, RAY_AUTH_MODE="token")
         assert set(listed.stdout.split()) == {installation}
 

@@ -15,7 +15,7 @@ from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(3600)]
 
-PAGES = ("tutorials/many-hosts.md", "runbooks/host-failure.md", "runbooks/upgrade-with-a-stop.md")
+PAGES = ("tutorials/many-hosts.md", "runbooks/host-failure.md")
 COMMAND_S_MAX = 600.0
 REPLACED = SEQUENCERS[2]
 EXAMPLE_HOSTS = {"192.0.2.13": REPLACED, "192.0.2.16": SPARE}
@@ -32,10 +32,8 @@ def run(machines: Machines, line: str, head: str) -> None:
     """Run a line on the hosts that its comment names."""
     hosts_by_comment = {
         "": (OPERATOR,),
-        "on your machine, from the new source tree": (OPERATOR,),
         "on the head": (head,),
         "on each worker": WORKERS_AFTER_REPLACEMENT,
-        "on each worker once updated": WORKERS_AFTER_REPLACEMENT,
     }
     for address, name in EXAMPLE_HOSTS.items():
         line = line.replace(address, machines.address(name))
@@ -56,6 +54,8 @@ def kill_the_leader(machines: Machines) -> None:
 def test_page_deploys_replaces_a_host_and_the_head_and_upgrades() -> None:
     commands = [each for page in PAGES for each in examples(ROOT / "docs" / page)]
     commands = [each for each in commands if each.key != "flashblocks ray config"]  # the tutorial skips it in a clone
+    upgrades = examples(ROOT / "docs/runbooks/upgrade-release.md")
+    commands += upgrades[[each.key.endswith("--stop-ray'") for each in upgrades].index(True) :][:3]  # with a stop
     with Machines((*HOSTS, NEW_HEAD)) as machines:
         for machine in machines:  # a host's root file system is read-only
             machine.run("sh", "-c", "mount -t tmpfs tmpfs /var/lib && install -d -m 700 /var/lib/flashblocks")

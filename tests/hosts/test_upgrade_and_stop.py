@@ -1,0 +1,140 @@
+"""The runbooks' upgrade with `ray up` and `rollout`, its way back, and the stop of everything."""
+
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+import yaml
+from web3 import HTTPProvider, Web3
+
+from flashblocks.actors.component.version import Version
+from tests.clients.first_transaction import first_transactions
+from tests.docs.pages import ROOT, examples
+from tests.endpoints import make_snapshot
+from tests.hosts import operator_steps as steps
+from tests.hosts.deployment import EDGE, HEAD, NAME, OPERATOR, SEQUENCERS, SOURCES, Deployment, download_packages
+from tests.hosts.machine import HOME, VENV, Machine
+from tests.hosts.machines import Machines
+from tests.installations import check_out_release
+from tests.waiting import wait_until
+
+pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(1800)]
+
+SEQUENCER = SEQUENCERS[0]
+RELEASE_THAT_DOES_NOT_WAIT = "ff2f0b87"
+GATE = f"{HOME}/may-install"
+LIST_PROCESSES = """
+import os, sys, ray
+from flashblocks.actors.hosts import ray_cluster
+with ray_cluster.connect("auto", sys.argv[1]):
+    for name, actor in ray_cluster.named_actors(sys.argv[1]).items():
+        print(name, ray.get(actor.__ray_call__.remote(lambda _: os.getpid())))
+"""
+
+
+def start(site: Deployment, line: str) -> subprocess.Popen[str]:
+    command = site.machines[OPERATOR].wrap_command("bash", "-c", f"cd {SOURCES} && {line}")
+    return subprocess.Popen(
+        command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    )
+
+
+def run(site: Deployment, line: str, status: int = 0) -> str:
+    """Run a line on the operator's machine, and return its output."""
+    started_at = time.monotonic()
+    with start(site, line) as process:
+        output = process.communicate()[0]
+    print(f"$ {line}  ({time.monotonic() - started_at:.0f} s)\n{output[-1500:]}", flush=True)
+    assert process.returncode == status, output
+    return output
+
+
+def roll_out(site: Deployment, line: str) -> Version:
+    """Run `ray up`, and the rollout *line* before the edge host has installed anything. Return the one version."""
+
+    def list_processes() -> set[str]:
+        listed = site.machines[HEAD].run(f"{VENV}/bin/python", "-c", LIST_PROCESSES, NAME, RAY_AUTH_MODE="token")
+        return set(listed.stdout.splitlines())
+
+    file = site.machines[OPERATOR].file(f"{SOURCES}/cluster.yaml")
+    config = yaml.safe_load(file.read_text())
+    config["setup_commands"].insert(0, f"while [ $(hostname) = {EDGE} -a ! -f {GATE} ]; do sleep 1; done")
+    file.write_text(yaml.safe_dump(config))
+    gate = site.machines[EDGE].file(GATE)
+    gate.unlink(missing_ok=True)
+    before = list_processes()
+    run(site, "ray up -y cluster.yaml")
+    with start(site, line) as rollout:
+        for output in rollout.stdout:
+            print(output, end="", flush=True)
+            assert gate.exists() or "restarting" not in output
+            if f"waiting for `ray up` to update {site.machines.address(EDGE)} (" in output:
+                gate.touch()
+    assert rollout.returncode == 0
+    (version,) = {each.version for each in make_snapshot(steps.wait_until_whole(site)).statuses.values()}
+    assert not before & list_processes(), "the agents and the controller must run the new code too"
+    assert first_transactions(site.endpoints["rpc"]["http"], count=3)["transfers"] == 3
+    return version
+
+
+def test_upgrade_from_a_release_that_does_not_wait_and_the_way_back(tmp_path: Path) -> None:
+    released = check_out_release(RELEASE_THAT_DOES_NOT_WAIT, tmp_path)
+    download_packages(released)
+    keep, go_back = (each.text for each in examples(ROOT / "docs/runbooks/upgrade-release.md") if "~/newer" in each.key)
+    with Machines((OPERATOR, HEAD, SEQUENCER, EDGE)) as machines:
+        site = Deployment(machines, [SEQUENCER], installs=True)
+        site.copy_sources(tree=released, launcher=released / "cluster.yaml")
+        run(site, "flashblocks ray token && ray up -y cluster.yaml")
+        site.await_nodes()
+        site.up("--groups", "3")
+
+        site.copy_sources()
+        upgraded = roll_out(site, "ray exec cluster.yaml 'flashblocks rollout'")
+        assert f"build {upgraded.build}" in run(site, "ray exec cluster.yaml 'flashblocks status'")
+        assert "1.0 sequencer" in run(site, "ray exec cluster.yaml 'ray status'")
+        assert "--flashblocks-cluster" in run(site, "ray exec cluster.yaml 'python -m pytest --help'")
+        assert machines[HEAD].file(f"{VENV}/bin/pytest").exists()
+
+        run(site, keep)
+        site.copy_sources(tree=released)
+        roll_out(site, go_back)
+        for name in site.workers:
+            assert not list(machines[name].file(VENV).glob("lib/*/site-packages/flashblocks/_build.txt"))
+
+
+def is_ray_stopped(host: Machine) -> bool:
+    return host.run("pgrep", "-f", "/ray/|ray::|ray_watchdog", check=False).returncode == 1
+
+
+def test_stop_ray_stops_every_host_until_the_next_ray_up() -> None:
+    stop = "ray exec cluster.yaml 'flashblocks down --stop-ray'"
+    with Machines((OPERATOR, HEAD, SEQUENCER, EDGE)) as machines:
+        site = Deployment(machines, [SEQUENCER])
+
+        def wait_until_stopped(*names: str) -> None:
+            wait_until(lambda: all(is_ray_stopped(machines[name]) for name in names), "Ray has stopped")
+
+        site.ray_up()
+        site.up("--groups", "1")
+        eth = Web3(HTTPProvider(site.endpoints["rpc"]["http"])).eth
+        wait_until(lambda: eth.block_number > 1)
+        sealed = eth.get_block("latest")
+        assert "only on a head" in machines[EDGE].run("flashblocks", "down", "--stop-ray", check=False).stderr
+        assert "Ray stopped on 2 workers and on the head" in run(site, stop)
+        wait_until_stopped(HEAD, *site.workers)
+        assert "Ray is not running" in run(site, stop)
+
+        run(site, "ray up -y cluster.yaml")
+        site.await_nodes()
+        assert "Ray stopped on 2 workers and on the head" in run(site, stop), "also without a chain"
+        run(site, "ray down -y cluster.yaml")
+        wait_until_stopped(HEAD, *site.workers)
+
+        run(site, "ray up -y cluster.yaml")
+        site.up("--wait", "300", "--groups", "1")
+        assert first_transactions(site.endpoints["rpc"]["http"], count=3)["transfers"] == 3
+        assert eth.get_block(sealed["number"])["hash"] == sealed["hash"]
+        machines[EDGE].kill()
+        assert f"could not stop Ray on {machines.address(EDGE)};" in run(site, stop, 1)
+        wait_until_stopped(HEAD, SEQUENCER)
