@@ -1,1 +1,1 @@
-"""Flashblocks with high availability. docs/design/architecture.md lists the parts, and an order to read them in."""
+"""Flashblocks with high availability. docs/maintainers/code.md lists the parts, and an order to read them in."""

@@ -1,4 +1,12 @@
-"""The life cycle in the AWS section of docs/how-to/deploy.md, with Ray's launcher and autoscaler on moto."""
+"""The life cycle in the AWS section of docs/how-to/deploy.md, with Ray's launcher and autoscaler on moto.
+
+moto emulates AWS's API. The tests cover the first `ray up` in three zones, edits of workers and of the head, `ray down`
+and the next `ray up`, the head's stop protection, and the launch of a terminated worker's replacement. Failed updates
+of workers are tested on a mock provider, in tests/actors/hosts/test_autoscaler.py.
+
+moto's instances do not boot, and it checks no permissions. So SSH, the setup commands, Ray's servers and the chain do
+not run, and the head's role, the security group's rules, the volumes and the instance sizes are untested.
+"""
 
 import re
 from collections import Counter

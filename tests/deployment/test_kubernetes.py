@@ -1,6 +1,10 @@
 """docs/kuberay.yaml on Kubernetes' own API server, scheduler and controllers, and its pods in the Dockerfile's image.
 
 The KubeRay operator does not run. The tests make the pods from the file's templates, as the operator does.
+
+Kubernetes 1.34 runs with the file's budgets and its Service, but without a kubelet or kube-proxy. A head pod and one
+worker pod run a chain in Linux namespaces, with the file's `ray start` parameters but without Redis. No test validates
+the RayCluster: after changing it, validate it strictly against the CRDs of KubeRay 1.5.1 and 1.7.0, which it passes.
 """
 
 import shlex

@@ -1,6 +1,7 @@
 """Runs the examples of a page in a reader's terminal.
 
-An example must exit with 0, unless a table below says otherwise. The tables name examples by `Example.key`.
+An example must exit with 0, unless its comment or a table below says otherwise. The tables name examples by
+`Example.key`.
 """
 
 import re
@@ -86,6 +87,7 @@ EXPECTED_OUTPUT = {
     "flashblocks drill simulate --seeds 5 --mutant no-fence": "stale epoch",
     "def test_the_stream_never_pauses(flashblocks):": "in Jaeger:\n  flashblocks trace ",
     "ray list actors": "sequencer-0/conductor",
+    "flashblocks drop 0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266": "dropped 1",
 }
 """Text that an example must print, where its exit status says too little."""
 
@@ -117,7 +119,7 @@ def run_example(terminal: Terminal, example: Example) -> str:
         job = terminal.start(command)
         job.wait_until(lambda: re.search(UNTIL_INTERRUPTED[example.key], job.output))
         return job.interrupt()
-    return terminal.run(command, EXIT_STATUSES.get(example.key, 0))
+    return terminal.run(command, EXIT_STATUSES.get(example.key, example.stated_status))
 
 
 def run_examples(page_name: str, printed: list[Example], home: Path, preparations: Preparations) -> dict[str, str]:
@@ -127,7 +129,8 @@ def run_examples(page_name: str, printed: list[Example], home: Path, preparation
             if (page_name, example.key) in preparations and example.key not in outputs:
                 preparations[page_name, example.key](terminal)
             started = time.monotonic()
-            output = outputs[example.key] = run_example(terminal, example)
+            output = run_example(terminal, example)
+            outputs[example.key] = outputs.get(example.key, "") + output
             print(f"$ {example.key}  ({time.monotonic() - started:.0f} s)\n{output}")
             assert (EARLIER_EXPECTED_OUTPUT | EXPECTED_OUTPUT).get(example.key, "") in output, example.key
     return outputs

@@ -1,6 +1,7 @@
 """The pages of the documentation, and the examples in their code blocks."""
 
 import re
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,6 +25,12 @@ class Example(NamedTuple):
             return next(line for line in self.text.splitlines() if line and not line.startswith(("import ", "from ")))
         return re.sub(r"\s+# .*", "", self.text)
 
+    @property
+    def stated_status(self) -> int:
+        """The exit status that the command's comment states, or 0."""
+        found = re.search(r"\s# exits with (\d+)", self.text)
+        return int(found[1]) if found else 0
+
 
 def code_blocks(page: Path, language: str) -> list[str]:
     """Return the contents of a page's code blocks in one language."""
@@ -41,11 +48,36 @@ def examples(page: Path, *, in_sentences: bool = False) -> list[Example]:
         if in_sentences:
             commands = (" ".join(each.split()) for each in INLINE_COMMAND.findall(text))
             found += [Example(each) for each in commands if each not in {earlier.key for earlier in found}]
-        if language == "python":
-            found.append(Example(block, is_python=True))
-        elif language in SHELL_LANGUAGES:
-            found += [Example(line.strip()) for line in re.sub(r"\\\n *", "", block).splitlines() if line.strip()]
+        found += _examples_in(language, block)
     return found
+
+
+def _examples_in(language: str, block: str) -> list[Example]:
+    if language == "python":
+        return [Example(block, is_python=True)]
+    lines = re.sub(r"\\\n *", "", block).splitlines() if language in SHELL_LANGUAGES else []
+    return [Example(line.strip()) for line in lines if line.strip()]
+
+
+def shown_outputs(page: Path) -> list[tuple[Example, str]]:
+    """Return each `text` block that directly follows a block of examples, with the last of those examples."""
+    parts = CODE_BLOCK.split(page.read_text())
+    blocks = list(zip(parts[::3], parts[1::3], parts[2::3], strict=False))
+    return [
+        (found[-1], output)
+        for (_, language, block), (between, next_language, output) in pairwise(blocks)
+        if (found := _examples_in(language, block)) and next_language == "text" and not between.strip()
+    ]
+
+
+def lines_not_printed(shown: str, printed: str) -> list[str]:
+    """Return the shown lines that a run lacks. Numbers, hashes and spacing may differ, and … is any text."""
+
+    def shape(text: str) -> str:
+        return " ".join(re.sub(r"0x[0-9a-fA-F]{8,}|\d[\d.,]*(?<![.,])", "0", text).split())
+
+    run = shape(printed)
+    return [line for line in shown.splitlines() if not all(shape(part) in run for part in line.split("…"))]
 
 
 def prose(page: Path) -> str:

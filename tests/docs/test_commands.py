@@ -92,9 +92,10 @@ def test_the_docs_are_not_empty() -> None:
     assert len(commands()) > 10
 
 
-def test_readme_and_index_link_to_every_page() -> None:
-    indexes = (ROOT / "README.md", ROOT / "docs" / "README.md")
-    linked = {each.parent / target for each in indexes for target in re.findall(r"\]\(([^)#]+)", each.read_text())}
+def test_readme_and_indexes_link_to_every_page() -> None:
+    indexes = (ROOT / "README.md", ROOT / "docs" / "README.md", ROOT / "docs" / "maintainers" / "README.md")
+    targets = ((each, target) for each in indexes for target in re.findall(r"\]\(([^)#]+)", each.read_text()))
+    linked = {(each.parent / target).resolve() for each, target in targets}
     assert set(PAGES) - linked == {ROOT / "README.md"}
 
 

@@ -16,14 +16,21 @@ from tests.docs.example_runner import (
     is_exempt,
     run_examples,
 )
-from tests.docs.pages import CODE_BLOCK, MANUAL, ROOT, SHELL_LANGUAGES, Example, examples
-from tests.promises.preparations import RELEASED_PREPARATIONS, Preparations, start_cluster
+from tests.docs.pages import (
+    CODE_BLOCK,
+    MANUAL,
+    ROOT,
+    SHELL_LANGUAGES,
+    Example,
+    examples,
+    lines_not_printed,
+    shown_outputs,
+)
+from tests.docs.situations import SITUATIONS
+from tests.promises.preparations import RELEASED_PREPARATIONS
 
 README = ROOT / "README.md"
-
-
-PREPARATIONS: Preparations = {("halt.md", "flashblocks call conductor_pause --on conductor"): start_cluster}
-"""What a page's text tells or assumes the reader to have done before an example that no release has printed yet."""
+GUIDES = ("how-to", "runbooks")
 
 
 def printed_in(page: Path) -> list[Example]:
@@ -34,7 +41,7 @@ def run_page(page: Path, home: Path) -> dict[str, str]:
     """Run a page's examples, and return the output of each. Those of the README include its sentences' commands."""
     exempt = EXEMPT_IN_README if page == README else {}
     printed = [each for each in printed_in(page) if not is_exempt(each) and each.key not in exempt]
-    return run_examples(page.name, printed, home, PREPARATIONS | RELEASED_PREPARATIONS)
+    return run_examples(page.name, printed, home, RELEASED_PREPARATIONS | SITUATIONS)
 
 
 @pytest.mark.extended
@@ -60,12 +67,28 @@ def test_readme_runs_and_traces_the_failover_that_it_caused(tmp_path: Path) -> N
     ids=lambda page: page.stem,
 )
 def test_page_runs(page: Path, tmp_path: Path) -> None:
-    assert run_page(page, tmp_path)
+    """A guide's commands must also print the output that it shows for them."""
+    outputs = run_page(page, tmp_path)
+    assert outputs
+    shown = [output for example, output in shown_outputs(page) if page.parent.name in GUIDES and example.key in outputs]
+    assert lines_not_printed("".join(shown), "".join(outputs.values())) == []
+
+
+def test_shown_output_may_differ_from_a_run_only_in_numbers_and_spacing(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    page.write_text(
+        "```console\nflashblocks up\nflashblocks status  # exits with 3\n```\n\n"
+        "```text\nsequencer-0  15  leader  …\n…\n5 voters\n```\n\nElsewhere:\n\n```text\nother\n```\n"
+    )
+    ((example, shown),) = shown_outputs(page)
+    assert (example.key, example.stated_status) == ("flashblocks status", 3)
+    assert lines_not_printed(shown, "sequencer-2 1,207 leader ok\n7 voters; a quorum is 4") == []
+    assert lines_not_printed(shown, "sequencer-2 7 follower ok\n7 voters") == ["sequencer-0  15  leader  …"]
 
 
 def test_tables_name_only_printed_examples() -> None:
     printed = {(page.name, example.key) for page in MANUAL for example in printed_in(page)}
-    assert PREPARATIONS.keys() <= printed
+    assert SITUATIONS.keys() <= printed
     named = {*EXEMPT, *EXEMPT_IN_README, *UNTIL_INTERRUPTED, *EXIT_STATUSES, *EXPECTED_OUTPUT, *PROGRAM_FILES}
     assert named <= {key for _, key in printed}
 

@@ -21,7 +21,7 @@ def run(deployment: Deployment, command: str, *, check: bool = True):
 
 
 def printed_calls(runbook: str) -> list[str]:
-    return re.findall(r"flashblocks call \w+[^`\n]*", (ROOT / "docs" / "runbooks" / runbook).read_text())
+    return re.findall(r"flashblocks call \w+[^`#\n]*", (ROOT / "docs" / "runbooks" / runbook).read_text())
 
 
 def status(deployment: Deployment) -> dict:
@@ -37,7 +37,7 @@ def wait_until_healthy(deployment: Deployment) -> None:
 
 @pytest.mark.extended
 def test_a_halted_chain_resumes_with_the_command_that_status_prints(deployment: Deployment) -> None:
-    pause, stop, resume = printed_calls("halt.md")
+    pause, stop, resume, _ = printed_calls("halt.md")
     try:
         assert run(deployment, pause).stdout.count(": ok\n") == len(deployment.endpoints["groups"])
         run(deployment, stop)

@@ -14,15 +14,12 @@ from tests.promises import preparations
 PAGES = [
     ("0.2.0", "README.md"),
     *(("0.2.0", f"docs/{name}.md") for name in ("developers", "drills", "operators", "simulation", "tracing")),
-    ("0.2.0", "docs/many-hosts.md"),
-    ("0.3.0", "docs/how-to/read-traces.md"),
     ("0.3.0", "docs/how-to/test-an-app.md"),
     ("0.3.0", "docs/tutorials/chaos-test.md"),
     ("0.3.0+8f4c52ad", "README.md"),
-    ("0.4.0", "docs/tutorials/chaos-test.md"),
     ("0.5.0", "README.md"),
 ]
-"""The pages whose examples differ from those of every earlier release, and from today's, which `tests/docs` runs."""
+"""The pages whose examples differ from those of every earlier release, and are on none of today's pages."""
 PROJECTS = [("0.2.0", "chaos")]
 """The same for the pytest projects in `examples/`. `tests/cli/test_pytest_plugin.py` runs today's."""
 PROJECT_NAMES = ("pytest", "chaos")
@@ -50,6 +47,10 @@ NOT_RUN = (
     "flashblocks up --jaeger",  # tests/tracing runs the real Jaeger
     "flashblocks run conductor",  # tests/upstream runs the conductor without its newer options too
     "ray exec cluster.yaml 'flashblocks ray restart'",  # needs hosts; tests/hosts/test_with_a_spare_host.py runs it
+    # These need hosts too; tests/hosts/test_installation.py upgrades with a stop.
+    "flashblocks down --address auto",
+    "flashblocks ray restart",
+    "flashblocks up --address auto",
 )
 
 
@@ -59,6 +60,12 @@ def runnable(page: Path) -> list[Example]:
 
 def commands(page: Path) -> list[str]:
     return [each.text if each.is_python else each.key for each in runnable(page)]
+
+
+def is_part_of(released: list[str], page: list[str]) -> bool:
+    """Return whether a page has all these commands in their order, as when pages were merged or gained a check."""
+    remaining = iter(page)
+    return all(each in remaining for each in released)
 
 
 def sources(project: Path) -> dict[str, bytes]:
@@ -89,12 +96,14 @@ def test_preparations_are_those_of_the_release(tmp_path: Path) -> None:
 
 @pytest.mark.extended
 def test_every_distinct_example_of_a_release_is_run_once(tmp_path: Path) -> None:
-    seen = [[], *map(commands, MANUAL), *(sources(ROOT / "examples" / name) for name in PROJECT_NAMES)]
+    today = list(map(commands, MANUAL))
+    seen: list[object] = [*(sources(ROOT / "examples" / name) for name in PROJECT_NAMES)]
     distinct = set()
     for release in RELEASES:
         source = check_out_release(release, tmp_path / release, "README.md", "docs", "examples")
         pages = [source / "README.md", *sorted(source.glob("docs/**/*.md"))]
         contents = {str(page.relative_to(source)): commands(page) for page in pages}
+        contents = {name: each for name, each in contents.items() if not any(is_part_of(each, page) for page in today)}
         contents |= {name: sources(source / "examples" / name) for name in PROJECT_NAMES}
         for name, content in contents.items():
             if content not in seen:

@@ -17,7 +17,7 @@ START_S = 300
 # The most that a process grew in a run of 100 faults was 29 MiB with an EVM, 11 as a conductor, and otherwise 6.
 WARMUP_MIB_MAX = {"rpc": 40, "builder": 40, "fallback-el": 40, "conductor": 20}
 OTHER_WARMUP_MIB_MAX = 10
-GROWTH_MIB_PER_HOUR_MAX = 10  # see "Long runs" in docs/benchmarks.md
+GROWTH_MIB_PER_HOUR_MAX = 10  # see "Long runs" in docs/maintainers/benchmarks.md
 DESCRIPTORS_GROWN_MAX = 25  # a group that begins to lead opens up to 11
 
 

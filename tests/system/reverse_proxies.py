@@ -1,6 +1,5 @@
-"""Runs nginx and HAProxy with the configurations in the operations guide."""
+"""Runs nginx and HAProxy with the configurations in examples/load-balancers."""
 
-import re
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,17 +12,15 @@ from flashblocks.actors.cluster.ports import can_listen
 from tests.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
+FILES = {"haproxy": "haproxy.cfg", "nginx": "nginx.conf"}
 PUBLIC_RPC = "http://127.0.0.1:8000"
 PUBLIC_STREAM = "http://127.0.0.1:8000/ws"
 NGINX_MAIN = "daemon off; user root; pid nginx.pid; error_log stderr; events {}\nhttp { access_log off;\n%s}"
 NGINX_TEMPORARY = "".join(f"{kind}_temp_path .;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
 
 
-def documented(language: str) -> str:
-    (block,) = re.findall(
-        rf"^```{language}\n(.*?)^```", (ROOT / "docs/runbooks/reverse-proxy.md").read_text(), re.S | re.M
-    )
-    return block
+def documented(program: str) -> str:
+    return (ROOT / "examples/load-balancers" / FILES[program]).read_text()
 
 
 @contextmanager

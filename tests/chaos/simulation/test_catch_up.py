@@ -1,4 +1,4 @@
-"""The ways to catch up in docs/design/architecture.md, at the default settings and with the documented figures."""
+"""The ways to catch up in docs/design/recovery.md, at the default settings and with the documented figures."""
 
 from functools import partial
 
