@@ -4,6 +4,9 @@ Only the active builder's pool needs a transaction at once. The other clients ex
 flashblock, which costs less than forwarding it to each of them beforehand. If no target reports that it is building,
 all targets receive it immediately; so do targets without a link, which cannot report that. When inclusion is slow for
 all transactions, the broadcast is delayed further, because it would only add load to a busy chain.
+
+A single report does not prove that a builder has taken over: a former leader's builder may begin a block when it
+restarts or wakes up. The previous builder therefore gets transactions at once too, until the next report.
 """
 
 from collections import deque
@@ -25,6 +28,7 @@ class TargetRouter:
 
     def __init__(self) -> None:
         self._builder: str | None = None  # the target that builds the next block
+        self._previous_builder: str | None = None  # the one that made the report before the last
         self._builder_reported_at = 0.0
         self._linked: set[str] = set()  # targets with a link, which report when they build
         self._deferred: deque[tuple[float, bytes]] = deque()
@@ -42,21 +46,24 @@ class TargetRouter:
 
     def on_building(self, now: float, target: str) -> bool:
         """Record that the target builds the next block, and return whether the active builder changed."""
-        known = self._builder
+        self._previous_builder = self._builder
         self._builder = target
         self._builder_reported_at = now
-        return target != known
+        return target != self._previous_builder
 
     def on_down(self, target: str) -> None:
         """Record that the target is down. If it was the active builder, any other target may build next."""
         if target == self._builder:
             self._builder = None
+        if target == self._previous_builder:
+            self._previous_builder = None
 
     def immediate_targets(self, targets: Iterable[str]) -> list[str]:
         """Return the targets that receive every transaction immediately."""
-        builder = self._builder
-        linked = self._linked
-        return [target for target in targets if builder is None or target == builder or target not in linked]
+        builders = self._builder, self._previous_builder
+        return [
+            target for target in targets if self._builder is None or target in builders or target not in self._linked
+        ]
 
     def defer_broadcast(self, now: float, tx_hash: bytes) -> None:
         """Schedule a later broadcast for a transaction that was forwarded to the immediate targets only."""
