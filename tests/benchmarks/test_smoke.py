@@ -44,7 +44,7 @@ def test_benchmark_runs_to_completion(name: str, words: str) -> None:
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("name", [*SHORT_RUN_ARGUMENTS, *NEED_ROOT])
+@pytest.mark.parametrize("name", NEED_ROOT)
 def test_benchmark_prints_help(name: str) -> None:
     command = [sys.executable, str(FOLDER / f"{name}.py"), "--help"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=RUN_S_MAX, check=False)

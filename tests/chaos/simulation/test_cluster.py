@@ -14,10 +14,8 @@ from flashblocks.chaos.history import FaultInjected, FlashblockSeen, GapAnnounce
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cli import Selection, run_seed
 from flashblocks.chaos.simulation.cluster import GENESIS_TIME_S, ClusterShape, SimulationOptions, simulate
-from tests.seeds import seeds
 
 FIXED_SEEDS = 16  # with plain, pruned and development chains
-NEW_SEEDS = 120
 SEEDS_PER_TEST = 8
 
 encode = msgspec.json.Encoder().encode
@@ -42,13 +40,6 @@ def test_guarantees_hold_under_random_schedules(first):
     assert not failures(outcomes)
     assert sum(outcome.leaders > 1 for outcome in outcomes) > SEEDS_PER_TEST / 4, "most schedules must move leadership"
     assert [each.seed for each in outcomes if each.flashblocks <= 10] == [], "the stream must continue in every run"
-
-
-@pytest.mark.release
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("first", range(FIXED_SEEDS, FIXED_SEEDS + NEW_SEEDS, SEEDS_PER_TEST))
-def test_guarantees_hold_under_new_schedules(first):
-    assert not failures(run_seed(seed, Selection()) for seed in seeds(first, SEEDS_PER_TEST))
 
 
 @pytest.mark.release
