@@ -15,12 +15,12 @@ COMPILE_LOCK := $(BIN)/uv pip compile --quiet --system-certs --universal --pytho
 UV_INSTALL = $(BIN)/uv pip install --quiet --system-certs --python $@/bin/python
 
 # tests/tiers/suites.py says what each tier runs. With FAIL_ON_SKIP=1, as in CI, a skipped test counts as failed.
-RUN_TIER = $(BIN)/python -m tests.tiers.runner $(if $(FAIL_ON_SKIP),--fail-on-skip) $(if $(SEED),--seed $(SEED))
+RUN_TIER = $(BIN)/python -m tests.tiers.runner $(if $(FAIL_ON_SKIP),--fail-on-skip) $(if $(SEED),--seed $(SEED)) $(if $(RESUME),--resume)
 
 # The Rust crates from which engine.wasm.gz and portable.wasm.gz are built.
 ENGINE := flashblocks/execution/evm/engine
 
-.PHONY: up trace jaeger deployment-tools test test-extended test-all mutants setup tools check bench drill docs picture lock engine clean
+.PHONY: up trace jaeger deployment-tools test test-extended gate explore test-all mutants setup tools check bench drill docs picture lock engine clean
 
 up: setup  ## start five sequencers on this machine and watch them
 	$(BIN)/flashblocks up
@@ -35,7 +35,14 @@ test: tools  ## format, lint, types, import contracts; unit and component tests,
 test-extended: tools  ## the other tests of every commit: one for each promise (as root)
 	@$(RUN_TIER) extended $(SUITE)
 
-test-all: tools  ## all remaining tests, with a new seed (as root; hours); resumes an interrupted run; narrow with SUITE=drills
+gate: tools  ## check the last commit for a release, with fixed seeds (as root; under three hours); resumes
+	@test "$$(id -u)" = 0 || { echo "the gate needs root: sudo make gate"; exit 1; }
+	@$(BIN)/python -m tests.tiers.gate $(SUITE)
+
+explore: tools  ## search for faults with new seeds for MINUTES=60; narrow with SUITE=schedules
+	@$(BIN)/python -m tests.tiers.explore $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) $(SUITE)
+
+test-all: tools  ## every suite of the release tier, with a new seed (as root; hours); resumes an interrupted run; narrow with SUITE=drills
 	@$(RUN_TIER) release $(SUITE)
 
 # The targets of release 0.5.0 and earlier, which are now suites of `make test-all`.

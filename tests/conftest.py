@@ -10,6 +10,7 @@ import sys
 from collections.abc import AsyncIterator, Iterator
 from functools import cache
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -47,6 +48,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--stalls", action="store_true", help="stall the real event loop for up to 500 ms at points chosen by TEST_SEED"
     )
+    parser.addoption("--shuffle", action="store_true", help="run the test files in an order chosen by TEST_SEED")
     parser.addoption("--files-with", metavar="MARKER", help="import only the test files that mention this marker")
 
 
@@ -138,8 +140,10 @@ def pytest_collection() -> Iterator[None]:
         gc.get_freeze_count = cache(gc.get_freeze_count)
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Make the task leak check the first fixture of each async test, so that it is torn down last."""
+    if config.getoption("shuffle"):
+        items.sort(key=lambda item: Random(f"{SEED} {item.nodeid.partition('::')[0]}").random())
     for item in items:
         if isinstance(item, pytest.Function) and inspect.iscoroutinefunction(item.obj):
             item.fixturenames.insert(0, "no_task_is_left_behind")

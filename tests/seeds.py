@@ -1,4 +1,4 @@
-"""The seed of a test run. It is 0 unless TEST_SEED is set, as `make test-all` does."""
+"""The seed of a test run. It is 0 unless TEST_SEED is set, as `make explore` and `make test-all` do."""
 
 import os
 

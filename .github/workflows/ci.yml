@@ -1,10 +1,11 @@
+# Every job here has fixed seeds. explore.yml tries new ones.
 name: CI
 
 on:
   push:
     branches: [main]
   pull_request:
-  # These two also run `make test-all`, with a job for each suite.
+  # These two run every suite of the release tier, and the others only the suites whose code has changed.
   schedule:
     - cron: "17 3 * * 1"
   workflow_dispatch:
@@ -26,34 +27,52 @@ jobs:
           fetch-depth: 0 # some tests run earlier releases
       - run: sudo bash .ci/run
 
-  suites:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+  select-suites:
     runs-on: ubuntu-24.04
     outputs:
       names: ${{ steps.list.outputs.names }}
     steps:
       - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0
       - id: list
+        env:
+          SINCE: ${{ github.event.pull_request.base.sha || github.event.before }}
         run: |
-          python3 >>"$GITHUB_OUTPUT" <<'END'
-          import json
-          from tests.tiers.suites import SUITES
-          print("names=" + json.dumps([each.name for each in SUITES if each.tier == "release"]))
-          END
+          names=$(python3 -m tests.tiers.workflow $SINCE)
+          echo "names=$names" >>"$GITHUB_OUTPUT"
 
-  test-all:
-    needs: suites
+  suite:
+    needs: select-suites
+    if: needs.select-suites.outputs.names != '[]'
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     strategy:
       fail-fast: false
       matrix:
-        suite: ${{ fromJSON(needs.suites.outputs.names) }}
+        suite: ${{ fromJSON(needs.select-suites.outputs.names) }}
     steps:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0
-      - run: sudo bash .ci/run ${{ matrix.suite }}
+      - run: sudo bash .ci/run ${{ matrix.suite }} SEED=0
+
+  python: # outside .ci/run, whose Debian has only Python 3.11
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        version: ["3.12", "3.13", "3.14"]
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.version }}
+      - run: sudo env "PATH=$PATH" make test-all SUITE=python${{ matrix.version }} SEED=0 FAIL_ON_SKIP=1
 
   newest-python:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
@@ -64,7 +83,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.14"
-      - run: make test PYTHON=python3.14 FAIL_ON_SKIP=1 # the suites' Debian has only Python 3.11
+      - run: make test PYTHON=python3.14 FAIL_ON_SKIP=1
 
   engine:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

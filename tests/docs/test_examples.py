@@ -64,7 +64,7 @@ def test_readme_runs_and_traces_the_failover_that_it_caused(tmp_path: Path) -> N
 @pytest.mark.parametrize(
     "page",
     [page for page in MANUAL if page != README and not all(map(is_exempt, examples(page)))],
-    ids=lambda page: page.stem,
+    ids=lambda page: str(page.relative_to(ROOT)),  # so that an edit of another page does not rerun it
 )
 def test_page_runs(page: Path, tmp_path: Path) -> None:
     """A guide's commands must also print the output that it shows for them."""

@@ -48,6 +48,6 @@ def test_random_faults_violate_no_guarantee_and_leak_no_resources(monkeypatch):
     with drill_cluster(None, print) as chain:
         soak_result, _ = soak(chain, DrillOptions(count=FAULTS, seed=SEED + 1, tps=10.0), print)
     print(format_soak_result(soak_result))
-    assert soak_result.result.violations == []
+    assert soak_result.result.violations == [], "safety: the history violates a guarantee"
     assert soak_result.result.kills == FAULTS
     assert list(filter(is_leaking, soak_result.growth)) == []

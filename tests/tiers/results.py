@@ -4,6 +4,7 @@ Each line is a JSON object for one test, which replaces that test's earlier line
 """
 
 import json
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -33,9 +34,13 @@ def read_results(path: Path) -> dict[str, Result]:
     return results
 
 
+def format_results(results: Iterable[Result]) -> str:
+    return "".join(json.dumps(each._asdict()) + "\n" for each in results)
+
+
 def append_results(path: Path, *results: Result) -> None:
     with path.open("a") as file:
-        file.writelines(json.dumps(each._asdict()) + "\n" for each in results)
+        file.write(format_results(results))
 
 
 def with_report(result: Result, report: pytest.TestReport | pytest.CollectReport) -> Result:

@@ -23,6 +23,15 @@ LIBRARY_USERS = (
     "raft/test_channel.py execution/evm execution/primitives execution/state"
 )
 
+CI_PYTHON = "python3.11"
+"""CI runs the first two tiers on it, so its suite runs only on request."""
+OTHER_PYTHONS = ("python3.12", "python3.13", "python3.14")
+
+DRILLS_CODE = "chaos/checking chaos/drills chaos/faults chaos/chain.py chaos/cli.py chaos/runner.py"
+UPGRADES_CODE = "actors/operations flashblocks/wire flashblocks/replicated_state raft"
+HOSTS_CODE = "actors/hosts cluster.yaml cluster-setup.sh"
+CONTAINERS_CODE = "Dockerfile .dockerignore compose.yaml docs/kuberay.yaml actors/hosts requirements.lock"
+
 
 class Suite(NamedTuple):
     name: str
@@ -35,15 +44,20 @@ class Suite(NamedTuple):
     environment: str = ""
     """A virtual environment that the Makefile creates. The default is the running one."""
     options: tuple[str, ...] = ()
+    code: str = ""
+    """The paths, besides those of its tests, whose change makes GitHub run a suite of the release tier."""
 
     def selection(self) -> list[str]:
         """Return the pytest arguments that select the suite's tests."""
         words = ["-m", f"{'not release' if self.repeats else TIERS[self.tier]} and {self.needs}"]
         if self.paths or self.repeats:
             return [*words, *(f"tests/{path}" for path in self.paths.split())]
-        peers = [each for each in SUITES if (each.tier, each.needs, each.repeats) == (self.tier, self.needs, False)]
-        words += [f"--ignore=tests/{path}" for each in peers for path in each.paths.split()]
+        words += [f"--ignore=tests/{path}" for path in self.paths_of_peers()]
         return words if self.needs == IN_PROCESS else [*words, f"--files-with={self.needs}"]
+
+    def paths_of_peers(self) -> list[str]:
+        peers = [each for each in SUITES if (each.tier, each.needs, each.repeats) == (self.tier, self.needs, False)]
+        return [path for each in peers for path in each.paths.split()]
 
     def scheduling(self) -> list[str]:
         """Return the pytest arguments that say how many tests run at once, and how their progress is shown."""
@@ -60,25 +74,44 @@ SUITES = (
     Suite("extended-cluster", "extended", CLUSTER),
     Suite("extended-hosts", "extended", HOSTS),
     Suite("components", "release", IN_PROCESS),
-    Suite("execution", "release", IN_PROCESS, "execution"),
-    Suite("simulator", "release", IN_PROCESS, "chaos/simulation raft"),
-    Suite("cluster", "release", CLUSTER),
-    Suite("drills", "release", CLUSTER, "system/test_drill_catalogue.py system/test_drills.py"),
-    Suite("earlier-releases", "release", CLUSTER, "promises system/test_rollout.py"),
-    Suite("manual", "release", CLUSTER, "docs benchmarks"),
-    Suite("aws", "release", CLUSTER, "aws", environment=".venvs/aws"),
-    Suite("deployment", "release", CLUSTER, "deployment"),
-    Suite("hosts", "release", HOSTS),
-    Suite("installation", "release", HOSTS, "hosts/test_installation.py hosts/test_documented_commands.py"),
-    Suite("second-day", "release", HOSTS, "hosts/test_second_day.py"),
+    Suite("execution", "release", IN_PROCESS, "execution", code="flashblocks/execution"),
+    Suite("simulator", "release", IN_PROCESS, "chaos/simulation raft", code="chaos/simulation raft"),
+    Suite("cluster", "release", CLUSTER, code="actors/cluster actors/local cli examples tracing"),
+    Suite("drills", "release", CLUSTER, "system/test_drill_catalogue.py system/test_drills.py", code=DRILLS_CODE),
+    Suite("earlier-releases", "release", CLUSTER, "promises system/test_rollout.py", code=UPGRADES_CODE),
+    Suite("manual", "release", CLUSTER, "docs benchmarks", code="docs benchmarks"),
+    Suite("aws", "release", CLUSTER, "aws", environment=".venvs/aws", code=f"{HOSTS_CODE} docs/cluster-aws.yaml"),
+    Suite("deployment", "release", CLUSTER, "deployment", code=CONTAINERS_CODE),
+    Suite("hosts", "release", HOSTS, code=f"{HOSTS_CODE} actors/operations chaos/faults tests/hosts"),
+    Suite(
+        "installation",
+        "release",
+        HOSTS,
+        "hosts/test_installation.py hosts/test_documented_commands.py",
+        code=f"{HOSTS_CODE} setup.py",
+    ),
+    Suite("second-day", "release", HOSTS, "hosts/test_second_day.py", code=f"{HOSTS_CODE} actors/operations"),
     Suite("stalls", "release", IN_PROCESS, repeats=True, options=("--stalls",)),
     *(
         Suite(python, "release", IN_PROCESS, CORES, repeats=True, environment=f".venvs/{python}")
-        for python in ("python3.11", "python3.12", "python3.13", "python3.14")
+        for python in (CI_PYTHON, *OTHER_PYTHONS)
     ),
-    Suite("lowest", "release", IN_PROCESS, LIBRARY_USERS, repeats=True, environment=".venvs/lowest"),
+    Suite(
+        "lowest", "release", IN_PROCESS, LIBRARY_USERS, repeats=True, environment=".venvs/lowest", code="pyproject.toml"
+    ),
     Suite("lowest-cluster", "release", CLUSTER, "cli/test_pytest_plugin.py", repeats=True, environment=".venvs/lowest"),
     Suite("upstream", "release", CLUSTER, "upstream system/test_external_binaries.py"),
-    Suite("soak", "release", CLUSTER, "soak"),
+    Suite("soak", "release", CLUSTER, "soak", code="chaos/soak.py chaos/soak_resources.py"),
     Suite("soak-simulator", "release", IN_PROCESS, "soak"),
 )
+BY_NAME = {each.name: each for each in SUITES}
+
+GATE = (
+    *(BY_NAME[name] for name in ("simulator", "components", *OTHER_PYTHONS, "lowest", "lowest-cluster")),
+    Suite("pages", "release", CLUSTER, "docs"),
+    # From the oldest release and from the previous one, but not from those in between.
+    Suite("rollouts", "release", CLUSTER, "system/test_rollout.py", options=("-k", "not release_is_upgraded or 0.2.0")),
+    BY_NAME["installation"],
+    Suite("wheel", "release", HOSTS, "hosts/test_installation_from_a_wheel.py"),
+)
+"""What `make gate` runs after `.ci/run`. The three new names are parts of `manual`, `earlier-releases` and `hosts`."""

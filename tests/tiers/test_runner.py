@@ -1,12 +1,10 @@
 """What a tier's run prints and returns, and how it continues after a hang, a crash or an interruption."""
 
-import subprocess
-import sys
 import textwrap
 
 import pytest
 
-from tests.tiers.sample_project import create_project
+from tests.tiers.sample_project import create_project, run_module
 
 pytestmark = pytest.mark.extended
 
@@ -30,10 +28,7 @@ def test_last(): pass
 
 
 def run(directory, *words):
-    command = [sys.executable, "-m", "tests.tiers.runner", *(words or ("release", "cluster"))]
-    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, start_new_session=True, check=False)
-    print(done.stdout, done.stderr)
-    return done.returncode, done.stderr + done.stdout
+    return run_module(directory, "runner", *(words or ("release", "cluster")))
 
 
 def take_started(directory):
@@ -82,6 +77,14 @@ def test_skip_fails_a_strict_run_unless_ci_cannot_install_what_is_missing(tmp_pa
     assert status == 1
     assert "SKIPPED tests/test_sample.py::test_upstream - no op-geth on the PATH" in output
     assert "FAILED tests/test_sample.py::test_skips - skipped: no browser" in output
+
+
+@pytest.mark.release
+def test_strict_run_that_skips_every_test_fails(tmp_path):
+    create_serial_project(tmp_path, 'def test_upstream(): pytest.skip("no op-geth on the PATH")')
+    status, output = run(tmp_path, "release", "cluster", "--fail-on-skip")
+    assert status == 1
+    assert "FAILED cluster - every test was skipped" in output
 
 
 @pytest.mark.parametrize("tests", ["", "import missing_module"])

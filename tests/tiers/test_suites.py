@@ -7,8 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.installations import RELEASES
+from tests.tiers.edits import READ_EVERY_TEST_FILE
+from tests.tiers.explore import SEARCHES
 from tests.tiers.sample_project import create_project
-from tests.tiers.suites import SUITES
+from tests.tiers.suites import GATE, SUITES
 
 ROOT = Path(__file__).parents[2]
 
@@ -54,4 +57,14 @@ def test_tests_in_no_suite_and_in_two_are_found(tmp_path):
 
 
 def test_every_path_of_a_suite_exists():
-    assert [path for suite in SUITES for path in suite.paths.split() if not (ROOT / "tests" / path).exists()] == []
+    suites = [*SUITES, *GATE, *(each.suite for each in SEARCHES if each.suite)]
+    paths = [f"tests/{path}" for suite in suites for path in suite.paths.split()]
+    paths += [*READ_EVERY_TEST_FILE, *(path for suite in suites for path in suite.code.split())]
+    assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+@pytest.mark.release
+def test_gate_upgrades_the_oldest_release_and_no_later_one_that_ci_omits():
+    (rollouts,) = (each for each in GATE if each.name == "rollouts")
+    tests = collect(ROOT, [*rollouts.selection(), *rollouts.options])
+    assert [each for each in RELEASES if any(test.endswith(f"[{each}]") for test in tests)] == list(RELEASES)[:1]

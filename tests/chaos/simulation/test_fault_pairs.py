@@ -44,4 +44,4 @@ def test_one_fault(name):
 @pytest.mark.release
 @pytest.mark.parametrize(("seed", "first", "second"), [(n, *pair) for n, pair in enumerate(combinations(FAULTS, 2))])
 def test_pair_of_faults(seed, first, second):
-    assert outage_s(first, second, seed=SEED + seed) <= OUTAGE_S_MAX
+    assert outage_s(first, second, seed=SEED + seed) <= OUTAGE_S_MAX, "liveness: the outage is too long"
