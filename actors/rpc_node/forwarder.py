@@ -6,7 +6,7 @@ A transaction may reach several of them. That does no harm, because its nonce le
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -14,7 +14,7 @@ from functools import partial
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
+from flashblocks.actors.links.jsonrpc.execution_peers import RESPONSE_S_MAX, ExecutionPeers
 from flashblocks.actors.links.jsonrpc.hedging import HedgedRequest, Peer
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.websocket.transaction_link import BUSY_MESSAGE, OutgoingTransaction
@@ -38,10 +38,7 @@ LINK_STALL_S = 3.0
 """After a cut of the network, a link stalls until TCP's next retransmission, whereas a new connection works."""
 RECHECK_S = 0.05
 DIRECT_FORWARDS_MAX = 32
-"""Concurrent transactions per execution client that bypass an unresponsive ingress.
-
-More would add load when everything is slow.
-"""
+"""Concurrent transactions per execution client. Further ones queue here, and not ahead of this node's other calls."""
 OTHER_POOLS_S_MAX = 0.3
 """How long a transaction that bypasses the ingresses waits for the other pools after the first has accepted it.
 
@@ -141,9 +138,11 @@ class TransactionForwarder:
         self, request: HedgedRequest[None], transaction: Transaction, client_ip: str
     ) -> None:
         ingresses = self._ingresses.clients
-        give_up_at = self._now() + SILENT_INGRESS_S_MAX
+        bypass_at = self._now()
+        give_up_at = bypass_at + SILENT_INGRESS_S_MAX
         send = partial(self._forward_to_ingress, transaction, client_ip)
         pools_error: RpcRejected | RpcNoResponse | None = None
+        may_be_pooled = False
 
         def rejections() -> list[RpcRejected]:
             return [each for each in (*request.errors.values(), pools_error) if isinstance(each, RpcRejected)]
@@ -162,15 +161,17 @@ class TransactionForwarder:
             if is_accepted():
                 return
             is_lost = all(each in request.errors or each.is_silent_for(BYPASS_AFTER_S) for each in ingresses)
-            if is_lost and pools_error is None and not rejections():
+            if is_lost and self._now() >= bypass_at and not rejections():
                 if (pools_error := await self._bypass(transaction)) is None:
                     return
+                may_be_pooled |= isinstance(pools_error, RpcNoResponse)
+                bypass_at = self._now() + BYPASS_AFTER_S
                 continue
             may_accept = request.pending if rejections() else ingresses.keys() - request.errors.keys()
             if not may_accept or (self._now() >= give_up_at and all(each.is_silent for each in may_accept)):
                 if rejections():
                     is_unknown = any(isinstance(each, _LinkLost) for each in request.errors.values())
-                    raise _to_rpc_error(rejections()[0], maybe_sent=is_unknown or bool(request.pending))
+                    raise _to_rpc_error(rejections()[0], maybe_sent=is_unknown or may_be_pooled or bool(request.pending))
                 if pools_error is not None:
                     raise _to_rpc_error(pools_error, maybe_sent=True)
             await request.wait(is_accepted, RECHECK_S)
@@ -257,12 +258,11 @@ class _DirectForwarder:
     def __init__(self, peers: ExecutionPeers, waits: PeerWaits) -> None:
         self._waits = waits
         self._peers = peers
-        self._in_flight = Counter[str]()  # execution client URL → transactions without a response
+        self._turns = defaultdict[str, asyncio.Semaphore](partial(asyncio.Semaphore, DIRECT_FORWARDS_MAX))  # by URL
 
     async def forward(self, transaction: Transaction, *, bypasses_ingress: bool) -> None:
         """Return once a pool has accepted it. Otherwise raise the first RpcRejected, or else RpcNoResponse."""
         pools = self._peers.watched()
-        pools = [each for each in pools if not bypasses_ingress or self._in_flight[each.url] < DIRECT_FORWARDS_MAX]
         send = partial(self._forward_to, data(transaction.raw), _trace_header(transaction))
 
         def rejection() -> RpcRejected | None:
@@ -279,18 +279,15 @@ class _DirectForwarder:
             if bypasses_ingress:
                 await request.wait(lambda: request.is_exhausted, OTHER_POOLS_S_MAX)
 
-    def _forward_to(self, raw: str, headers: dict[str, str], pool: Peer) -> asyncio.Task[None]:
-        async def forward() -> None:
-            try:
+    async def _forward_to(self, raw: str, headers: dict[str, str], pool: Peer) -> None:
+        try:
+            async with asyncio.timeout(RESPONSE_S_MAX), self._turns[pool.url]:
                 await self._peers.client(pool.url).call("eth_sendRawTransaction", raw, headers=headers)
-            except RpcRejected as rejected:
-                if ALREADY_KNOWN not in rejected.message:
-                    raise
-            finally:
-                self._in_flight[pool.url] -= 1
-
-        self._in_flight[pool.url] += 1
-        return asyncio.create_task(forward())
+        except TimeoutError:
+            raise RpcNoResponse(f"{pool.url}: timed out") from None
+        except RpcRejected as rejected:
+            if ALREADY_KNOWN not in rejected.message:
+                raise
 
 
 def _to_rpc_error(error: RpcRejected | RpcNoResponse, *, maybe_sent: bool) -> RpcError:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
-from flashblocks.actors.rpc_node.forwarder import LINK_STALL_S, MAYBE_SENT, SILENT_INGRESS_S_MAX
+from flashblocks.actors.rpc_node.forwarder import DIRECT_FORWARDS_MAX, LINK_STALL_S, MAYBE_SENT, SILENT_INGRESS_S_MAX
 from flashblocks.chaos.simulation.network import ComponentSlot
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.ingress.rejections import Rejection
@@ -25,6 +25,7 @@ from tests.actors.ingress.simulated import SEND, announce_builder, client_of, sp
 from tests.actors.ingress.wallet import ALICE, Wallet
 from tests.tracing.tracer_harness import TracerHarness, hex_id
 from tests.virtual_clock import World, now, on_virtual_clock
+from tests.waiting import until
 
 DETECTION_S = 0.4
 PROMPT_S = 0.05
@@ -132,6 +133,37 @@ async def test_only_ingress_is_bypassed_within_a_second_and_catches_up(world: Wo
     assert edge.pooled() == [2, 2, 2]
     await asyncio.sleep(1.5)
     assert edge.held() == [2]
+
+
+@pytest.mark.parametrize("slow_pools", [slice(3), slice(1, 2)], ids=["all", "builder"])
+@on_virtual_clock
+async def test_burst_bypasses_a_silent_ingress_in_turns(world: World, tmp_path: Path, slow_pools: slice) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    for pool in edge.pools[slow_pools]:
+        delay_method(pool, SEND, 0.1)
+    edge.ingresses[0].pause()
+    count = DIRECT_FORWARDS_MAX + 8
+    sends = asyncio.gather(*map(edge.send, range(count)))
+    await until(lambda: len(edge.builder.component.pool))
+    await asyncio.sleep(PROMPT_S)
+    assert len(edge.builder.component.pool) == DIRECT_FORWARDS_MAX
+    assert await seconds_for(sends) < 0.15
+    assert edge.pooled() == [count] * 3
+
+
+@on_virtual_clock
+async def test_pools_are_asked_again_while_the_ingress_is_silent(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    edge.ingresses[0].pause()
+    for pool in edge.pools:
+        pool.kill()
+        asyncio.get_running_loop().call_later(2.0, pool.start)
+    assert await seconds_for(edge.send(0)) < 2.6
+    assert edge.pooled() == [1, 1, 1]
+    for pool in edge.pools:
+        pool.pause()
+    with pytest.raises(RpcRejected, match=f"no execution client responds; {MAYBE_SENT}"):
+        await edge.send(1)
 
 
 @on_virtual_clock

@@ -14,7 +14,6 @@ from websockets.asyncio.server import ServerConnection, serve
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.rpc_node.actor import RpcNode
-from flashblocks.actors.rpc_node.forwarder import DIRECT_FORWARDS_MAX
 from flashblocks.actors.rpc_node.metrics import COUNTERS
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.keccak import keccak256
@@ -277,29 +276,6 @@ async def test_forwards_to_execution_clients_when_ingress_is_down(sequencer: Sin
         tx_hash = await client.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0)))
         assert bytes.fromhex(tx_hash[2:]) in sequencer.el.client.live.pool
         await client.close()
-
-
-@pytest.mark.extended
-@pytest.mark.usefixtures("idle_clock")  # no forward may time out before all 40 have arrived
-async def test_direct_forwards_to_slow_clients_are_bounded(sequencer: SingleSequencer) -> None:
-    connected: list[asyncio.StreamWriter] = []
-    silent = await asyncio.start_server(lambda _, writer: connected.append(writer), "127.0.0.1")
-    url = f"http://127.0.0.1:{silent.sockets[0].getsockname()[1]}"
-    async with following_rpc_node(sequencer, ingress_urls=[f"http://{CLOSED_ADDRESS}"], execution_urls=[url]) as node:
-        client = RpcClient(node.server.url)
-        raws = [sequencer.forge.transfer(0, nonce) for nonce in range(40)]
-        sent = [asyncio.create_task(client.call("eth_sendRawTransaction", data(raw))) for raw in raws]
-        done, waiting = await asyncio.wait(sent, return_when=asyncio.FIRST_COMPLETED)
-        assert waiting
-        assert "no execution client responds" in str(done.pop().exception())
-        assert len(connected) <= DIRECT_FORWARDS_MAX + 5, "the extra connections are for block requests"
-        for task in sent:
-            task.cancel()
-        await asyncio.gather(*sent, return_exceptions=True)
-        await client.close()
-    for writer in connected:
-        writer.close()
-    silent.close()
 
 
 async def test_simulation_on_pending_sees_preconfirmed_state(
