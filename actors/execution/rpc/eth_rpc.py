@@ -19,6 +19,8 @@ from flashblocks.actors.execution.rpc.debug_raw import RpcDebugRaw
 from flashblocks.actors.execution.rpc.debug_trace import RpcDebugTrace
 from flashblocks.actors.execution.rpc.fork_state import ForkStateLoader
 from flashblocks.actors.execution.rpc.historical_states import HistoricalStateReader
+from flashblocks.actors.execution.rpc.formatting import collect_in_steps
+from flashblocks.actors.links.jsonrpc.response_budget import claim_room
 from flashblocks.actors.execution.rpc.reads import RpcReads
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.execution.sync.backfill import ChainBackfill
@@ -31,7 +33,7 @@ from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.execution.rpc import txpool
 from flashblocks.execution.rpc.arguments import parse_address
-from flashblocks.execution.rpc.serialization import block_json, raw_block
+from flashblocks.execution.rpc.serialization import TRANSACTION_JSON_BYTES, block_json, raw_block
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
@@ -109,8 +111,8 @@ class EthRpc:
 
     async def pool_content(self) -> dict[str, Any]:
         """txpool_content: return all pooled transactions by sender and nonce."""
-        senders = dict.fromkeys(tx.sender for tx in self._live.pool.transactions())
-        return txpool.pool_content({sender: self._content_of(sender) for sender in senders})
+        claim_room(sum(TRANSACTION_JSON_BYTES + 2 * len(tx.data) for tx in self._live.pool.transactions()))
+        return await self._read_pool(self._content_of)
 
     async def pool_content_from(self, account: Any) -> dict[str, Any]:
         """txpool_contentFrom: return one sender's pooled transactions."""
@@ -118,7 +120,13 @@ class EthRpc:
 
     async def pool_inspect(self) -> dict[str, Any]:
         """txpool_inspect: return a one-line summary of each pooled transaction, in geth's format."""
-        return txpool.pool_summary(await self.pool_content())
+        return await self._read_pool(lambda sender: txpool.sender_summary(self._content_of(sender)))
+
+    async def _read_pool(self, read: Callable[[bytes], txpool.SenderContent]) -> dict[str, Any]:
+        """Read one sender after the other. In one step, a full pool would stall the flashblocks and the pings."""
+        senders = dict.fromkeys(tx.sender for tx in self._live.pool.transactions())
+        contents = await self._run_query(collect_in_steps(map(read, senders)))
+        return txpool.pool_content(dict(zip(senders, contents, strict=True)))
 
     def _content_of(self, sender: bytes) -> txpool.SenderContent:
         pool = self._live.pool

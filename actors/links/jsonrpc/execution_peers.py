@@ -18,6 +18,7 @@ OLDEST_STATE_METHOD = "flashblocks_oldestState"
 EXECUTION_RESULT_METHOD = "flashblocks_found"
 """RPC method: (payload id, index) → the peer's execution result for a flashblock with long-running code, or null."""
 RESPONSE_S_MAX = 2.0
+HEAVY_RESPONSE_S_MAX = 8.0
 TRIES_MAX = 4
 """Failures after which a call gives up. A peer that lacks the block is not counted: only one group may have it."""
 NO_DATA_CODES = (SERVER_ERROR, -32001)
@@ -130,13 +131,18 @@ class ExecutionPeers:
         raise _last_error(errors)
 
     async def call_hedged(
-        self, calls: Sequence[tuple[str, Sequence[Any]]], purpose: str, on_wait: WaitListener | None = None
+        self,
+        calls: Sequence[tuple[str, Sequence[Any]]],
+        purpose: str,
+        on_wait: WaitListener | None = None,
+        *,
+        is_heavy: bool = False,
     ) -> list[Any]:
         """Like `call_many`, for a user who waits: a peer that is slow or silent does not hold up the next one."""
         peers = [self.group[url] for url in self.round_robin()]
-        call = partial(self._call_peer, calls=calls)
+        call = partial(self._call_peer, calls=calls, timeout_s=HEAVY_RESPONSE_S_MAX if is_heavy else None)
         with HedgedRequest[list[Any]](purpose, on_wait) as request:
-            await request.ask_in_turn(peers, call, lambda: request.results or _has_failed_too_often(request.errors))
+            await request.ask_in_turn(peers, call, lambda: request.results or _has_failed_too_often(request.errors), is_heavy=is_heavy)
             if not request.results and not any(isinstance(each, RpcRejected) for each in request.errors.values()):
                 request.ask([peer for peer in peers if peer.is_silent], call, even_silent=True)
                 await request.wait(lambda: request.results or not request.pending)

@@ -289,11 +289,17 @@ class HedgedRequest(Generic[T]):
                 self.pending[peer].add_done_callback(partial(self._on_done, peer))
 
     async def ask_in_turn(
-        self, peers: Iterable[Peer], call: Callable[[Peer], Awaitable[T]], is_answered: Callable[[], object]
+        self,
+        peers: Iterable[Peer],
+        call: Callable[[Peer], Awaitable[T]],
+        is_answered: Callable[[], object],
+        *,
+        is_heavy: bool = False,
     ) -> None:
         """Ask one peer after the other, until the request `is_answered` or exhausted.
 
         The next peer is asked when the earlier ones have failed or are silent, or after a delay if the budget allows.
+        That delay does not apply to a call that `is_heavy`, which is slow at every peer.
         """
 
         def needs_no_wait() -> object:
@@ -302,7 +308,8 @@ class HedgedRequest(Generic[T]):
         for peer in peers:
             if peer in self._started_at or peer.is_silent:
                 continue
-            if not await self.wait(needs_no_wait, HEDGE_AFTER_S) and not peer.group.hedges.try_spend(peer.group.now()):
+            is_slow = not await self.wait(needs_no_wait, HEDGE_AFTER_S)
+            if is_slow and (is_heavy or not peer.group.hedges.try_spend(peer.group.now())):
                 await self.wait(needs_no_wait)
             if is_answered():
                 break

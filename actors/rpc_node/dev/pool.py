@@ -53,8 +53,7 @@ class RpcPool:
 
     async def content(self) -> dict[str, Any]:
         """txpool_content."""
-        senders = await self._by_sender()
-        return txpool.pool_content({sender: await self._content_of(sender, senders[sender]) for sender in senders})
+        return txpool.pool_content(await self._contents(claims_room=True))
 
     async def content_from(self, account: Any) -> dict[str, Any]:
         """txpool_contentFrom."""
@@ -63,11 +62,13 @@ class RpcPool:
 
     async def inspect(self) -> dict[str, Any]:
         """txpool_inspect."""
-        return txpool.pool_summary(await self.content())
+        contents = await self._contents()
+        return txpool.pool_content({sender: txpool.sender_summary(each) for sender, each in contents.items()})
 
     async def status(self) -> dict[str, str]:
         """txpool_status."""
-        return {kind: quantity(sum(map(len, senders.values()))) for kind, senders in (await self.content()).items()}
+        content = txpool.pool_content(await self._contents())
+        return {kind: quantity(sum(map(len, senders.values()))) for kind, senders in content.items()}
 
     async def drop_transaction(self, tx_hash: Any) -> str | None:
         """Drop a transaction and return its hash. Return None if it is unknown or already preconfirmed."""
@@ -94,10 +95,15 @@ class RpcPool:
             if self._view.find_transaction(tx_hash) is None:
                 self._sent.discard(tx_hash)
 
-    async def _by_sender(self) -> dict[bytes, dict[int, Transaction]]:
+    async def _contents(self, *, claims_room: bool = False) -> dict[bytes, txpool.SenderContent]:
+        senders = await self._by_sender(claims_room=claims_room)
+        return {sender: await self._content_of(sender, senders[sender]) for sender in senders}
+
+    async def _by_sender(self, *, claims_room: bool = False) -> dict[bytes, dict[int, Transaction]]:
         """Return the transactions by sender and nonce. Of two with one nonce, the replacement has the higher fee."""
         raws = await self._queues.visible_transactions(with_pools=True)
-        claim_room(2 * sum(map(len, raws)))
+        if claims_room:
+            claim_room(2 * sum(map(len, raws)))
         known = {raw: self._sent.get(keccak256(raw)) for raw in raws if not self._sent.drop_reason(keccak256(raw))}
 
         def group() -> dict[bytes, dict[int, Transaction]]:

@@ -20,19 +20,16 @@ def sender_content(transactions: Iterable[Transaction], first_missing_nonce: int
 
 
 def pool_content(senders: Mapping[bytes, SenderContent]) -> dict[str, Any]:
-    """Return the result of txpool_content."""
+    """Return the result of txpool_content or txpool_inspect, given each sender's part."""
     return {
         kind: {data(sender): content[kind] for sender, content in senders.items() if content[kind]}
         for kind in ("pending", "queued")
     }
 
 
-def pool_summary(content: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the result of txpool_inspect, given that of txpool_content."""
-    return {
-        kind: {sender: {nonce: _summary(tx) for nonce, tx in listed.items()} for sender, listed in senders.items()}
-        for kind, senders in content.items()
-    }
+def sender_summary(content: SenderContent) -> SenderContent:
+    """Return a sender's part of txpool_inspect, given its part of txpool_content."""
+    return {kind: {nonce: _summary(tx) for nonce, tx in listed.items()} for kind, listed in content.items()}
 
 
 def _summary(tx: dict[str, Any]) -> str:

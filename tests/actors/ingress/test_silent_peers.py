@@ -306,6 +306,21 @@ async def test_silent_execution_client_delays_one_read_briefly(world: World, tmp
     assert max(waits_s) < 0.2 and sorted(waits_s)[-2] < PROMPT_S
 
 
+@on_virtual_clock
+async def test_whole_pool_is_read_from_one_client_unless_that_is_silent(world: World, tmp_path: Path) -> None:
+    async def content() -> dict[str, Any]:
+        await asyncio.sleep(3.0)
+        return {}
+
+    edge = await Edge.start(world, tmp_path, 1)
+    for pool in edge.pools:
+        pool.component.server.methods["txpool_content"] = content
+    assert await edge.call("txpool_content") == {}
+    assert edge.calls()["execution client", "read"] == 1
+    edge.pools[0].pause()
+    assert 3.1 < max([await seconds_for(edge.call("txpool_content")) for _ in edge.pools]) < 4.0
+
+
 @pytest.mark.parametrize("answering", range(3))
 @on_virtual_clock
 async def test_account_comes_from_the_one_client_that_is_not_silent(world, tmp_path, answering: int) -> None:

@@ -79,7 +79,7 @@ async def test_each_address_reads_the_whole_pool_once_at_a_time(sequencer, monke
     started = []
     may_finish = asyncio.Event()
 
-    async def forward(calls, *_):
+    async def forward(calls, *_, **__):
         started.extend(method for method, _ in calls)
         await may_finish.wait()
         return [{}]
