@@ -167,7 +167,8 @@ class TransactionForwarder:
                 may_be_pooled |= isinstance(pools_error, RpcNoResponse)
                 bypass_at = self._now() + BYPASS_AFTER_S
                 continue
-            may_accept = request.pending if rejections() else ingresses.keys() - request.errors.keys()
+            undecided = [each for each in ingresses if each.is_silent or each not in request.errors]
+            may_accept = request.pending if rejections() else undecided
             if not may_accept or (self._now() >= give_up_at and all(each.is_silent for each in may_accept)):
                 if rejections():
                     is_unknown = any(isinstance(each, _LinkLost) for each in request.errors.values())
@@ -271,7 +272,8 @@ class _DirectForwarder:
         with HedgedRequest[None]("send", partial(self._waits.add, transaction.hash), cancels=False) as request:
             request.ask(pools, send)
             await request.wait(lambda: request.results or request.is_exhausted)
-            if request.results or rejection() is None:  # a silent pool may wake, and build the next block
+            # A silent pool may wake and build the next block, and it may know of funds that the others do not.
+            if request.results or rejection() is None or bypasses_ingress:
                 request.ask(pools, send, even_silent=True)
             await request.wait(lambda: request.results or not request.pending)
             if not request.results:

@@ -289,7 +289,7 @@ class Outbox:
 
         One other target stands in for the active builder: the one that is listed before it, which in our clusters is
         the fallback EL that continues its block. The rejections of all others are final, unless an absent target may
-        still accept: it is the active builder, or the transaction is on its way there.
+        still accept: it may be the active builder, or the transaction is on its way there.
         """
         targets = self.queues.targets
         present = [target for target in targets if target not in absent]
@@ -299,7 +299,7 @@ class Outbox:
             stand_in = [*present, *(each for each in targets[: targets.index(builder)] if each in present)][-1]
             for entry in self._unincluded([*self.router.newest_deferred(BATCH_TRANSACTIONS_MAX), *hashes]):
                 self._queue_for(entry, () if stand_in in entry.pool_results else (stand_in,))
-        elif present:
+        elif present and builder is not None:
             for entry in self._unincluded(hashes):
                 is_unknown = any(self.queues.is_in_flight(target, entry.transaction.hash) for target in absent)
                 if not entry.replied and not is_unknown and all(target in entry.pool_results for target in present):

@@ -14,6 +14,7 @@ from flashblocks.actors.rpc_node.forwarder import DIRECT_FORWARDS_MAX, LINK_STAL
 from flashblocks.chaos.simulation.network import ComponentSlot
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.ingress.rejections import Rejection
+from flashblocks.ingress.routing import BUILDER_SILENCE_S_MAX
 from flashblocks.tracing import names
 from flashblocks.tracing.context import SLOW_S, transaction_root
 from flashblocks.wire.hexadecimal import to_bytes
@@ -161,9 +162,12 @@ async def test_pools_are_asked_again_while_the_ingress_is_silent(world: World, t
     assert await seconds_for(edge.send(0)) < 2.6
     assert edge.pooled() == [1, 1, 1]
     for pool in edge.pools:
+        edge.hang(pool, 5.0)
+    await edge.send(1)
+    for pool in edge.pools:
         pool.pause()
     with pytest.raises(RpcRejected, match=f"no execution client responds; {MAYBE_SENT}"):
-        await edge.send(1)
+        await edge.send(2)
 
 
 @on_virtual_clock
@@ -290,6 +294,25 @@ async def test_rejection_waits_only_for_a_silent_pool_that_was_sent_it(world, tm
     edge.pools[2].pause()
     assert await seconds_for(rejected(0)) > 1.9
     assert await seconds_for(rejected(1)) < 0.15
+
+
+@pytest.mark.parametrize("is_ingress_silent", [False, True])
+@on_virtual_clock
+async def test_standby_pools_do_not_reject_for_a_silent_builder(world, tmp_path, is_ingress_silent: bool) -> None:
+    def reject(*_: Any) -> None:
+        raise InvalidTransaction("insufficient funds")
+
+    edge = await Edge.start(world, tmp_path, 1)
+    await asyncio.sleep(BUILDER_SILENCE_S_MAX + 0.1)  # upstream's builders never report that they build
+    if is_ingress_silent:
+        edge.ingresses[0].pause()
+    edge.hang(edge.builder, 2.5)
+    await edge.send(0)
+    await asyncio.sleep(2 * DETECTION_S)
+    for pool in edge.pools[::2]:
+        pool.component.pool.add = reject
+    await edge.send(1)
+    assert edge.pooled() == [1, 2, 1]
 
 
 # Reads
