@@ -8,7 +8,7 @@ checked afterwards, and discarded if it has no room.
 Room goes first to the address that holds the least, and then to its oldest request. Two requests of different addresses
 may exceed the budget: the oldest that waits, so that unfinished batches cannot block each other, and one of the address
 that holds the least, so that one client cannot block the others. While finished bytes exceed the budget, clients that
-have stopped reading are disconnected.
+have stopped reading are disconnected if they hold up others.
 """
 
 from __future__ import annotations
@@ -287,7 +287,8 @@ class ResponseBudget:
     def _disconnect_stalled(self) -> None:
         """Disconnect clients that have stopped reading, if the finished bytes exceed the budget.
 
-        That concerns as many as the excess requires, and all whose address has further reads waiting.
+        That concerns those that exceed the budget themselves, or whose address has further reads waiting. Others may
+        have only paused, and go as far as the excess requires if they hold over half of the budget.
         """
         loop = asyncio.get_running_loop()
         now = loop.time()
@@ -304,8 +305,10 @@ class ResponseBudget:
                 self._sending[share] = now, read_bytes
             elif now >= since + STALL_S:
                 stalled.append(share)
+        is_crowded = sum(share.held_bytes for share in stalled) > self._size_bytes_max // 2
         for share in sorted(stalled, key=lambda each: -self._bytes_by_address[each.address]):
-            if excess_bytes > 0 or share.address in self._waiting:
+            is_in_the_way = is_crowded or share in (self._oldest_exempt, self._lightest_exempt)
+            if (is_in_the_way and excess_bytes > 0) or share.address in self._waiting:
                 excess_bytes -= share.held_bytes
                 abort_transport(share.transport)
 

@@ -254,6 +254,20 @@ async def test_client_may_pause_while_the_responses_are_within_the_budget(node, 
     assert [await read_up_to(each, UNREAD_BYTES) for each in reversed(paused)] == [UNREAD_BYTES] * 2
 
 
+@pytest.mark.parametrize(("paused_count", "is_answered"), [(1, True), (2, False)])
+async def test_pause_beside_a_heavy_reader_is_allowed_for_half_the_budget(node, idle_clock, paused_count, is_answered):
+    await node.start(unread_bytes_max=3 * UNREAD_BYTES)
+    unread = call("eth_getBlockReceipts", UNREAD_BYTES)
+    paused = [await node.post_without_reading(unread, 2 + each) for each in range(paused_count)]
+    await until(lambda: len(node.computed) == paused_count)
+    await node.post_without_reading([unread, unread, unread, FILLING])
+    await until(lambda: FILLING["method"] in node.admitted)
+    idle_clock.speed = 100
+    await asyncio.sleep(3 * STALL_S)
+    idle_clock.speed = 1
+    assert [await read_up_to(each, UNREAD_BYTES) == UNREAD_BYTES for each in paused] == [is_answered] * paused_count
+
+
 async def test_parts_of_batches_that_cannot_wait_count_too(node):
     await node.start()
     with pytest.raises(aiohttp.ClientError):
