@@ -18,9 +18,8 @@ from flashblocks.actors.execution.rpc.calls import RpcCalls
 from flashblocks.actors.execution.rpc.debug_raw import RpcDebugRaw
 from flashblocks.actors.execution.rpc.debug_trace import RpcDebugTrace
 from flashblocks.actors.execution.rpc.fork_state import ForkStateLoader
-from flashblocks.actors.execution.rpc.historical_states import HistoricalStateReader
 from flashblocks.actors.execution.rpc.formatting import collect_in_steps
-from flashblocks.actors.links.jsonrpc.response_budget import claim_room
+from flashblocks.actors.execution.rpc.historical_states import HistoricalStateReader
 from flashblocks.actors.execution.rpc.reads import RpcReads
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.execution.sync.backfill import ChainBackfill
@@ -28,6 +27,7 @@ from flashblocks.actors.execution.time_slicing import Steps, run_in_slices
 from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
+from flashblocks.actors.links.jsonrpc.response_budget import claim_room
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction

@@ -142,7 +142,9 @@ class ExecutionPeers:
         peers = [self.group[url] for url in self.round_robin()]
         call = partial(self._call_peer, calls=calls, timeout_s=HEAVY_RESPONSE_S_MAX if is_heavy else None)
         with HedgedRequest[list[Any]](purpose, on_wait) as request:
-            await request.ask_in_turn(peers, call, lambda: request.results or _has_failed_too_often(request.errors), is_heavy=is_heavy)
+            await request.ask_in_turn(
+                peers, call, lambda: request.results or _has_failed_too_often(request.errors), is_heavy=is_heavy
+            )
             if not request.results and not any(isinstance(each, RpcRejected) for each in request.errors.values()):
                 request.ask([peer for peer in peers if peer.is_silent], call, even_silent=True)
                 await request.wait(lambda: request.results or not request.pending)

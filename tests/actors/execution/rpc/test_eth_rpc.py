@@ -20,6 +20,7 @@ from flashblocks.execution.primitives.header import Block, Header
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import LEGACY_TYPE, SET_CODE_TYPE, decode_transaction
+from flashblocks.execution.rpc import txpool
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.execution_driver import Driver, running_fallback_el
 from tests.execution.block_factory import BlockFactory
@@ -180,6 +181,26 @@ async def test_legacy_transaction_is_served_pending_and_mined(tmp_path: Path) ->
         await driver.build_block()
         mined = await driver.rpc.call("eth_getTransactionByHash", sent)
         assert mined["blockNumber"] == "0x1" and int(mined["v"], 16) in (1837, 1838)
+
+
+async def test_whole_pool_is_read_between_other_work(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    events: list[str] = []
+    format_content = txpool.sender_content
+
+    def format_and_schedule(*arguments: Any) -> txpool.SenderContent:
+        events.append("sender")
+        asyncio.get_running_loop().call_soon(events.append, "other work")
+        return format_content(*arguments)
+
+    async with running_fallback_el(tmp_path, FORGE) as (_, driver):
+        await driver.send(FORGE.transfer(0, 0), FORGE.transfer(1, 1))
+        monkeypatch.setattr("flashblocks.actors.execution.time_slicing.SLICE_S", -1.0)
+        monkeypatch.setattr(txpool, "sender_content", format_and_schedule)
+        for method in "txpool_content", "txpool_inspect":
+            result = await driver.rpc.call(method)
+            assert (list(result["pending"]), list(result["queued"])) == ([data(ALICE.address)], [data(BOB.address)])
+        assert "21000 gas" in result["queued"][data(BOB.address)]["1"]
+        assert events == ["sender", "other work"] * 4
 
 
 async def test_send_rejections_use_geth_messages(tmp_path: Path) -> None:
