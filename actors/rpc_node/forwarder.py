@@ -172,7 +172,9 @@ class TransactionForwarder:
             if not may_accept or (self._now() >= give_up_at and all(each.is_silent for each in may_accept)):
                 if rejections():
                     is_unknown = any(isinstance(each, _LinkLost) for each in request.errors.values())
-                    raise _to_rpc_error(rejections()[0], maybe_sent=is_unknown or may_be_pooled or bool(request.pending))
+                    raise _to_rpc_error(
+                        rejections()[0], maybe_sent=is_unknown or may_be_pooled or bool(request.pending)
+                    )
                 if pools_error is not None:
                     raise _to_rpc_error(pools_error, maybe_sent=True)
             await request.wait(is_accepted, RECHECK_S)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from functools import partial
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
@@ -23,9 +24,10 @@ from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
-INGRESS_NONCE_S_MAX = 2 * POOL_QUERY_S_MAX + 0.5
-"""An ingress asks the active builder, and if that fails the other pools."""
+NONCE_S_MAX = 4.0
+"""For each peer. An ingress that wakes up may itself have to wait for the active builder, and then for other pools."""
 OVERDUE_INGRESS_S_MAX = 0.3  # for one that has stayed silent throughout an earlier query
+OVERDUE_POOL_S_MAX = 1.5
 NONCE_ROUNDS_MAX = 64
 
 
@@ -95,12 +97,7 @@ class PoolLookup:
         """
         position = self._position()
         pools = self._peers.watched()
-
-        async def ask(peer: Peer) -> NonceAnswer:
-            if peer in self._ingresses:
-                return await self._query_ingress(peer, sender, nonce, position)
-            timeout_s = INGRESS_NONCE_S_MAX + POOL_QUERY_S_MAX
-            return await query_pool(self._peers.client(peer.url), sender, position, timeout_s=timeout_s)
+        ask = partial(self._query_peer, sender, nonce, position)
 
         def is_complete() -> bool:
             return any(peers and all(peer in request.results for peer in peers) for peers in (ingresses, pools))
@@ -115,22 +112,26 @@ class PoolLookup:
                 await request.wait(lambda: is_complete() or request.is_exhausted, HEDGE_AFTER_S)
             if not is_complete():
                 request.ask((*ingresses, *pools), ask, even_silent=True)
-                await request.wait(lambda: is_complete() or request.pending.keys().isdisjoint(ingresses))
-                await request.wait(lambda: is_complete() or not request.pending, POOL_QUERY_S_MAX)
+                have_failed = all(peer in request.errors for peer in ingresses)
+                timeout_s = POOL_QUERY_S_MAX if have_failed else None
+                await request.wait(lambda: is_complete() or not request.pending, timeout_s)
             return request.results
 
-    async def _query_ingress(
-        self, ingress: Peer, sender: bytes, nonce: int, position: DevChainPosition | None
+    async def _query_peer(
+        self, sender: bytes, nonce: int, position: DevChainPosition | None, peer: Peer
     ) -> NonceAnswer:
-        if not ingress.is_silent:
-            self._overdue.discard(ingress)
-        timeout_s = OVERDUE_INGRESS_S_MAX if ingress in self._overdue else INGRESS_NONCE_S_MAX
-        era = () if position is None else (quantity(position.era),)
+        if not peer.is_silent:
+            self._overdue.discard(peer)
+        overdue_s_max = OVERDUE_INGRESS_S_MAX if peer in self._ingresses else OVERDUE_POOL_S_MAX
+        timeout_s = overdue_s_max if peer in self._overdue else NONCE_S_MAX
         try:
-            call = self._ingresses[ingress].call
+            if peer not in self._ingresses:
+                return await query_pool(self._peers.client(peer.url), sender, position, timeout_s=timeout_s)
+            era = () if position is None else (quantity(position.era),)
+            call = self._ingresses[peer].call
             result = await call("ingress_nextNonce", data(sender), quantity(nonce), *era, timeout_s=timeout_s)
         except RpcNoResponse:
-            if ingress.is_silent:
-                self._overdue.add(ingress)
+            if peer.is_silent:
+                self._overdue.add(peer)
             raise
         return NonceAnswer(to_int(result))

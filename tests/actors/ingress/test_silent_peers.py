@@ -11,6 +11,7 @@ import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.rpc_node.forwarder import DIRECT_FORWARDS_MAX, LINK_STALL_S, MAYBE_SENT, SILENT_INGRESS_S_MAX
+from flashblocks.actors.rpc_node.pool_lookup import NONCE_S_MAX, OVERDUE_POOL_S_MAX
 from flashblocks.chaos.simulation.network import ComponentSlot
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.ingress.rejections import Rejection
@@ -359,7 +360,7 @@ async def test_account_comes_from_the_one_client_that_is_not_silent(world, tmp_p
 # Nonces
 
 
-@pytest.mark.parametrize(("ingress_s", "builder_s"), [(0.6, 9.0), (2.0, 9.0), (9.0, 0.6), (9.0, 3.4), (9.0, None)])
+@pytest.mark.parametrize(("ingress_s", "builder_s"), [(0.6, 9.0), (2.4, 9.0), (9.0, 0.6), (9.0, 3.4), (9.0, None)])
 @pytest.mark.parametrize("ingresses", [1, 2])
 @on_virtual_clock
 async def test_nonce_waits_while_both_copies_are_silent(world, tmp_path, ingresses, ingress_s, builder_s) -> None:
@@ -382,6 +383,24 @@ async def test_nonce_waits_for_peers_that_are_known_to_be_silent(world: World, t
     await client_of(world, edge.nodes[1]).call("eth_getTransactionByHash", UNKNOWN_HASH)
     await asyncio.sleep(0.5)
     assert await edge.pending_nonce(edge.nodes[1]) == 1
+
+
+@on_virtual_clock
+async def test_nonce_waits_for_the_builder_if_the_other_ingress_is_down(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path)
+    await edge.send()
+    edge.ingresses[0].kill()
+    edge.hang(edge.builder, 1.9)
+    assert await edge.pending_nonce(edge.nodes[1]) == 1
+
+
+@on_virtual_clock
+async def test_nonce_waits_less_for_peers_that_stay_silent(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    edge.ingresses[0].pause()
+    edge.pools[0].pause()
+    assert await seconds_for(edge.pending_nonce(edge.nodes[0])) < NONCE_S_MAX + DETECTION_S
+    assert await seconds_for(edge.pending_nonce(edge.nodes[0])) < OVERDUE_POOL_S_MAX + PROMPT_S
 
 
 @on_virtual_clock

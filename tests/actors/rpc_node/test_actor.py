@@ -1,6 +1,5 @@
 """Tests of the rpc-node over real sockets, with real execution, a real fallback EL and a scripted stream."""
 
-import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
