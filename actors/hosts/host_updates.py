@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -28,8 +28,20 @@ POLL_S = 0.2
 
 def read_setups(_: str, hosts: Sequence[str], pythons: Sequence[str]) -> dict[str, Any]:
     """Return an encodable `Setup` for each of *hosts* that responds."""
+    return ray_cluster.ask_hosts(hosts, _make_setup_reader(), pythons, RESPONSE_S_MAX)
 
-    # Ray sends a nested function's code. It must not use this package, which pip may be replacing.
+
+def read_head_setup(name: str, pythons: Sequence[str]) -> Any:
+    """Return the head's encodable `Setup`, or None if it does not respond."""
+    heads = [host.address for host in read_hosts(ray_cluster.nodes()) if host.head]
+    if ray_cluster.own_address() in heads:  # its Ray has just restarted, and may be slow to run a task
+        return _make_setup_reader()(pythons)
+    return next(iter(read_setups(name, heads, pythons).values()), None)
+
+
+def _make_setup_reader() -> Callable[[Sequence[str]], dict[str, Any]]:
+    """Return a nested function, whose code Ray sends. It must not use this package, which pip may be replacing."""
+
     def read(pythons: Sequence[str]) -> dict[str, Any]:
         def words(path: Path) -> list[str]:
             try:
@@ -47,13 +59,7 @@ def read_setups(_: str, hosts: Sequence[str], pythons: Sequence[str]) -> dict[st
             "tree": "".join(words(venv / INSTALLED_HASH)[:1]),
         }
 
-    return ray_cluster.ask_hosts(hosts, read, pythons, RESPONSE_S_MAX)
-
-
-def read_head_setup(name: str, pythons: Sequence[str]) -> Any:
-    """Return the head's encodable `Setup`, or None if it does not respond."""
-    heads = [host.address for host in read_hosts(ray_cluster.nodes()) if host.head]
-    return next(iter(read_setups(name, heads, pythons).values()), None)
+    return read
 
 
 def restart_agents_and_controller(name: str) -> None:
