@@ -199,11 +199,15 @@ class AdmissionController:
         return [tx_hash for tx_hash, request in self._awaiting_pool.items() if request.deadline <= now]
 
     def _trace_pool_wait(self, request: _Request, rejection: Rejection | None) -> None:
-        """If the pools were slow, name the builder that had to accept, or the silent pool that had yet to reject."""
+        """If the pools were slow, name the one that had to accept, or the silent one that had yet to reject."""
         waited_s = self._now() - (request.deadline - FIRST_RESPONSE_S_MAX)
         if waited_s >= WAIT_S_MIN:
-            silent = (url for url in self._outbox.queues.targets if self._pools[url].is_silent)
-            url = request.builder if rejection is None else next(silent, request.builder)
+            targets = self._outbox.queues.targets
+            silent = [url for url in targets if self._pools[url].is_silent]
+            entry = self._outbox.table.get(request.transaction.hash)
+            accepting = [] if entry is None else [url for url, result in entry.pool_results.items() if result is None]
+            causes = [request.builder, *accepting, *silent] if rejection is None else [*silent, request.builder]
+            url = next(filter(None, causes), None)
             name = "any pool" if url is None else self._pools.name_of(url)
             now = time.time()
             wait = PeerWait(name, "send", now - waited_s, now, "ok" if rejection is None else "error")
@@ -211,7 +215,8 @@ class AdmissionController:
 
     async def _verify_nonce_and_reply(self, request: _Request, rejection: Rejection) -> None:
         """Pass on "nonce too low" only if the committed chain agrees: every pool may be on a discarded block."""
-        account = await self._chain.fetch_account(request.transaction.sender)
+        on_wait = partial(self._trace.peer_waits.add, request.transaction.hash)
+        account = await self._chain.fetch_account(request.transaction.sender, on_wait)
         if account is None or account.nonce <= request.transaction.nonce:
             rejection = Rejection(LIMIT_EXCEEDED, EARLIER_ERA_MESSAGE, "busy")
         self._record_and_reply(request, rejection)

@@ -177,6 +177,7 @@ class TransactionForwarder:
                     )
                 if pools_error is not None:
                     raise _to_rpc_error(pools_error, maybe_sent=True)
+            request.note_waiting(may_accept)
             await request.wait(is_accepted, RECHECK_S)
 
     async def _forward_to_ingress(self, transaction: Transaction, client_ip: str, ingress: Peer) -> None:

@@ -252,6 +252,7 @@ class HedgedRequest(Generic[T]):
         self._on_wait = on_wait
         self._cancels = cancels
         self._started_at: dict[Peer, float] = {}
+        self._awaited_since: dict[Peer, float] = {}
         self._ended_at: dict[Peer, float] = {}
         self._bug: BaseException | None = None
         self._changed: asyncio.Future[None] | None = None
@@ -260,8 +261,9 @@ class HedgedRequest(Generic[T]):
         return self
 
     def __exit__(self, *_: object) -> None:
-        for peer, started_at in self._started_at.items():
+        for peer in self._started_at:
             del peer.requests[self._wake]
+        for peer, started_at in (self._started_at | self._awaited_since).items():
             now = peer.group.now()
             ended_at = self._ended_at.get(peer, now)
             if self._on_wait is not None and ended_at - started_at >= WAIT_S_MIN:
@@ -287,6 +289,11 @@ class HedgedRequest(Generic[T]):
                 peer.group.calls[self._purpose] += 1
                 self.pending[peer] = peer.watch(call(peer))
                 self.pending[peer].add_done_callback(partial(self._on_done, peer))
+
+    def note_waiting(self, peers: Iterable[Peer]) -> None:
+        """Report the time from now on as a wait for these peers, although a silent one has not been asked."""
+        for peer in peers:
+            self._awaited_since.setdefault(peer, self._started_at.get(peer, peer.group.now()))
 
     async def ask_in_turn(
         self,

@@ -18,6 +18,7 @@ from flashblocks.ingress.rejections import Rejection
 from flashblocks.ingress.routing import BUILDER_SILENCE_S_MAX
 from flashblocks.tracing import names
 from flashblocks.tracing.context import SLOW_S, transaction_root
+from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED
 from flashblocks.wire.keccak import keccak256
@@ -32,6 +33,7 @@ from tests.waiting import until
 DETECTION_S = 0.4
 PROMPT_S = 0.05
 UNKNOWN_HASH = "0x" + "77" * 32
+FIRST_HASH = keccak256(to_bytes(signed_transfer_hex(0)))
 
 
 class Edge(Wallet):
@@ -466,6 +468,14 @@ async def test_machine_without_cpu_time_gets_few_extra_calls(world: World, tmp_p
 # Traces
 
 
+async def peer_wait_spans(tracing: TracerHarness, edge: Edge, *traces: SendTrace) -> list[Any]:
+    """Tell these traces that the first transaction is included, and return the spans of its waits."""
+    await asyncio.sleep(SLOW_S)
+    for trace in traces:
+        trace.on_included("", 1, 1, [FIRST_HASH], edge.world.time(), edge.world.time())
+    return [each for each in tracing.spans() if each.name.startswith(names.PEER_WAIT)]
+
+
 @on_virtual_clock
 async def test_trace_names_each_peer_that_a_send_waited_for(world, tmp_path, monkeypatch) -> None:
     tracing = TracerHarness()
@@ -477,18 +487,45 @@ async def test_trace_names_each_peer_that_a_send_waited_for(world, tmp_path, mon
     edge.ingresses[0].pause()
     edge.builder.pause()
     await edge.send()
-    await asyncio.sleep(SLOW_S)
-    tx_hash = keccak256(to_bytes(signed_transfer_hex(0)))
-    for trace in (edge.nodes[0].component._sends, edge.ingresses[1].component._trace):
-        trace.on_included("", 1, 1, [tx_hash], world.time(), world.time())
-    spans = [each for each in tracing.spans() if each.name.startswith(names.PEER_WAIT)]
-    assert {each.trace_id for each in spans} == {hex_id(transaction_root(tx_hash))}
+    spans = await peer_wait_spans(tracing, edge, edge.nodes[0].component._sends, edge.ingresses[1].component._trace)
+    assert {each.trace_id for each in spans} == {hex_id(transaction_root(FIRST_HASH))}
     assert {each.name: each.attributes[names.OUTCOME] for each in spans} == {
         "waits for ingress ingress-0:8545 (nonce)": "ok",
         "waits for ingress ingress-0:8545 (send)": "no response",
         "waits for ingress ingress-1:8545 (send)": "ok",
         "waits for pool pool-1:8545 (send)": "ok",
     }
+
+
+@pytest.mark.parametrize(("hang_s", "outcome"), [(0.7, "ok"), (2.0, "no response")])
+@on_virtual_clock
+async def test_trace_names_an_ingress_that_was_silent_before_the_send(world, tmp_path, monkeypatch, hang_s, outcome):
+    tracing = TracerHarness()
+    monkeypatch.setattr("flashblocks.chaos.simulation.platform.NO_STAGES", tracing.stages)
+    monkeypatch.setattr("time.time", world.time)
+    edge = await Edge.start(world, tmp_path, 1)
+    edge.hang(edge.ingresses[0], hang_s)
+    await edge.call("eth_getTransactionByHash", UNKNOWN_HASH)
+    waited_s = await seconds_for(edge.send())
+    (span,) = await peer_wait_spans(tracing, edge, edge.nodes[0].component._sends)
+    assert (span.name, span.attributes[names.OUTCOME]) == ("waits for ingress ingress-0:8545 (send)", outcome)
+    assert span.seconds == pytest.approx(waited_s, abs=0.01)
+
+
+@pytest.mark.parametrize("first", range(3))
+@on_virtual_clock
+async def test_trace_names_the_pool_that_accepted_if_no_builder_is_known(world, tmp_path, monkeypatch, first) -> None:
+    tracing = TracerHarness()
+    monkeypatch.setattr("flashblocks.chaos.simulation.platform.NO_STAGES", tracing.stages)
+    monkeypatch.setattr("time.time", world.time)
+    edge = await Edge.start(world, tmp_path, 1)
+    await asyncio.sleep(BUILDER_SILENCE_S_MAX + 0.1)
+    await edge.send(1)  # so that the ingress knows the account
+    for index, pool in enumerate(edge.pools):
+        edge.hang(pool, 0.3 if index == first else 1.0)
+    await edge.send()
+    (span,) = await peer_wait_spans(tracing, edge, edge.ingresses[0].component._trace)
+    assert span.name == f"waits for pool pool-{first}:8545 (send)"
 
 
 @on_virtual_clock
