@@ -14,7 +14,7 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, claim_name
+from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory, claim_name
 from flashblocks.cli import jaeger
 from flashblocks.cli.main import main
 from flashblocks.cli.trace import as_json, render_trace
@@ -34,6 +34,7 @@ from flashblocks.tracing.reader import (
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import create_tracer
 from flashblocks.tracing.transaction_spans import SendTrace
+from tests.actors.hosts.example_spec import cluster_spec
 from tests.endpoints import write_endpoints
 from tests.ports import CLOSED_ADDRESS
 from tests.tracing.http_server import serving
@@ -358,3 +359,35 @@ def test_a_window_of_jaeger_has_more_traces_than_one_search_returns(monkeypatch,
         window = jaeger.Jaeger(url, None).read_window(41.0, 101.0)
     assert len({span.trace_id for span in window.spans}) == len(starts_us)
     assert window.notes[0].startswith("Jaeger has blocks and transactions of only the last 1 s")
+
+
+def test_a_command_pasted_on_another_machine_says_where_to_run_it(tmp_path, capsys):
+    assert main(["trace", "1" * 32, "--data-dir", str(tmp_path / "kept"), "--open"]) == 1
+    error = " ".join(capsys.readouterr().err.split())
+    assert "does not exist on this machine" in error and "ray attach" in error and "sampled" not in error
+
+
+@pytest.mark.parametrize("has_the_time_before", [True, False])
+def test_open_links_to_the_heads_jaeger_only_if_it_has_the_time_around_the_trace(
+    data_dir, monkeypatch, capsys, has_the_time_before
+):
+    failover = f"{failover_root(901, 4).trace_id:032x}"
+    spans = [span for span in read_files(data_dir) if has_the_time_before or span.trace_id == failover]
+
+    def respond(path, _):
+        found = [span for span in spans if span.trace_id == path.rpartition("/")[2]]
+        return (200, json.dumps(spans_to_jaeger(found)).encode()) if found else (404, b"{}")
+
+    monkeypatch.setenv(ROOT_VARIABLE, str(data_dir / "runs"))
+    cluster = RunDirectory("x")
+    cluster.create()
+    cluster.state.write_bytes(msgspec.json.encode(cluster_spec().run_state()))
+    with serving(respond) as url:
+        host = {"address": "10.0.0.10", "for": "edge", "alive": True, "instances": []}
+        write_endpoints(cluster.endpoints, jaeger=url, hosts=[host])
+        status = main(["trace", failover, "--data-dir", str(data_dir), "--open", str(data_dir / "second-jaeger")])
+    output = capsys.readouterr()
+    if has_the_time_before:
+        assert status == 0 and f"{url}/trace/{failover}" in output.out
+    else:
+        assert status == 1 and "second-jaeger" in output.err
