@@ -25,6 +25,7 @@ from msgspec import Meta
 
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.inventory import Installations, take_inventory
+from flashblocks.actors.cluster.jaeger import JAEGER
 from flashblocks.actors.cluster.placement import read_hosts
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE, ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
@@ -63,6 +64,7 @@ REPORT_POLL_S = 2.0
 SILENT_S_MAX = 5.0  # a host that does not respond for this long is considered down
 RETRY_S = 1.0
 MISSING_ACTORS_POLL_S = 1.0
+JAEGER_POLL_S = 5.0
 FETCH_POLL_S = 1.0
 SEND_S_MAX = 2.0
 FAILED_PAUSE_S = 60.0
@@ -151,6 +153,8 @@ class Controller:
             self._update_host_watchers()
             tasks.create_task(self._publish_endpoints())
             tasks.create_task(self._recreate_killed_actors())
+            if self._spec.jaeger_host:
+                tasks.create_task(self._recreate_killed_jaeger())
             if self._spec.version > 1:  # a host was replaced, or the previous controller died while scaling
                 tasks.create_task(self._remove_unplanned_actors())
 
@@ -462,6 +466,17 @@ class Controller:
                     await self._recreate_missing()
             except Exception as error:  # for example, the Ray head is down
                 self._log.warning("recreating killed actors failed", error=repr(error))
+
+    async def _recreate_killed_jaeger(self) -> None:
+        """Recreate Jaeger's actor if Ray has given it up. No agent reports on it."""
+        while True:
+            await asyncio.sleep(JAEGER_POLL_S)
+            cluster = self._ray.ClusterActors(self._spec)
+            try:
+                if JAEGER not in await asyncio.to_thread(cluster.existing_names):
+                    await asyncio.to_thread(cluster.create_jaeger)
+            except Exception as error:  # for example, the Ray head is down
+                self._log.warning("recreating Jaeger failed", error=repr(error))
 
     async def _recreate_missing(self) -> None:
         cluster = self._ray.ClusterActors(self._spec)

@@ -47,7 +47,7 @@ class HeadJaeger:
 
     def __init__(self, run_dir: str, program: dict[str, Any], poll_agents: PollAgents) -> None:
         self._outcome = StartOutcome()
-        running = _keep_running(Path(run_dir), msgspec.convert(program, ProgramSpec), poll_agents, self._outcome)
+        running = keep_running(Path(run_dir), msgspec.convert(program, ProgramSpec), poll_agents, self._outcome)
         threading.Thread(target=asyncio.run, args=(running,), daemon=True).start()
 
     def wait_until_started(self) -> str:
@@ -64,7 +64,8 @@ class StartOutcome:
         self.error = ""
 
 
-async def _keep_running(run_dir: Path, program: ProgramSpec, poll_agents: PollAgents, outcome: StartOutcome) -> None:
+async def keep_running(run_dir: Path, program: ProgramSpec, poll_agents: PollAgents, outcome: StartOutcome) -> None:
+    """Run Jaeger and keep the hosts' failovers in it, until cancelled."""
     assert program.failover_keeper is not None
     without_keeper = msgspec.structs.replace(program, failover_keeper=None)
     settings = Settings(name=JAEGER, data_dir=str(run_dir / JAEGER / JAEGER), program=without_keeper)

@@ -1,16 +1,20 @@
 """Runs each real Jaeger on the PATH or from `make jaeger`, v2 and 1.x, as `flashblocks up --jaeger` configures it."""
 
+import asyncio
 import json
 import os
 import shutil
+import signal
 import subprocess
 import time
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 
 import msgspec
 import pytest
 
+from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.cluster.jaeger import (
     INSTALLED_JAEGER,
     JAEGER,
@@ -19,10 +23,15 @@ from flashblocks.actors.cluster.jaeger import (
     find_jaeger,
     jaeger_program,
 )
+from flashblocks.actors.cluster.ports import can_listen
+from flashblocks.actors.cluster.reaper import descendants
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
+from flashblocks.actors.external.actor import ProgramSpec
 from flashblocks.actors.external.jaeger_failovers import STORE_S, FailoverKeeper, KeeperSpec
+from flashblocks.actors.hosts.jaeger import StartOutcome, keep_running, read_trace_changes
 from flashblocks.cli.jaeger import Jaeger
 from flashblocks.cli.main import main
+from flashblocks.cli.output import CommandError
 from flashblocks.cli.trace import _link
 from flashblocks.tracing import names
 from flashblocks.tracing.collector_variables import collector_variables, jaeger_v1_variables
@@ -36,11 +45,12 @@ from flashblocks.tracing.tracer import create_tracer
 from tests.ports import free_ports
 from tests.system.browser import CHROMIUM, browser
 from tests.tracing.jaeger import get_json
-from tests.tracing.tracer_harness import hex_id, record_failover
+from tests.tracing.tracer_harness import hex_id, record_failover, write_failover
 from tests.waiting import until, wait_until
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(240)]
 
+HEAD_ADDRESS = "127.0.0.2"
 BLOCK_SPANS = 228
 TRACES_KEPT = 30
 TRANSACTION_LEVELS = 7
@@ -168,3 +178,38 @@ async def test_nested_hops_keep_their_names_at_1280_px(spec):
         await tab.wait_for(f"{ROWS}.length === {TRANSACTION_LEVELS} && !{ROWS}.some({IS_CUT})")
         await tab.set_viewport(640, 800)
         await tab.wait_for(f"{ROWS}.some({IS_CUT})")
+
+
+@pytest.mark.parametrize("program", [JAEGER, JAEGER_V1])
+async def test_the_heads_jaeger_is_restarted_and_gets_the_hosts_failovers_again(program, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(INSTALLED_JAEGER.parent), prepend=os.pathsep)
+    if shutil.which(program) is None:
+        pytest.skip(f"no {program} on the PATH")
+    ports = JaegerPorts(*free_ports(2))
+    run_dir = tmp_path / "runs" / "x"
+    spec = jaeger_program(*find_jaeger(program), ports, run_dir, run_dir / "log", BLOCK_SPANS, HEAD_ADDRESS)
+    trace_id = write_failover(tmp_path / "host", 2, time.time())
+    jaeger = Jaeger(spec["failover_keeper"]["query_url"])
+    others = set(descendants(os.getpid()))
+
+    def poll_agents(_, arguments_for):
+        return {"host": read_trace_changes(HostPaths(tmp_path / "host", run_dir), **arguments_for("host"))}
+
+    def pid_with_the_failover():
+        with suppress(CommandError):
+            if jaeger.by_id(trace_id):
+                return next(iter(set(descendants(os.getpid())) - others), None)
+        return None
+
+    running = asyncio.create_task(
+        keep_running(run_dir, msgspec.convert(spec, ProgramSpec), poll_agents, StartOutcome())
+    )
+    try:
+        first = await until(pid_with_the_failover)
+        assert [can_listen(host, ports.otlp) for host in ("127.0.0.1", HEAD_ADDRESS)] == [True, False]
+        assert [can_listen(host, ports.ui) for host in ("127.0.0.1", HEAD_ADDRESS)] == [False, True]
+        os.kill(first, signal.SIGKILL)
+        await until(lambda: pid_with_the_failover() not in (None, first))
+    finally:
+        running.cancel()
+        await asyncio.wait([running])

@@ -1,15 +1,23 @@
 """What the head's Jaeger learns from the hosts' agents. tests/hosts/test_jaeger_on_the_head.py runs the real one."""
 
 import json
+import socket
 import time
 
 import pytest
 
 from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.cluster.jaeger import JaegerPorts, jaeger_program
+from flashblocks.actors.cluster.placement import Host
+from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
 from flashblocks.actors.external.jaeger_failovers import FailoverKeeper, KeeperSpec
+from flashblocks.actors.hosts import join, ray_cluster
+from flashblocks.actors.hosts.endpoints import describe_hosts
 from flashblocks.actors.hosts.jaeger import HostFollower, read_trace_changes
+from flashblocks.tracing.exporter_config import read_endpoints
 from flashblocks.tracing.reader import spans_from_otlp
+from tests.actors.hosts.example_spec import cluster_spec
+from tests.ports import free_ports
 from tests.tracing.http_server import serving
 from tests.tracing.tracer_harness import write_failover
 
@@ -20,6 +28,28 @@ def test_only_the_collector_listens_on_the_cluster_address(tmp_path, version):
     configuration = json.dumps([program["files"], program["environment"]])
     assert configuration.count("192.0.2.10") == configuration.count("192.0.2.10:4318") == 1
     assert "127.0.0.1:16686" in configuration
+
+
+def test_up_refuses_another_host_or_a_busy_port_and_otherwise_sends_all_spans_to_the_head(monkeypatch):
+    (port,) = free_ports(1)
+    variables = {"OTEL_EXPORTER_OTLP_PROTOCOL": "grpc", "OTEL_SDK_DISABLED": "true"}
+    spec = cluster_spec(options=ClusterOptions(jaeger="jaeger"), port_offset=port - 4318, otel_variables=variables)
+    monkeypatch.setattr(ray_cluster, "own_address", lambda: "127.0.0.2")
+    monkeypatch.setattr("flashblocks.actors.cluster.jaeger.UI_PORT", 4318)  # so that both ports are known to be free
+    with pytest.raises(OptionsError, match=r"run this command there, on 127\.0\.0\.3"):
+        join.with_jaeger_on_head(spec, [Host(address="127.0.0.3", head=True)])
+    hosts = [Host(address="127.0.0.2", head=True)]
+    with socket.create_server(("127.0.0.2", port)), pytest.raises(OptionsError, match=f"{port} is in use"):
+        join.with_jaeger_on_head(spec, hosts)
+
+    spec = join.with_jaeger_on_head(spec, hosts)
+    assert read_endpoints(spec.otel_variables) == ("", f"http://127.0.0.2:{port}")
+    assert not spec.otel_variables["OTEL_SDK_DISABLED"]
+    endpoints = describe_hosts(spec, [], pids={}, restarts={}, chain={}, alive=())
+    assert endpoints.jaeger == f"http://127.0.0.1:{port}"
+    assert [(each.address, each.port) for each in endpoints.listens if each.component == "jaeger"] == [
+        ("127.0.0.2", port)
+    ]
 
 
 def test_a_new_jaeger_gets_the_failovers_of_each_host_once_also_after_a_lost_response(tmp_path):
