@@ -22,7 +22,8 @@ from flashblocks.actors.cluster.ownership import OWNER_VARIABLE
 from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import INSTANCE_STEP, RPC_PORT, NoFreePorts
 from flashblocks.actors.cluster.progress import WARNING_EVENT
-from flashblocks.actors.cluster.run_directory import AlreadyRunning
+from flashblocks.actors.cluster.reaper import raylet_gcs_addresses
+from flashblocks.actors.cluster.run_directory import MARKER_VARIABLE, AlreadyRunning
 from flashblocks.actors.cluster.storage.data_directory import ChainMismatch, CustomGenesis, read_custom_genesis
 from flashblocks.actors.cluster.storage.own_files import own_paths
 from flashblocks.actors.cluster.storage.preflight import DirectoryInUse
@@ -495,7 +496,8 @@ def _find_jaeger(options: argparse.Namespace) -> tuple[str, int]:
         raise CommandError("--jaeger and --otlp each choose the collector; use one of them", status=2)
     if "://" in options.jaeger:
         raise CommandError("--jaeger takes the path of a binary; for a running Jaeger, use --otlp URL", status=2)
-    if options.address is not None and options.jaeger == JAEGER:  # `ray up` installs none on the head
+    # `ray up` installs none on the head. On a machine without Ray, this start will be refused.
+    if options.address is not None and options.jaeger == JAEGER and raylet_gcs_addresses(MARKER_VARIABLE):
         from flashblocks.cli.install.jaeger import install_jaeger
 
         with redirect_stdout(sys.stderr):
