@@ -50,6 +50,7 @@ def stop_ray(head: WatchdogConfig | None) -> int:
     print_notice("stopping Ray on the workers …")
     address = head.option("--node-ip-address")
     workers = _stop_workers(f"{address}:{head.option('--port')}", _read_workers(head.option("--autoscaling-config")))
+    print_notice("stopping Ray on the head …")
     stop_watchdog(WatchdogFiles(address))
     count = len(workers["stopped"])
     print_line(f"Ray stopped on {count} worker{'s' * (count != 1)} and on the head; `ray up` starts it again")

@@ -1,5 +1,6 @@
 """The runbooks' upgrade with `ray up` and `rollout`, its way back, and the stop of everything."""
 
+import re
 import subprocess
 import time
 from pathlib import Path
@@ -23,6 +24,7 @@ pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(1800)]
 
 SEQUENCER = SEQUENCERS[0]
 RELEASE_THAT_DOES_NOT_WAIT = "ff2f0b87"
+LAUNCHER_LOG = re.compile(r"(?m)^(\d{4}-\d\d-\d\d | To ensure ).*\n")
 GATE = f"{HOME}/may-install"
 LIST_PROCESSES = """
 import os, sys, ray
@@ -45,7 +47,7 @@ def run(site: Deployment, line: str, status: int = 0) -> str:
     started_at = time.monotonic()
     with start(site, line) as process:
         output = process.communicate()[0]
-    print(f"$ {line}  ({time.monotonic() - started_at:.0f} s)\n{output[-1500:]}", flush=True)
+    print(f"$ {line}  ({time.monotonic() - started_at:.0f} s)\n{LAUNCHER_LOG.sub('', output)}", flush=True)
     assert process.returncode == status, output
     return output
 
