@@ -12,6 +12,10 @@ from tests.waiting import wait_until
 
 UNHEALTHY = 3
 SURVIVING_GROUPS = 2
+RATE_LIMITED_CALL = (
+    "curl -si 'http://127.0.0.1:8545/public?faults=rate-limit&rate=1' "
+    """--json '{"jsonrpc":"2.0","id":1,"method":"eth_blockNumber"}'"""
+)
 SEND_BEHIND_A_GAP = f"""
 from web3 import Web3
 
@@ -34,6 +38,10 @@ def _first_conductor(terminal: Terminal) -> dict[str, Any]:
 def _signal_the_majority(terminal: Terminal, number: signal.Signals) -> None:
     for conductor in _conductors(terminal)[SURVIVING_GROUPS:]:
         os.kill(conductor["pid"], number)
+
+
+def start_one_group(terminal: Terminal) -> None:
+    terminal.up("flashblocks up --detach --groups 1")
 
 
 def lose_the_quorum(terminal: Terminal) -> None:
@@ -69,6 +77,7 @@ SITUATIONS: Preparations = {
     ("halt.md", "flashblocks call conductor_pause --on conductor"): start_cluster,
     ("maintenance.md", "flashblocks leader show"): start_cluster,
     ("maintenance.md", "flashblocks rotate-secrets --only jwt --new-jwt-secret FILE"): write_jwt_secret,
+    ("network-failures.md", RATE_LIMITED_CALL): start_one_group,
     ("run-without-a-quorum.md", "flashblocks status"): lose_the_quorum,
     ("run-without-a-quorum.md", "flashblocks call conductor_resume --on conductor"): restore_the_quorum,
     ("troubleshoot.md", "flashblocks status"): start_cluster,
