@@ -1,6 +1,7 @@
 """Builds the wheel, and installs it outside the checkout."""
 
 import os
+import re
 import shutil
 import site
 import subprocess
@@ -34,9 +35,14 @@ def copy_checkout(directory: Path) -> Path:
     return shutil.copytree(ROOT, directory, symlinks=True, ignore=leave_out)
 
 
-def build_wheel(directory: Path, *, symlinks: bool = True) -> Path:
-    """Build the wheel from a copy of the checkout, and delete that copy."""
+def build_wheel(directory: Path, *, symlinks: bool = True, version: str = "", module: str = "") -> Path:
+    """Build the wheel from a copy of the checkout, and delete that copy. It can have another version and module."""
     sources = copy_checkout(directory / "sources")
+    if version:
+        project = sources / "pyproject.toml"
+        project.write_text(re.sub(r'(?m)^version = "\S+"', f'version = "{version}"', project.read_text()))
+    if module:
+        (sources / "flashblocks" / module).touch()
     for name in () if symlinks else SUBPACKAGES:
         (sources / "flashblocks" / name).unlink()
         (sources / "flashblocks" / name).write_text(f"../{name}")  # as git does with core.symlinks=false

@@ -14,6 +14,8 @@ from tests.promises.preparations import Preparations
 
 PAGE_S_MAX = 1800
 STARTS_CLUSTER = re.compile(r"(flashblocks|make) up\b")
+USES_LAUNCHER = re.compile(r"ray [a-z-]+ (-y )?cluster\.yaml")
+"""These commands need several hosts. tests/hosts runs them on emulated ones."""
 
 OTHER_PROGRAMS = {
     "docker": "needs Docker; tests/deployment runs the container's commands without it",
@@ -41,19 +43,11 @@ EXEMPT = {
         "needs Docker; see tests/cli/test_audit_drill.py"
     ),
     "flashblocks trace TRACE_ID --data-dir DIRECTORY --open": "needs Jaeger; see tests/cli/test_pytest_evidence.py",
+    "pip install flashblocks_ha-*.whl": NEEDS_INDEX,
+    "pip install new/flashblocks_ha-*.whl": NEEDS_INDEX,
     "python3 -m venv ~/new-venv": NEEDS_INDEX,
     "~/new-venv/bin/pip install --require-hashes -r requirements.lock": NEEDS_INDEX,
     "~/new-venv/bin/pip install --no-deps --no-build-isolation .": NEEDS_INDEX,
-    "ray up -y cluster.yaml": NEEDS_HOSTS,
-    "ray exec cluster.yaml 'flashblocks up --address auto --wait 300 --detach --data-dir /var/lib/flashblocks'": (
-        NEEDS_HOSTS
-    ),
-    "ray exec cluster.yaml 'flashblocks status'": NEEDS_HOSTS,
-    "ray exec cluster.yaml 'flashblocks replace-host --address auto 192.0.2.13 192.0.2.16'": NEEDS_HOSTS,
-    "ray exec cluster.yaml 'flashblocks rollout'": NEEDS_HOSTS,
-    "ray exec cluster.yaml 'rm -rf ~/newer && cp -al ~/.flashblocks/venv ~/newer'": NEEDS_HOSTS,
-    "ray exec cluster.yaml '~/newer/bin/python -m flashblocks.cli.main rollout'": NEEDS_HOSTS,
-    "ray exec cluster.yaml 'flashblocks down --stop-ray'": NEEDS_HOSTS,
     "flashblocks ray stop": NEEDS_HOSTS,
 }
 """The examples that are not run, with the reason."""
@@ -100,7 +94,7 @@ PROGRAM_FILES = {
 
 
 def is_exempt(example: Example) -> bool:
-    return example.key in EXEMPT or example.key.split()[0] in OTHER_PROGRAMS
+    return example.key in EXEMPT or example.key.split()[0] in OTHER_PROGRAMS or bool(USES_LAUNCHER.match(example.key))
 
 
 def save_program(terminal: Terminal, example: Example) -> str:

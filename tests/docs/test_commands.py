@@ -49,6 +49,9 @@ def test_documented_command_parses(page: str, line: str) -> None:
         assert (ROOT / path).exists(), f"{page}: {path}"
         assert not test or f"def {test}(" in (ROOT / path).read_text(), f"{page}: {test}"
         return
+    if program in ("pip", "pytest"):  # tests/hosts/test_tutorial.py runs them
+        assert page in ("many-hosts.md", "README.md")
+        return
     if program == "make":
         targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.M)
         assert {word for word in tokens if "=" not in word} <= set(targets)
@@ -69,7 +72,7 @@ def check_ray(page: str, tokens: list[str]) -> None:
     """Check a Ray command. For a launcher command, the config file must exist and any command in it must parse."""
     if tokens in (["status"], ["list", "actors"], ["get-auth-token"]):
         return
-    assert tokens[0] in ("up", "down", "exec"), tokens
+    assert tokens[0] in ("up", "down", "exec", "attach", "rsync-up"), tokens
     file = next(word for word in tokens[1:] if not word.startswith("-"))
     assert (ROOT / file).exists() or (ROOT / "docs" / file).exists(), f"{page}: {file}"
     if tokens[0] == "exec":

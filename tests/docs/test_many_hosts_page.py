@@ -1,4 +1,4 @@
-"""Tests that the systemd units and ports in the manual match the code."""
+"""Tests that the manual's systemd units and ports match the code, and that the README has the tutorial's commands."""
 
 import re
 from pathlib import Path
@@ -9,6 +9,7 @@ from flashblocks.actors.hosts.endpoints import exposed_listeners
 from flashblocks.actors.hosts.ray_options import ray_ports
 from flashblocks.cli.host_ray import build_parser
 from tests.actors.hosts.example_spec import cluster_spec
+from tests.docs.pages import ROOT, code_blocks, examples
 
 DOCS = Path(__file__).parents[2] / "docs"
 PAGE = (DOCS / "reference/security.md").read_text() + (DOCS / "how-to/deploy.md").read_text()
@@ -45,3 +46,14 @@ def test_systemd_units_use_valid_options() -> None:
     assert head.foreground
     assert head.head
     assert head.node_address == worker.head_address
+
+
+def test_readme_has_a_short_form_of_the_tutorial() -> None:
+    tutorial = examples(DOCS / "tutorials/many-hosts.md")
+    commands = [each.key for each in tutorial if not each.is_python]
+    assert len(commands) <= 15
+    (block,) = [each for each in code_blocks(ROOT / "README.md", "console") if "ray up" in each]
+    remaining = iter(commands)
+    assert all(line.partition(" #")[0].strip() in remaining for line in block.splitlines())
+    (test,) = [each.text for each in tutorial if each.is_python]
+    assert test.replace("    print(report)\n", "") in code_blocks(ROOT / "README.md", "python")

@@ -9,7 +9,7 @@ from tests.hosts.machines import missing_requirement
 
 FIRST_FILES = (
     "test_installation.py",
-    "test_installation_from_a_wheel.py",
+    "test_tutorial.py",
     "test_documented_commands.py",
     "test_jaeger_on_the_head.py",
     "test_second_day.py",

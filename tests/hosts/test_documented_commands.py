@@ -1,4 +1,4 @@
-"""Runs the commands of the manual's pages on multiple hosts in order, as printed except for the example's addresses."""
+"""Runs the runbooks' commands on hosts deployed from a clone, as printed except for the example's addresses."""
 
 import asyncio
 import time
@@ -6,7 +6,7 @@ import time
 import pytest
 
 from tests.clients.first_transaction import first_transactions
-from tests.docs.pages import ROOT, examples
+from tests.docs.pages import ROOT, Example, examples
 from tests.hosts.deployment import EDGE, HEAD, HOSTS, OPERATOR, SEQUENCERS, SOURCES, SPARE, Deployment, ray_processes
 from tests.hosts.machines import Machines
 from tests.hosts.operator_steps import read_status, wait_for_ray, wait_until_whole
@@ -15,7 +15,11 @@ from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(3600)]
 
-PAGES = ("tutorials/many-hosts.md", "runbooks/host-failure.md")
+START_COMMANDS = (
+    "flashblocks ray token",
+    "ray up -y cluster.yaml",
+    "ray exec cluster.yaml 'flashblocks up --address auto --wait 300 --detach --data-dir /var/lib/flashblocks'",
+)
 COMMAND_S_MAX = 600.0
 REPLACED = SEQUENCERS[2]
 EXAMPLE_HOSTS = {"192.0.2.13": REPLACED, "192.0.2.16": SPARE}
@@ -45,15 +49,13 @@ def run(machines: Machines, line: str, head: str) -> None:
 
 
 def kill_the_leader(machines: Machines) -> None:
-    """Follow the tutorial's section of this name."""
     before = read_status(machines[HEAD])[1]["leader"]["group"]
     run(machines, "ray exec cluster.yaml 'flashblocks leader kill'", HEAD)
     assert wait_until_whole(Deployment(machines))["leader"]["group"] != before
 
 
 def test_page_deploys_replaces_a_host_and_the_head_and_upgrades() -> None:
-    commands = [each for page in PAGES for each in examples(ROOT / "docs" / page)]
-    commands = [each for each in commands if each.key != "flashblocks ray config"]  # the tutorial skips it in a clone
+    commands = [*map(Example, START_COMMANDS), *examples(ROOT / "docs/runbooks/host-failure.md")]
     upgrades = examples(ROOT / "docs/runbooks/upgrade-release.md")
     commands += upgrades[[each.key.endswith("--stop-ray'") for each in upgrades].index(True) :][:3]  # with a stop
     with Machines((*HOSTS, NEW_HEAD)) as machines:

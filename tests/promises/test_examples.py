@@ -46,8 +46,7 @@ NOT_RUN = (
     "micromamba ",
     "flashblocks up --jaeger",  # tests/tracing runs the real Jaeger
     "flashblocks run conductor",  # tests/upstream runs the conductor without its newer options too
-    "ray exec cluster.yaml 'flashblocks ray restart'",  # needs hosts; tests/hosts/test_with_a_spare_host.py runs it
-    # These need hosts too; tests/hosts/test_installation.py upgrades with a stop.
+    # These need hosts; tests/hosts/test_installation.py upgrades with a stop.
     "flashblocks down --address auto",
     "flashblocks ray restart",
     "flashblocks up --address auto",
