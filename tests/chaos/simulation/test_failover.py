@@ -147,7 +147,6 @@ def test_leader_whose_op_node_refuses_to_start_does_not_wait_for_its_deadline():
 
 
 @pytest.mark.extended
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the ingress waits 2 s for the hung client's account")
 def test_new_senders_are_served_in_time_after_the_builder_hangs():
     with DefaultScenario() as s:
         s.inject(faults.HANG, s.leader, "builder")
