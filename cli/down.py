@@ -129,8 +129,8 @@ def _describe_kept_switches(directory: RunDirectory) -> list[str]:
     if not any(Path(state.data_dir).glob(f"*/*/*{SWITCHES_FILE_SUFFIX}")):
         return []
     from flashblocks.actors.cluster.client import ClusterClient
-    from flashblocks.cli.snapshot import take_snapshot_and_close
-    from flashblocks.cli.switches import describe_switches
+    from flashblocks.cli.status.snapshot import take_snapshot_and_close
+    from flashblocks.cli.status.switches import describe_switches
 
     lines = describe_switches(asyncio.run(take_snapshot_and_close(ClusterClient(directory.endpoints), endpoints)))
     kept = f"'flashblocks up --data-dir {state.data_dir}' restores these switches, except for a leader override"

@@ -17,11 +17,11 @@ from flashblocks.actors.hosts.start import find_clusters
 from flashblocks.actors.local.start import LocalClusterHandle, start
 from flashblocks.chaos.drill_cluster import open_chain, sigterm_as_sigint
 from flashblocks.cli.discovery import DEFAULT_NAME, load_endpoints
-from flashblocks.cli.first_flashblock import wait_for_first_flashblock
-from flashblocks.cli.jaeger import Jaeger
 from flashblocks.cli.output import CommandError, print_line, print_notice
-from flashblocks.cli.up import START_ERRORS, STOP_SIGNALS
-from flashblocks.cli.view import StreamView
+from flashblocks.cli.status.view import StreamView
+from flashblocks.cli.trace.jaeger import Jaeger
+from flashblocks.cli.up.command import START_ERRORS, STOP_SIGNALS
+from flashblocks.cli.up.first_flashblock import wait_for_first_flashblock
 from flashblocks.tracing import names
 from flashblocks.tracing.cluster_variables import EXPORT_S, check_variables
 from flashblocks.tracing.pause import explain_pause, format_silence

@@ -20,8 +20,8 @@ from flashblocks.cli.discovery import (
     load_endpoints,
     read_cluster_secret,
 )
-from flashblocks.cli.last_failover import wait_for_last_failover
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
+from flashblocks.cli.trace.last_failover import wait_for_last_failover
 from flashblocks.wire.files import FileError, read_text
 
 RESPONSE_S_MAX = 20.0

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
-from flashblocks.cli.last_failover import wait_for_last_failover
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
+from flashblocks.cli.trace.last_failover import wait_for_last_failover
 from flashblocks.tracing.names import CAUSE_START
 from flashblocks.tracing.pause import explain_pause, format_silence
 
@@ -128,7 +128,7 @@ async def _find_leader(client: ClusterClient) -> tuple[Group, Status]:
 
 
 async def _show(client: ClusterClient) -> dict[str, Any]:
-    from flashblocks.cli.snapshot import leader_entry
+    from flashblocks.cli.status.snapshot import leader_entry
 
     return leader_entry(*await _find_leader(client))
 

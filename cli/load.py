@@ -90,8 +90,8 @@ def run(options: argparse.Namespace) -> int:
 
 def _print_hops(name: str | None, since: float) -> None:
     """Print the hops of the cluster's transactions since a Unix time. A failure does not change the load's verdict."""
-    from flashblocks.cli.trace_source import open_source
-    from flashblocks.cli.trace_summary import format_transactions, read_summary
+    from flashblocks.cli.trace.source import open_source
+    from flashblocks.cli.trace.summary import format_transactions, read_summary
     from flashblocks.tracing.names import SEND
 
     try:

@@ -35,10 +35,10 @@ SYNONYMS = {"start": "up", "stop": "down", "restart": "rollout"}
 HELP_WIDTH = 80
 COMMAND_GROUPS = {
     "Get started": {
-        "up": ("flashblocks.cli.up", "start a cluster and show a live view of it"),
-        "status": ("flashblocks.cli.status", "show the leader and the health of every component"),
+        "up": ("flashblocks.cli.up.command", "start a cluster and show a live view of it"),
+        "status": ("flashblocks.cli.status.command", "show the leader and the health of every component"),
         "drill": ("flashblocks.chaos.cli", "inject faults and check that subscribers lost no preconfirmation"),
-        "trace": ("flashblocks.cli.trace", "show where the time of a transaction, block or failover was spent"),
+        "trace": ("flashblocks.cli.trace.command", "show where the time of a transaction, block or failover was spent"),
         "down": ("flashblocks.cli.down", "stop a cluster and remove its temporary files"),
     },
     "Test and observe": {
@@ -47,7 +47,7 @@ COMMAND_GROUPS = {
         "watch": ("flashblocks.cli.watch", "print the flashblock stream, one line per flashblock"),
         "jaeger": ("flashblocks.cli.jaeger_command", "install Jaeger, or show a failover in it"),
         "metrics": ("flashblocks.cli.metrics", "print all components' metrics, or their Prometheus scrape targets"),
-        "audit": ("flashblocks.cli.audit", "check any network's preconfirmations against its sealed blocks"),
+        "audit": ("flashblocks.cli.audit.command", "check any network's preconfirmations against its sealed blocks"),
     },
     "Deploy and maintain": {
         "ray": ("flashblocks.cli.host_ray", "write a launcher file for 'ray up', or manage Ray on one of its hosts"),

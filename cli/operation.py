@@ -68,7 +68,7 @@ def _locate(options: argparse.Namespace) -> tuple[RunDirectory, str]:
 
 async def _run(directory: RunDirectory, ray_address: str, name: str, operation: Operation) -> dict[str, Any]:
     from flashblocks.actors.operations.cluster import open_cluster
-    from flashblocks.cli.unfinished import OperationRecord
+    from flashblocks.cli.status.unfinished import OperationRecord
 
     task = asyncio.current_task()
     assert task is not None

@@ -59,7 +59,7 @@ def run(options: argparse.Namespace) -> int:
 
 async def _rewind(urls: Sequence[str], secret: Secret, options: argparse.Namespace, *, are_all: bool = True) -> int:
     from flashblocks.actors.links.jsonrpc.client import RpcClient
-    from flashblocks.cli.conductor_status import query_status
+    from flashblocks.cli.status.conductor_status import query_status
 
     clients = [RpcClient(url, jwt_secret=secret, timeout_s=RESPONSE_S_MAX) for url in urls]
     try:

@@ -4,7 +4,7 @@ import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints, Group
 from flashblocks.actors.cluster.status import parse_status
-from flashblocks.cli.snapshot import Snapshot
+from flashblocks.cli.status.snapshot import Snapshot
 
 DEFAULTS = {
     "name": "default",

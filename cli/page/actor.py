@@ -28,7 +28,7 @@ from flashblocks.cli.page.drill_runner import DrillRunner
 from flashblocks.cli.page.fault_injector import FaultInjector
 from flashblocks.cli.page.monitor import ClusterMonitor
 from flashblocks.cli.page.static_files import ROUTES, serve_index
-from flashblocks.cli.trace import read_trace
+from flashblocks.cli.trace.command import read_trace
 from flashblocks.page.event_log import EventLog
 from flashblocks.page.events import Event
 from flashblocks.tracing.cluster_variables import EXPORT_S

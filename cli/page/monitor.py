@@ -21,7 +21,7 @@ from flashblocks.chaos.clients.rpc_observer import RpcObserver
 from flashblocks.chaos.clients.subscribers import to_seen_event
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.cli.page.guarantees import GuaranteeTracker
-from flashblocks.cli.snapshot import GOOD, health, health_grade, role
+from flashblocks.cli.status.snapshot import GOOD, health, health_grade, role
 from flashblocks.page import events
 from flashblocks.page.event_log import EventLog
 from flashblocks.page.events import GuaranteeEvent

@@ -5,8 +5,8 @@ import json
 
 import pytest
 
-from flashblocks.cli import conductor_status
 from flashblocks.cli.main import main
+from flashblocks.cli.status import conductor_status
 from tests.actors.group_under_test import cluster
 from tests.ports import free_ports
 from tests.waiting import until

@@ -23,7 +23,7 @@ pytestmark = [
 
 READ_ROOTS = """
 import sys
-from flashblocks.cli.jaeger import Jaeger
+from flashblocks.cli.trace.jaeger import Jaeger
 from flashblocks.tracing.reader import root_span
 for link in sys.argv[1:]:
     url, _, trace_id = link.partition("/trace/")

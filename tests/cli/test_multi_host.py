@@ -29,14 +29,14 @@ from flashblocks.actors.hosts.start import (
     TeardownResult,
     checked_driver_environment,
 )
-from flashblocks.cli import first_flashblock
-from flashblocks.cli.cluster_warnings import describe_host_warnings
 from flashblocks.cli.discovery import find_cluster
 from flashblocks.cli.down import format_teardown
 from flashblocks.cli.main import main
 from flashblocks.cli.output import CommandError
-from flashblocks.cli.up import format_hosts
-from flashblocks.cli.view import StreamView
+from flashblocks.cli.status.cluster_warnings import describe_host_warnings
+from flashblocks.cli.status.view import StreamView
+from flashblocks.cli.up import first_flashblock
+from flashblocks.cli.up.command import format_hosts
 from tests.actors.hosts.example_spec import cluster_spec
 from tests.endpoints import make_endpoints
 from tests.ports import CLOSED_ADDRESS
@@ -220,7 +220,7 @@ def test_each_rpc_node_prefers_the_ingress_of_its_own_host() -> None:
 
 
 def test_status_warns_of_a_hung_head_and_of_the_last_edge_host(monkeypatch) -> None:
-    monkeypatch.setattr("flashblocks.cli.cluster_warnings.GCS_S_MAX", 0.01)
+    monkeypatch.setattr("flashblocks.cli.status.cluster_warnings.GCS_S_MAX", 0.01)
     _, spec = two_edge_hosts(rpc_nodes=2, ingresses=2)
 
     def warnings(lost: set[str], ray_address: str = "") -> list[str]:

@@ -1,6 +1,6 @@
 """`flashblocks status` names the components of each version, and peers with an incompatible one."""
 
-from flashblocks.cli.view import describe_incompatible_peers, describe_versions
+from flashblocks.cli.status.view import describe_incompatible_peers, describe_versions
 from tests.endpoints import make_snapshot
 
 OLD = {"status": {"version": {"release": "1.0", "protocol": [1, 1]}}}

@@ -40,9 +40,9 @@ EXEMPT = {
     "--builder-url $BUILDER_URL --operator-addresses $BATCHER_ADDRESS": NEEDS_ROLLUP_BOOST,
     'flashblocks audit --stream "$STREAM_URL" --rpc "$RPC_URL" --key-file KEY --tps 10 '
     '--fault "docker kill sequencer-0" --recover "docker start sequencer-0" --count 10 --report out.html': (
-        "needs Docker; see tests/cli/test_audit_drill.py"
+        "needs Docker; see tests/cli/audit/test_audit_drill.py"
     ),
-    "flashblocks trace TRACE_ID --data-dir DIRECTORY --open": "needs Jaeger; see tests/cli/test_pytest_evidence.py",
+    "flashblocks trace TRACE_ID --data-dir DIRECTORY --open": "needs Jaeger; see tests/cli/pytest_plugin",
     "pip install flashblocks_ha-*.whl": NEEDS_INDEX,
     "pip install new/flashblocks_ha-*.whl": NEEDS_INDEX,
     "python3 -m venv ~/new-venv": NEEDS_INDEX,

@@ -21,7 +21,7 @@ PAGES = [
 ]
 """The pages whose examples differ from those of every earlier release, and are on none of today's pages."""
 PROJECTS = [("0.2.0", "chaos")]
-"""The same for the pytest projects in `examples/`. `tests/cli/test_pytest_plugin.py` runs today's."""
+"""The same for the pytest projects in `examples/`. `tests/cli/pytest_plugin/test_pytest_plugin.py` runs today's."""
 PROJECT_NAMES = ("pytest", "chaos")
 
 FILLED_IN = {

@@ -19,7 +19,7 @@ CORES = (
 )
 LIBRARY_USERS = (
     "actors/links actors/websocket_proxy actors/rollup_boost actors/builder/test_sockets.py actors/component "
-    "cli/test_audit.py cli/test_stream.py cli/test_libraries.py fuzz wire tracing replicated_state "
+    "cli/audit/test_audit.py cli/test_stream.py cli/test_libraries.py fuzz wire tracing replicated_state "
     "raft/test_channel.py execution/evm execution/primitives execution/state"
 )
 
@@ -99,7 +99,14 @@ SUITES = (
     Suite(
         "lowest", "release", IN_PROCESS, LIBRARY_USERS, repeats=True, environment=".venvs/lowest", code="pyproject.toml"
     ),
-    Suite("lowest-cluster", "release", CLUSTER, "cli/test_pytest_plugin.py", repeats=True, environment=".venvs/lowest"),
+    Suite(
+        "lowest-cluster",
+        "release",
+        CLUSTER,
+        "cli/pytest_plugin/test_pytest_plugin.py",
+        repeats=True,
+        environment=".venvs/lowest",
+    ),
     Suite("upstream", "release", CLUSTER, "upstream system/test_external_binaries.py"),
     Suite("soak", "release", CLUSTER, "soak", code="chaos/soak.py chaos/soak_resources.py"),
     Suite("soak-simulator", "release", IN_PROCESS, "soak"),

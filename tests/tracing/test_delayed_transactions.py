@@ -2,7 +2,7 @@
 
 import pytest
 
-from flashblocks.cli.trace import render_trace
+from flashblocks.cli.trace.command import render_trace
 from flashblocks.tracing import names
 from flashblocks.tracing.context import failover_root, transaction_root
 from flashblocks.tracing.reader import select_trace

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
-from flashblocks.cli import trace
 from flashblocks.cli.output import CommandError
+from flashblocks.cli.trace import command as trace
 from flashblocks.tracing import names, reader
 from flashblocks.tracing.conductor_spans import BlockTrace
 from flashblocks.tracing.context import block_root, failover_root, set_run_name

@@ -29,10 +29,10 @@ from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.actors.external.actor import ProgramSpec
 from flashblocks.actors.external.jaeger_failovers import STORE_S, FailoverKeeper, KeeperSpec
 from flashblocks.actors.hosts.jaeger import StartOutcome, keep_running, read_trace_changes
-from flashblocks.cli.jaeger import Jaeger
 from flashblocks.cli.main import main
 from flashblocks.cli.output import CommandError
-from flashblocks.cli.trace import _link
+from flashblocks.cli.trace.command import _link
+from flashblocks.cli.trace.jaeger import Jaeger
 from flashblocks.tracing import names
 from flashblocks.tracing.collector_variables import collector_variables, jaeger_v1_variables
 from flashblocks.tracing.conductor_spans import BlockTrace

@@ -4,7 +4,7 @@ from hashlib import sha256
 
 import pytest
 
-from flashblocks.cli.trace import read_trace
+from flashblocks.cli.trace.command import read_trace
 from flashblocks.tracing import names
 from flashblocks.tracing.builder_spans import SAMPLED_PER_FLASHBLOCK_MAX, BuildTrace
 from flashblocks.tracing.context import (

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flashblocks.cli.trace_summary import format_transactions
+from flashblocks.cli.trace.summary import format_transactions
 from flashblocks.tracing import names
 from flashblocks.tracing.context import FrameContext, block_root, transaction_root
 from flashblocks.tracing.failover_spans import FailoverTrace

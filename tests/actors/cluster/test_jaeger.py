@@ -21,8 +21,8 @@ from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import OFFSET_MAX, OFFSET_STEP, cluster_ports
 from flashblocks.actors.component.terminal import wrap
 from flashblocks.actors.external.actor import Settings
-from flashblocks.cli.jaeger import TRACES_MAX
 from flashblocks.cli.main import main
+from flashblocks.cli.trace.jaeger import TRACES_MAX
 
 
 def program_that_prints(directory: Path, text: str) -> str:

@@ -19,7 +19,7 @@ from flashblocks.actors.hosts.ray_options import GCS_PORT, METRICS_PORT
 from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles
 from flashblocks.actors.hosts.signalling import connect_to_hosts, send_signal
 from flashblocks.chaos.drill_cluster import open_chain
-from flashblocks.cli.trace_source import open_source
+from flashblocks.cli.trace.source import open_source
 from flashblocks.tracing import names
 from flashblocks.tracing.reader import faults_between
 from tests.actors.local import ray_user

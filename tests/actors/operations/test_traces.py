@@ -15,7 +15,7 @@ from flashblocks.actors.operations import period_files
 from flashblocks.actors.operations.traces import HostTraces
 from flashblocks.chaos.reports.host_files import save_host_files
 from flashblocks.chaos.reports.saved_traces import saved_failovers
-from flashblocks.cli.trace_source import HostFiles
+from flashblocks.cli.trace.source import HostFiles
 from flashblocks.tracing import names
 from flashblocks.tracing.reader import read_files
 from tests.tracing.tracer_harness import write_failover, write_fault

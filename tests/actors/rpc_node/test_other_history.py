@@ -11,7 +11,7 @@ from flashblocks.actors.links.jsonrpc.block_fetcher import WALK_BACK_BLOCKS_MAX
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.local_chain import PROTECTED_FILE
-from flashblocks.cli.component_states import state_word
+from flashblocks.cli.status.component_states import state_word
 from flashblocks.execution.block.open_block import BuiltBlock
 from flashblocks.execution.chain.sync_mark import SyncMark
 from flashblocks.rpc_node.actions import BackfillAction

@@ -15,9 +15,9 @@ from flashblocks.chaos.history import FailoverTraced
 from flashblocks.chaos.reports import saved_traces
 from flashblocks.chaos.reports.report import Report
 from flashblocks.cli.main import main
-from flashblocks.cli.trace import find_trace
-from flashblocks.cli.trace_source import open_cached_trace
-from flashblocks.cli.trace_viewer import _around
+from flashblocks.cli.trace.command import find_trace
+from flashblocks.cli.trace.source import open_cached_trace
+from flashblocks.cli.trace.viewer import _around
 from flashblocks.tracing.reader import read_files
 from tests.chaos.histories import failover
 from tests.tracing.tracer_harness import record_send, write_failover, write_fault

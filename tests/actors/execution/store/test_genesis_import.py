@@ -15,7 +15,7 @@ from flashblocks.actors.component import startup_progress
 from flashblocks.actors.execution.store import genesis_import
 from flashblocks.actors.execution.store.chain_loader import open_chain
 from flashblocks.actors.execution.store.genesis_import import load_genesis_file
-from flashblocks.cli.start_progress import StartProgress
+from flashblocks.cli.up.start_progress import StartProgress
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.chain.store import StoreError

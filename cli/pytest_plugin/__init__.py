@@ -1,0 +1,223 @@
+"""A pytest plugin that gives users' test suites a shared chain with the chaos API (`flashblocks.chaos.api`).
+
+The fixture `flashblocks` is the running chain, started once per session. `flashblocks_clean` is the same chain, rewound
+after each test. The ini option `flashblocks_up` holds options for ``flashblocks up``, which add to `UP_DEFAULT`.
+With ``--flashblocks-cluster NAME``, the fixtures use that running cluster instead.
+`pytest_cleanup` undoes what tests and fixtures leave behind, and `pytest_evidence` reports on the tests that fail.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TextIO
+
+import pytest
+
+if TYPE_CHECKING:
+    from flashblocks.chaos.chain import Chain
+
+UP_DEFAULT = "--groups 3 --dev --no-page"
+STOP_S_MAX = 40.0
+
+_COMMAND = (str(Path(sys.executable).with_name("flashblocks")),)
+_CLUSTER_OPTION = "--flashblocks-cluster"
+_CLEANUP_PLUGIN = "flashblocks-cleanup"
+
+
+def __getattr__(name: str) -> Any:
+    """Import `Account` and `Chain` on first use, because every pytest run in the environment loads this module."""
+    if name not in ("Account", "Chain"):
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from flashblocks.chaos import chain
+
+    return getattr(chain, name)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Register the ini option `flashblocks_up`, and the option that names a running cluster."""
+    parser.getgroup("flashblocks").addoption(
+        _CLUSTER_OPTION,
+        metavar="NAME",
+        help="run the tests on this running cluster, and leave it running (default: start a temporary one)",
+    )
+    parser.addini("flashblocks_up", f"options for `flashblocks up`, which add to the test chain's {UP_DEFAULT}")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Clean up after tests, and keep the evidence of those that fail."""
+    from flashblocks.cli.pytest_plugin.cleanup import CleanupPlugin
+    from flashblocks.cli.pytest_plugin.evidence import EvidencePlugin
+
+    config.pluginmanager.register(CleanupPlugin(config), _CLEANUP_PLUGIN)
+    config.pluginmanager.register(EvidencePlugin(config), "flashblocks-evidence")
+    if (name := config.getoption(_CLUSTER_OPTION)) is not None:
+        from flashblocks.actors.cluster.ownership import ATTACHED_VARIABLE
+
+        patch = pytest.MonkeyPatch()
+        patch.setenv(ATTACHED_VARIABLE, name)
+        config.add_cleanup(patch.undo)
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    """Name the attached cluster, or the defaults that `flashblocks_up` was added to.
+
+    A warning would fail the suites that treat those as errors.
+    """
+    configured = config.getini("flashblocks_up")
+    if (name := config.getoption(_CLUSTER_OPTION)) is not None:
+        _name_attached_cluster(terminalreporter, name)
+    elif configured and up_arguments(configured) != shlex.split(configured):
+        terminalreporter.write_line(
+            f"flashblocks_up was added to {UP_DEFAULT}; with --dev=false or --dev in it, only its own options apply"
+        )
+
+
+def _name_attached_cluster(terminalreporter: pytest.TerminalReporter, name: str) -> None:
+    from flashblocks.actors.cluster.endpoints import read_endpoints
+    from flashblocks.actors.cluster.run_directory import running_clusters
+
+    if (directory := running_clusters().get(name)) and (endpoints := read_endpoints(directory.endpoints)):
+        hosts = ", ".join(host.address for host in endpoints.hosts if host.instances)
+        terminalreporter.write_line(f"flashblocks: used the running cluster {name}" + (hosts and f" (hosts {hosts})"))
+
+
+@pytest.fixture(scope="session")
+def flashblocks(request: pytest.FixtureRequest) -> Iterator[Chain]:
+    """The cluster that --flashblocks-cluster names, or else a chain that stops with the session, however that ends."""
+    name = request.config.getoption(_CLUSTER_OPTION)
+    yield from _start_chain(request.config) if name is None else _attach(request.config, name)
+
+
+def _attach(config: pytest.Config, name: str) -> Iterator[Chain]:
+    """Yield a running cluster, and afterwards wait until it has recovered from the tests' faults."""
+    from flashblocks.chaos.drill_cluster import choose_cluster, open_chain
+    from flashblocks.chaos.target import DrillError
+
+    try:
+        directory = choose_cluster(name)
+    except DrillError as error:
+        message = f"{_CLUSTER_OPTION}: {error}. For a cluster on several hosts, run pytest on the head"
+        raise pytest.fail.Exception(message, pytrace=False) from None
+    assert directory is not None
+    cleanup = config.pluginmanager.get_plugin(_CLEANUP_PLUGIN)
+    assert cleanup is not None
+    with open_chain(directory) as chain:
+        yield chain
+        cleanup.wait_for_recovery(chain)
+
+
+def _start_chain(config: pytest.Config) -> Iterator[Chain]:
+    from flashblocks.actors.cluster.ownership import OWNER_VARIABLE, become_owner
+    from flashblocks.actors.cluster.run_directory import RunDirectory
+    from flashblocks.actors.cluster.undo import Undo
+    from flashblocks.actors.hosts.signalling import arm_signal
+    from flashblocks.chaos.drill_cluster import open_chain
+
+    name = f"test-{os.getpid()}"
+    command = [*_COMMAND, "up", "--name", name, "--json", *up_arguments(config.getini("flashblocks_up"))]
+    environment = {**os.environ, OWNER_VARIABLE: become_owner()}
+    stop = Undo()
+    with (
+        tempfile.TemporaryFile("w+") as stderr,
+        subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=stderr, text=True) as up,
+    ):
+        try:
+            arm_signal(stop, [up.pid], signal.SIGTERM)
+            _wait_until_up(up, stderr)
+            with open_chain(RunDirectory(name)) as chain:
+                yield chain
+        finally:
+            up.terminate()
+            stop.dismiss()
+            up.wait(STOP_S_MAX)
+
+
+@pytest.fixture
+def flashblocks_clean(flashblocks: Chain, pytestconfig: pytest.Config) -> Iterator[Chain]:
+    """The session's chain, rewound after the test to its state before the test, once it has recovered from faults."""
+    cleanup = pytestconfig.pluginmanager.get_plugin(_CLEANUP_PLUGIN)
+    assert cleanup is not None
+    cleanup.wait_for_recovery(flashblocks)
+    try:
+        snapshot = _call_after_restart(flashblocks, "evm_snapshot")
+    except RuntimeError as error:
+        error.add_note(
+            "flashblocks_clean needs a development chain; check that the ini option flashblocks_up has --dev"
+            if pytestconfig.getoption(_CLUSTER_OPTION) is None
+            else "flashblocks_clean needs a cluster that was started with --dev; use the fixture flashblocks"
+        )
+        raise
+    yield flashblocks
+    try:
+        cleanup.wait_for_recovery(flashblocks)
+    finally:
+        if not _restore(flashblocks, snapshot):
+            raise RuntimeError(
+                "flashblocks_clean cannot rewind the chain, so later tests will see this test's changes. anvil_reset, "
+                "or evm_revert to an earlier snapshot, has discarded the fixture's; use the fixture flashblocks"
+            )
+
+
+def _restore(chain: Chain, snapshot: str) -> bool:
+    """Go back to a snapshot, and return whether it existed. A cluster of 0.6.0 or earlier keeps its impersonation."""
+    try:
+        return bool(_call_after_restart(chain, "flashblocks_restoreSnapshot", snapshot))
+    except RuntimeError as error:
+        if "does not exist" not in str(error):
+            raise
+    return bool(chain.call("evm_revert", snapshot))
+
+
+def _call_after_restart(chain: Chain, method: str, *params: Any) -> Any:
+    """Call the rpc-node. If it is down, as after a kill by another process, wait until the cluster is healthy."""
+    try:
+        return chain.call(method, *params)
+    except OSError:
+        chain.wait_until_healthy()
+        return chain.call(method, *params)
+
+
+def up_arguments(configured: str) -> list[str]:
+    """Return `UP_DEFAULT` and then the `configured` options, or only those if they choose the kind of chain."""
+    words = shlex.split(configured)
+    return words if words and _chooses_kind_of_chain(words) else [*UP_DEFAULT.split(), *words]
+
+
+def _chooses_kind_of_chain(words: list[str]) -> bool:
+    """Return whether the options name `--dev`, exclude it, or describe a chain that the defaults must not change."""
+    from flashblocks.actors.component.command_line import ArgumentParser
+    from flashblocks.cli.main import _expand_option_files
+    from flashblocks.cli.output import CommandError
+    from flashblocks.cli.up import command as up
+
+    parser = ArgumentParser(prog="flashblocks up")
+    up.configure(parser, words)
+    try:
+        options, _ = parser.parse_known_args(_expand_option_files(words))
+    except (SystemExit, CommandError):
+        return False  # `up` reports the mistake
+    return bool(
+        options.rewindable is not None
+        or options.no_dev_methods
+        or options.keep_blocks
+        or options.address
+        or (options.data_dir and any(options.data_dir.glob("*")))
+        or any(getattr(options, component.replace("-", "_")) for component in up.EXTERNAL_BINARY_HELP)
+    )
+
+
+def _wait_until_up(up: subprocess.Popen[str], stderr: TextIO) -> None:
+    """Wait for the end of the `endpoints.json` that ``flashblocks up --json`` prints once the chain is running."""
+    assert up.stdout is not None
+    if any(line.startswith("}") for line in up.stdout):
+        return
+    up.wait(STOP_S_MAX)
+    stderr.seek(0)
+    raise RuntimeError(f"the chain did not start: {stderr.read()}")

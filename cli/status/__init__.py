@@ -1,0 +1,1 @@
+"""``flashblocks status``: a cluster's snapshot, and what it says about the cluster."""

@@ -1,0 +1,129 @@
+"""Problems of a cluster that do not stop its chain, for ``up`` and ``status``."""
+
+from __future__ import annotations
+
+import os
+import socket
+import tempfile
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from flashblocks.actors.cluster.endpoints import Endpoints
+from flashblocks.actors.cluster.run_directory import RunDirectory
+
+if TYPE_CHECKING:
+    from flashblocks.actors.cluster.status import Status
+    from flashblocks.cli.status.snapshot import Snapshot
+
+CLOCK_WARNING_S = 0.5
+STALL_WARNING_MS = 150
+GCS_S_MAX = 3.0
+HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+
+
+def describe_warnings(directory: RunDirectory, endpoints: Endpoints) -> list[str]:
+    """Return a line for each of the supervisor's warnings, and for logs and traces that cannot be written."""
+    return [f"WARNING: {text}" for text in _find_warnings(directory, endpoints)]
+
+
+def describe_host_warnings(endpoints: Endpoints) -> list[str]:
+    """Return a line for each failure that a multi-host cluster would not recover from. No disk is used."""
+    lines = []
+    if endpoints.ray_address and not _is_gcs_responding(endpoints.ray_address):
+        lines.append(
+            f"WARNING: the Ray head at {endpoints.ray_address} is not responding, so Ray cannot restart an actor that "
+            "fails; start Ray there with its systemd unit or with `ray up`"
+        )
+    lost = {host.address for host in endpoints.hosts if not host.alive}
+    for kind, effect, processes in (
+        ("rpc-node", "all RPC", endpoints.rpc_nodes),
+        ("websocket-proxy", "the stream of flashblocks", endpoints.proxies),
+    ):
+        if endpoints.hosts and len(hosts := {each.host for each in processes} - lost) == 1:
+            lines.append(f"WARNING: losing {hosts.pop()} would end {effect}, because no other live host has any {kind}")
+    return lines
+
+
+def describe_clock_warnings(snapshot: Snapshot) -> list[str]:
+    """Return a line for each group whose clock differs from the majority's, or one line if there is no majority."""
+    statuses = (snapshot.status(group, "conductor") for group in snapshot.endpoints.groups)
+    disagreement_s = max((each.clock_disagreement_s for each in statuses if each is not None), default=0.0)
+    if disagreement_s > CLOCK_WARNING_S:
+        return [
+            f"WARNING: the groups' clocks differ by {disagreement_s:.1f} s, and no majority shows which is wrong; "
+            "synchronize all of them with chrony or systemd-timesyncd"
+        ]
+    lines = []
+    for group in snapshot.endpoints.groups:
+        status = snapshot.status(group, "conductor")
+        if status is not None and abs(status.clock_ahead_s) > CLOCK_WARNING_S:
+            host = f" on {group.conductor.host}" if group.conductor.host else ""
+            effect = ", so the group does not lead" if status.health == "wrong_clock" else ""
+            lines.append(
+                f"WARNING: the clock of {group.name}{host} is {abs(status.clock_ahead_s):.1f} s "
+                f"{'ahead of' if status.clock_ahead_s > 0 else 'behind'} the majority's{effect}; "
+                "synchronize it with chrony or systemd-timesyncd"
+            )
+    return lines
+
+
+def describe_stalls(snapshot: Snapshot) -> list[str]:
+    """Return a line if conductors are starved of CPU."""
+    statuses = {group.name: snapshot.status(group, "conductor") for group in snapshot.endpoints.groups}
+    stalls_ms = {name: each.raft.stall_ms for name, each in statuses.items() if each is not None}
+    starved = [name for name, stall_ms in stalls_ms.items() if stall_ms >= STALL_WARNING_MS]
+    if not starved:
+        return []
+    return [
+        f"WARNING: {', '.join(starved)}: starved of CPU, with stalls of up to {max(stalls_ms.values())} ms; "
+        "flashblocks are late, and hangs are detected later"
+    ]
+
+
+def describe_leadership_warnings(snapshot: Snapshot) -> list[str]:
+    """Return a line for each port that the edge cannot reach, and one that says why an unhealthy leader stays."""
+    return [
+        f"WARNING: {group.name}: {sentence}"
+        for group in snapshot.endpoints.groups
+        if (status := snapshot.status(group, "conductor")) is not None
+        for sentence in (*status.edge_problems, *describe_stay(status))
+    ]
+
+
+def describe_stay(status: Status) -> list[str]:
+    """Return a sentence if this conductor keeps the leadership although it cannot serve well."""
+    return [f"it remains the leader, because {status.stays_because}"] if status.stays_because else []
+
+
+def _is_gcs_responding(address: str) -> bool:
+    """Return whether a gRPC server responds at *address*. The kernel accepts connections for a hung one too."""
+    host, _, port = address.rpartition(":")
+    with suppress(OSError), socket.create_connection((host.strip("[]"), int(port)), GCS_S_MAX) as connection:
+        connection.sendall(HTTP2_PREFACE)
+        return bool(connection.recv(1))
+    return False
+
+
+def _find_warnings(directory: RunDirectory, endpoints: Endpoints) -> Iterator[str]:
+    with suppress(OSError):
+        yield from directory.warnings.read_text().splitlines()
+    if endpoints.hosts:
+        return
+    for kind, paths in (("logs", [Path(endpoints.log_dir)]), ("traces", Path(endpoints.data_dir).glob("*/*/traces"))):
+        if problem := next(filter(None, map(_write_problem, paths)), ""):
+            yield f"{kind} are being lost, because {problem}"
+
+
+def _write_problem(directory: Path) -> str:
+    path = directory
+    try:
+        with tempfile.TemporaryFile(dir=directory, buffering=0) as probe:
+            probe.write(b"\n")
+        for path in directory.glob("*.jsonl"):
+            with suppress(FileNotFoundError), open(os.open(path, os.O_WRONLY | os.O_NONBLOCK), "wb", 0) as file:
+                file.write(b"")
+    except OSError as error:
+        return f"{path} cannot be written: {error.strerror}"
+    return ""

@@ -1,0 +1,1 @@
+"""``flashblocks trace``: where spans are read, and how they are shown."""

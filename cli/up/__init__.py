@@ -1,0 +1,1 @@
+"""``flashblocks up``: its options, the progress of a start, and its summary."""

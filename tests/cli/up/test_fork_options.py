@@ -1,0 +1,102 @@
+"""`up --fork` validates its options before it contacts an endpoint or starts anything."""
+
+import argparse
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from flashblocks.cli.output import CommandError
+from flashblocks.cli.up import command as up
+from flashblocks.cli.up.fork_options import format_fork_summary, prepare_fork
+from tests.endpoints import make_endpoints
+
+BLOCK = "0x" + "ab" * 32
+
+
+def options(*arguments: str) -> argparse.Namespace:
+    parser = argparse.ArgumentParser()
+    up.configure(parser, [])
+    return parser.parse_args(arguments)
+
+
+def test_no_fork_without_option():
+    assert prepare_fork(options()) is None
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["--fork-block", "7"], "requires --fork URL"),
+        (["--fork", "http://127.0.0.1:1", "--genesis", "x.json"], "--genesis"),
+        (["--fork", "http://127.0.0.1:1", "--upgrade", "denim@+60s"], "--block-time 0.2"),
+        (["--fork", "http://127.0.0.1:1", "--fallback-el", "op-geth"], "whole state"),
+        (["--fork-offline", "--fork-block", BLOCK], "fork it once with"),
+    ],
+)
+def test_rejects_conflicting_options(arguments: list[str], message: str, tmp_path: Path):
+    with pytest.raises(CommandError, match=message):
+        prepare_fork(options(*arguments, "--fork-cache", str(tmp_path)))
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("154_000_000", "154000000"),
+        ("154,000,000", "154000000"),
+        ("0x92dda80", "154000000"),
+        ("'latest'", ""),
+        ("finalized", "finalized"),
+        (BLOCK.upper().replace("X", "x"), BLOCK),
+    ],
+)
+def test_accepts_common_block_formats(text: str, expected: str):
+    assert options("--fork", "http://127.0.0.1:1", "--fork-block", text).fork_block == expected
+
+
+@pytest.mark.parametrize("block", ["newest", "-1", "12.5", BLOCK[:-2]])
+def test_rejects_invalid_block(block: str, capsys: Any):
+    with pytest.raises(SystemExit):
+        options("--fork", "http://127.0.0.1:1", "--fork-block", block)
+    assert "32-byte hash" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ('"https://rpc.example/v2/key"', "https://rpc.example/v2/key"),  # quoted, as in an .env file
+        (" http://127.0.0.1:8545 ", "http://127.0.0.1:8545"),
+        ("localhost:8545", "http://localhost:8545"),
+        ("127.0.0.1:8545", "http://127.0.0.1:8545"),
+        ("rpc.example/v2/key", "https://rpc.example/v2/key"),
+    ],
+)
+def test_accepts_common_url_formats(text: str, expected: str):
+    assert options("--fork", text).fork == [expected]
+
+
+@pytest.mark.parametrize(
+    ("url", "message"),
+    [
+        ("", "is the variable set"),
+        ("wss://rpc.example/v2/key", "use the endpoint's https://"),
+        ("ws://rpc.example/v2/key", "use the endpoint's http://"),
+        ("http://rpc.example:99999/v2/key", "expected http://"),
+        ("https:///v2/key", "expected http://"),
+        ("https://[::1/v2/key", "expected http://"),
+        ("ftp://rpc.example/v2/key", "expected http://"),
+    ],
+)
+def test_rejects_invalid_url_without_printing_its_key(url: str, message: str, capsys: Any):
+    with pytest.raises(SystemExit):
+        options("--fork", url)
+    printed = capsys.readouterr().err
+    assert message in printed
+    assert "v2/key" not in printed
+
+
+def test_warns_about_replay_when_chain_id_matches_live_chain():
+    forked = {"number": 7, "hash": BLOCK, "chainId": 10, "time": 0, "endpoints": [], "directory": "/tmp/x"}
+    assert any("valid there" in line for line in format_fork_summary(make_endpoints(chain_id=10, forked=forked)))
+    assert not any("valid there" in line for line in format_fork_summary(make_endpoints(chain_id=7357, forked=forked)))
+    assert format_fork_summary(make_endpoints()) == []
