@@ -58,7 +58,7 @@ test-install test-part stalls pythons web3-7: tools
 
 mutants: tools  ## list the mutants of the high-availability code that no quick test catches (hours); narrow with ONLY='*.rejoin.*'
 	@$(PIP) mutmut==3.10.0
-	PYTHONHASHSEED=0 $(BIN)/python -P tests/mutation.py run --max-children $(shell expr 2 \* $$(nproc)) $(if $(ONLY),'$(ONLY)')
+	PYTHONHASHSEED=0 $(BIN)/python -P tests/support/mutation.py run --max-children $(shell expr 2 \* $$(nproc)) $(if $(ONLY),'$(ONLY)')
 	@$(BIN)/mutmut results | sed '/: not checked$$/d'
 
 # The environments of the suites of `make test-all` that need another Python or other packages.

@@ -58,7 +58,7 @@ from flashblocks.wire.flashblock import (
 from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int
 from flashblocks.wire.keccak import keccak256
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 HOST = "127.0.0.1"
 FLASHBLOCKS = str(Path(sys.executable).with_name("flashblocks"))

@@ -51,7 +51,7 @@ from flashblocks.execution.state.code import NO_CODE
 from flashblocks.execution.state.ordered_trie import ordered_root
 from flashblocks.execution.state.world import Account, WorldState
 from tests.execution.stock_py_evm import StockBlock, build_stock
-from tests.vectors import recorded_blocks
+from tests.support.vectors import recorded_blocks
 
 STATE_ACCOUNTS = 100_000
 LONG_HASHES = "keccak of 100 kB"

@@ -26,7 +26,7 @@ from flashblocks.wire.hexadecimal import data
 from tests.actors.fork.mock_provider import SlidingWindow
 from tests.fork.exchange import BOB, Exchange, address_of, live_exchange
 from tests.fork.in_process_cluster import eventually
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 NAME = "fork-bench"

@@ -37,7 +37,7 @@ from flashblocks.actors.links.stream_reader import stream_messages
 from flashblocks.chaos.clients.load import SWAP, LoadGenerator, LoadOptions, LoadReport, LoadTarget
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.wire.frames import FlashblockFrame
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 GAS_PER_SWAP = 139_000
 """What a swap uses. It only converts the offered gas to a rate; the results come from receipts."""

@@ -23,7 +23,7 @@ from websockets.asyncio.server import broadcast, serve
 from flashblocks.actors.component.open_files import raise_open_files_limit
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 PROXY_COMMAND = [str(Path(sys.executable).with_name("flashblocks")), "run", "websocket-proxy"]
 INTERVAL_S = 0.2

@@ -50,8 +50,8 @@ from flashblocks.wire.engine import ForkchoiceState
 from flashblocks.wire.frames import APPLY_PATH, Frame, SealedFrame, encode_frame
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.transactions import CODE_ACCEPTED, PATH, ForwardedTransaction, ForwardResult
-from tests.ports import free_ports
-from tests.waiting import until
+from tests.support.ports import free_ports
+from tests.support.waiting import until
 
 FULL_FLASHBLOCK_SWAPS = 100
 FORWARDED_AT_ONCE = 25

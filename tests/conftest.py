@@ -19,10 +19,10 @@ from hypothesis import HealthCheck, settings
 
 from flashblocks.actors.component import open_files
 from flashblocks.tracing.context import run_name, set_run_name
-from tests.idle_clock import IdleClock
-from tests.process_leaks import no_leaked_processes
-from tests.seeds import SEED
-from tests.stalls import Stalls, injected
+from tests.support.idle_clock import IdleClock
+from tests.support.process_leaks import no_leaked_processes
+from tests.support.seeds import SEED
+from tests.support.stalls import Stalls, injected
 from tests.tiers.suites import IN_PROCESS, TIERS
 
 pytest_plugins = ["tests.tiers.results", "tests.tiers.timeouts"]

@@ -5,8 +5,8 @@ import time
 
 import pytest
 
-from tests import stalls
-from tests.virtual_clock import World
+from tests.support import stalls
+from tests.support.virtual_clock import World
 
 
 @pytest.fixture

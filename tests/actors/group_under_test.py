@@ -30,9 +30,9 @@ from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.chaos.simulation.raft_node import SimulatedRaftNode
 from flashblocks.wire.frames import FlashblockFrame, Frame, SealedFrame
 from tests.actors.rollup_boost.scripted_boost import ScriptedBoost
-from tests.ports import free_ports
-from tests.virtual_clock import LOCALHOST, World
-from tests.waiting import until
+from tests.support.ports import free_ports
+from tests.support.virtual_clock import LOCALHOST, World
+from tests.support.waiting import until
 
 GENESIS_HASH = bytes(31) + b"\x01"
 

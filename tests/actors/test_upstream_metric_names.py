@@ -8,8 +8,8 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from tests.actors.group_under_test import Group, cluster
 from tests.actors.rollup_boost.boost_harness import BoostHarness, running_harness
-from tests.idle_clock import IdleClock
-from tests.waiting import POLL_S, until
+from tests.support.idle_clock import IdleClock
+from tests.support.waiting import POLL_S, until
 
 BUILDER_COUNTERS_AND_GAUGES = """
     block_built_success block_synced_success messages_sent_count invalid_built_blocks_count invalid_synced_blocks_count

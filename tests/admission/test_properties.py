@@ -13,7 +13,7 @@ import pytest
 from flashblocks.admission.core import Cause
 from flashblocks.admission.overload import BACKLOG_LIMIT_MIN
 from tests.admission.queue_model import GAS, KNOWN, NONCE_USED, TIP, UNDERPRICED, Model, Send, rejected_share, wait_s
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 pytestmark = pytest.mark.usefixtures("unsigned_transactions")
 

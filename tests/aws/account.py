@@ -18,8 +18,8 @@ import pytest
 from flashblocks.actors.cluster.ray_environment import server_environment
 from flashblocks.actors.cluster.ray_site.sitecustomize import AUTOSCALER_PROGRAM
 from tests.cli.cluster_files import ROOT, load, yaml
+from tests.support.waiting import wait_until
 from tests.system.namespaces import Namespace, loopback_only
-from tests.waiting import wait_until
 
 FILE = "docs/cluster-aws.yaml"
 PORT = 5000

@@ -22,7 +22,7 @@ from flashblocks.builder.events import (
     TickEvent,
 )
 from flashblocks.builder.schedule import FlashblockTiming
-from tests.state_machines import state_machine_test
+from tests.support.state_machines import state_machine_test
 
 A = b"\x04" * 8
 B = b"\x05" * 8

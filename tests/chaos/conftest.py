@@ -4,7 +4,7 @@ import pytest
 
 from flashblocks.chaos.faults.process import ACTORS
 from flashblocks.chaos.target import DrillTarget
-from tests.endpoints import write_endpoints
+from tests.support.endpoints import write_endpoints
 
 
 @pytest.fixture

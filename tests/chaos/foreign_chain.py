@@ -12,7 +12,7 @@ from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import RpcError
 from flashblocks.wire.keccak import keccak256
-from tests.waiting import WAIT_S_MAX
+from tests.support.waiting import WAIT_S_MAX
 
 DIALECTS = ("flashblocks", "subblocks", "base")
 ZERO = data(bytes(32))

@@ -31,7 +31,7 @@ from flashblocks.chaos.history import (
 from flashblocks.chaos.reports.result_store import load_results
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from tests.chaos.scripted_cluster import TICK_S, NotedFault, scripted_chain
-from tests.waiting import until, wait_until
+from tests.support.waiting import until, wait_until
 
 OUTAGE_S = 0.1
 

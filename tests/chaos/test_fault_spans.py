@@ -26,8 +26,8 @@ from flashblocks.tracing.reader import read_files
 from flashblocks.tracing.tracer import create_tracer
 from flashblocks.wire.jsonrpc import INVALID_PARAMS
 from tests.chaos.scripted_cluster import NotedFault
-from tests.endpoints import write_endpoints
-from tests.waiting import wait_until
+from tests.support.endpoints import write_endpoints
+from tests.support.waiting import wait_until
 
 INSTANCES = {"sequencer-0": "conductor", "sequencer-1": "conductor", "rpc-0": "rpc-node"}
 KILLED_INJECTOR = """

@@ -14,8 +14,8 @@ from flashblocks.chaos.checking.failover_causes import measured_failovers
 from flashblocks.chaos.history import SealAnnounced, TransactionAcknowledged
 from flashblocks.chaos.recorder import LEADER_RETAINED_S, Recorder, StreamProgress, wait_for_backlog
 from tests.chaos.histories import drill_started, seen
-from tests.stubs import responding
-from tests.waiting import until
+from tests.support.stubs import responding
+from tests.support.waiting import until
 
 
 def test_stream_progress_tracks_newest_flashblock_and_epoch():

@@ -9,7 +9,7 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
-from tests.endpoints import make_group
+from tests.support.endpoints import make_group
 
 HEAD = 1000
 

@@ -13,8 +13,8 @@ from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli import call
 from flashblocks.cli.main import main
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
-from tests.endpoints import write_endpoints
-from tests.ports import CLOSED_ADDRESS
+from tests.support.endpoints import write_endpoints
+from tests.support.ports import CLOSED_ADDRESS
 
 SECRET = b"\x5a" * 32
 LEADER = "sequencer-1"

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.installations import check_out_release
+from tests.support.installations import check_out_release
 
 pytestmark = [pytest.mark.extended, pytest.mark.skipif(shutil.which("rsync") is None, reason="needs rsync")]
 

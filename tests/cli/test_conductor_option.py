@@ -8,8 +8,8 @@ import pytest
 from flashblocks.cli.main import main
 from flashblocks.cli.status import conductor_status
 from tests.actors.group_under_test import cluster
-from tests.ports import free_ports
-from tests.waiting import until
+from tests.support.ports import free_ports
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.extended
 

@@ -11,7 +11,7 @@ from flashblocks.actors.cluster.run_directory import MARKER_VARIABLE, ROOT_VARIA
 from flashblocks.actors.hosts import start
 from flashblocks.cli.discovery import find_cluster, load_endpoints
 from flashblocks.cli.output import CommandError
-from tests.endpoints import write_endpoints
+from tests.support.endpoints import write_endpoints
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, claim_name
 from flashblocks.cli.disk_guard import DiskGuard
 from flashblocks.cli.main import main
-from tests.endpoints import write_endpoints
+from tests.support.endpoints import write_endpoints
 
 
 def test_returns_the_result_or_raises_the_error(tmp_path):

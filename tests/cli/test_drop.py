@@ -16,7 +16,7 @@ from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli import drop
 from flashblocks.cli.main import main
 from flashblocks.wire.jsonrpc import RpcError
-from tests.endpoints import make_endpoints
+from tests.support.endpoints import make_endpoints
 
 SECRET = b"\x5a" * 32
 HASH = "0x" + "ab" * 32

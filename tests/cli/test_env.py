@@ -15,7 +15,7 @@ from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory
 from flashblocks.actors.local.ray_access import LOCAL_VARIABLES
 from flashblocks.actors.local.start import write_state
 from flashblocks.cli.main import main
-from tests.endpoints import write_endpoints
+from tests.support.endpoints import write_endpoints
 
 TOKEN = "5ec2e7"
 

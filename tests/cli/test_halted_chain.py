@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from flashblocks.actors.cluster.run_directory import run_root
+from tests.support.waiting import wait_until
 from tests.system.command_line import flashblocks
 from tests.system.operator_tool import post
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(400)]
 NAME = f"halt-{os.getpid()}"

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import pytest
 import yaml
 
-from tests.wheels import ROOT, SUBPACKAGES, build_wheel, copy_checkout, install_wheel, read_package, run
+from tests.support.wheels import ROOT, SUBPACKAGES, build_wheel, copy_checkout, install_wheel, read_package, run
 
 SUITE = """
 import importlib

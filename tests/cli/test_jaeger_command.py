@@ -12,7 +12,7 @@ import pytest
 from flashblocks.cli.install.jaeger import MACHINE
 from flashblocks.tracing import names
 from tests.docs.terminal import open_terminal
-from tests.wheels import build_wheel, install_wheel, run
+from tests.support.wheels import build_wheel, install_wheel, run
 
 pytestmark = [
     pytest.mark.release,

@@ -11,8 +11,8 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli.main import main
 from flashblocks.cli.metrics import collect, discovery_targets, scrape_addresses
-from tests.endpoints import make_endpoints
-from tests.ports import CLOSED_ADDRESS, CLOSED_PORT
+from tests.support.endpoints import make_endpoints
+from tests.support.ports import CLOSED_ADDRESS, CLOSED_PORT
 
 
 def endpoints(port: int):

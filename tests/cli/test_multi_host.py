@@ -38,8 +38,8 @@ from flashblocks.cli.status.view import StreamView
 from flashblocks.cli.up import first_flashblock
 from flashblocks.cli.up.command import format_hosts
 from tests.actors.hosts.example_spec import cluster_spec
-from tests.endpoints import make_endpoints
-from tests.ports import CLOSED_ADDRESS
+from tests.support.endpoints import make_endpoints
+from tests.support.ports import CLOSED_ADDRESS
 
 SPEC = cluster_spec()
 ENDPOINTS = describe_hosts(SPEC, SPEC.plan(), pids={}, restarts={}, chain={}, alive=set())

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from flashblocks.cli.main import main
-from tests.vectors import SMALL_BLOCK
+from tests.support.vectors import SMALL_BLOCK
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ import orjson
 import pytest
 
 from flashblocks.actors.component.open_files import raise_open_files_limit
-from tests.ports import free_ports
-from tests.waiting import WAIT_S_MAX
+from tests.support.ports import free_ports
+from tests.support.waiting import WAIT_S_MAX
 
 pytestmark = pytest.mark.extended
 

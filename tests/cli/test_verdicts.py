@@ -14,8 +14,8 @@ from flashblocks.chaos.clients import load
 from flashblocks.cli.main import main
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from tests.chaos.foreign_chain import foreign_chain
-from tests.ports import CLOSED_ADDRESS
-from tests.waiting import WAIT_S_MAX, wait_until
+from tests.support.ports import CLOSED_ADDRESS
+from tests.support.waiting import WAIT_S_MAX, wait_until
 
 pytestmark = pytest.mark.extended
 SECRET = "hunter2hunter2"

@@ -1,7 +1,7 @@
 """`flashblocks status` names the components of each version, and peers with an incompatible one."""
 
 from flashblocks.cli.status.view import describe_incompatible_peers, describe_versions
-from tests.endpoints import make_snapshot
+from tests.support.endpoints import make_snapshot
 
 OLD = {"status": {"version": {"release": "1.0", "protocol": [1, 1]}}}
 NEW = {"status": {"version": {"release": "2.0", "protocol": [1, 2]}, "raft": {"incompatible": {"x": "x speaks 9"}}}}

@@ -14,7 +14,7 @@ from flashblocks.actors.ingress.actor import Ingress
 from flashblocks.actors.ingress.actor import Settings as IngressSettings
 from flashblocks.actors.rpc_node.actor import RpcNode
 from tests.actors.op_node.single_sequencer import LOG, SingleSequencer, following_rpc_node
-from tests.waiting import until
+from tests.support.waiting import until
 
 T = TypeVar("T")
 START_S_MAX = 30.0

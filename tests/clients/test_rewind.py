@@ -12,7 +12,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.rpc_node.unsupported_methods import NOT_REWINDABLE
 from tests.clients.rpc_stack import running_rpc_stack
 from tests.fuzz.target import running_group
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 WETH = "0x4200000000000000000000000000000000000006"
 WAIT_S_MAX = 30.0

@@ -16,7 +16,7 @@ from flashblocks.conductor.control_table import (
 )
 from flashblocks.conductor.faults import Fault, Sequencer, health_of
 from flashblocks.conductor.health import Readiness
-from tests.state_machines import state_machine_test
+from tests.support.state_machines import state_machine_test
 
 MINORITY_FAULTS = (Fault.WRONG_CLOCK, Fault.CLOCKS_DISAGREE, Fault.OTHER_FORKS)
 F = False

@@ -15,8 +15,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.deployment.programs import find_program
+from tests.support.waiting import wait_until
 from tests.system.namespaces import Namespace, loopback_only
-from tests.waiting import wait_until
 
 WAIT_S_MAX = 300.0
 COMMANDS = (

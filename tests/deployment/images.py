@@ -20,8 +20,8 @@ from typing import NamedTuple
 import pytest
 
 from flashblocks.actors.cluster.reaper import descendants
+from tests.support.waiting import wait_until
 from tests.system.namespaces import Namespace
-from tests.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 IMAGE = "flashblocks"

@@ -19,8 +19,8 @@ import pytest
 from tests.deployment.images import IMAGE, ROOT, WAIT_S_MAX, Container, Image
 from tests.deployment.programs import find_program
 from tests.docs.pages import examples
+from tests.support.waiting import wait_until
 from tests.system.namespaces import MACHINE_ADDRESS, NEIGHBOUR_ADDRESS, Namespace, loopback_only, machine_and_neighbour
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(1800)]
 

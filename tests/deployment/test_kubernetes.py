@@ -19,8 +19,8 @@ import pytest
 from tests.cli.cluster_files import ROOT, yaml
 from tests.deployment.control_plane import WAIT_S_MAX, ControlPlane, running_control_plane
 from tests.deployment.images import Container, Image
+from tests.support.waiting import wait_until
 from tests.system.namespaces import MACHINE_ADDRESS, NEIGHBOUR_ADDRESS, Namespace, machine_and_neighbour
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(1800)]
 

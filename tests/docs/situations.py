@@ -8,7 +8,7 @@ from typing import Any
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from tests.docs.terminal import COMMAND_S_MAX, Terminal
 from tests.promises.preparations import Preparations, start_cluster, write_jwt_secret
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 UNHEALTHY = 3
 SURVIVING_GROUPS = 2

@@ -21,7 +21,7 @@ from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.op_node.deposits import L1Info, UserDeposit, encode_l1_info, encode_user_deposit
 from flashblocks.wire.engine import PayloadAttributes
 from tests.execution.block_factory import BlockFactory
-from tests.vectors import recorded_blocks
+from tests.support.vectors import recorded_blocks
 
 GENESIS_TIME_S = 1_750_000_000
 

@@ -30,7 +30,7 @@ from flashblocks.execution.state.world import Account, WorldState
 from flashblocks.wire.engine import PayloadAttributes
 from tests.execution.eels import EelsFork, import_eels
 from tests.execution.traces import TRACERS, trace_in_interpreter, trace_in_revm
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 import_eels()
 from ethereum.exceptions import EthereumException  # noqa: E402

@@ -18,7 +18,7 @@ from flashblocks.execution.state.world import Account
 from tests.execution.fork_rules import FORKS, switch_to_fork
 from tests.execution.stock_py_evm import StockBlock, build_stock
 from tests.execution.trie_database import trie_nodes
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 RECIPIENT = b"\x77" * 20
 COUNTER = b"\x78" * 20

@@ -17,8 +17,8 @@ from flashblocks.actors.cluster.storage.data_directory import prepare_data_direc
 from flashblocks.actors.component.chain_files import read_chain_id
 from flashblocks.actors.component.process import create_component
 from flashblocks.actors.links.jsonrpc.client import RpcClient
-from tests.ports import reserve_ports
-from tests.waiting import POLL_S, WAIT_S_MAX
+from tests.support.ports import reserve_ports
+from tests.support.waiting import POLL_S, WAIT_S_MAX
 
 PORT_ATTEMPTS = 200
 

@@ -32,7 +32,7 @@ from tests.fork.rpc_requests import (
     send,
     send_sealed,
 )
-from tests.virtual_clock import on_virtual_clock
+from tests.support.virtual_clock import on_virtual_clock
 
 ERROR_SHARE = 0.03
 LIST_ENTRIES = 12

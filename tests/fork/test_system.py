@@ -21,7 +21,7 @@ from tests.fork.exchange import ALICE, BOB, address_of, live_exchange
 from tests.fork.fake_endpoint import FakeEndpoint
 from tests.fork.forked_chain import RECIPIENT, Endpoint, User, forked_cluster
 from tests.fork.in_process_cluster import eventually, in_process_cluster
-from tests.waiting import until
+from tests.support.waiting import until
 
 YEAR_S = 365 * 86_400
 NAMES_NO_BLOCK = re.compile(

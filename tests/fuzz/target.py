@@ -13,7 +13,7 @@ import msgspec
 
 from flashblocks.tracing.logs import LINE_BYTES_MAX
 from tests.fuzz.whole_group import PORTS, REWINDABLE, Listeners
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 START_S_MAX = 90.0
 KNOWN_WEBSOCKETS_ASSERTION = b"assert not self.eof_sent"

@@ -18,7 +18,7 @@ from flashblocks.actors.links.websocket.stream_client import stream
 from tests.fuzz import attacks
 from tests.fuzz.attacks import Attacker
 from tests.fuzz.target import FuzzTarget, running_group
-from tests.seeds import SEED
+from tests.support.seeds import SEED
 
 FIRST_SEED = SEED + 13
 LONG_S = float(os.environ.get("FUZZ_S", "300"))

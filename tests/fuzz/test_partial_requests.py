@@ -10,7 +10,7 @@ import pytest
 from flashblocks.chaos.faults.network import ESTABLISHED, parse_sockets
 from tests.actors.links.partial_requests import SENT_BYTES, send_partial_frame, send_partial_message, send_post
 from tests.fuzz.target import running_group
-from tests.waiting import until
+from tests.support.waiting import until
 
 CLOSE_WAIT = 0x08
 CONNECTIONS = 15

@@ -13,11 +13,11 @@ from functools import partial
 
 from flashblocks.actors.component.version import VERSION, Version
 from flashblocks.actors.hosts.ray_watchdog import RUNNING
-from tests.endpoints import make_snapshot
 from tests.hosts.deployment import DATA_DIRECTORY, HEAD, INSTALL_S_MAX, NAME, OPERATOR, SOURCES, UP_S_MAX, Deployment
 from tests.hosts.machine import HOME, VENV, Machine, generate_key
-from tests.installations import NEXT, create_installation
-from tests.waiting import wait_until
+from tests.support.endpoints import make_snapshot
+from tests.support.installations import NEXT, create_installation
+from tests.support.waiting import wait_until
 
 RECOVERY_S_MAX = 300.0
 ROLLOUT_S_MAX = 1500.0

@@ -10,8 +10,8 @@ from tests.docs.pages import ROOT, Example, examples
 from tests.hosts.deployment import EDGE, HEAD, HOSTS, OPERATOR, SEQUENCERS, SOURCES, SPARE, Deployment, ray_processes
 from tests.hosts.machines import Machines
 from tests.hosts.operator_steps import read_status, wait_for_ray, wait_until_whole
+from tests.support.waiting import wait_until
 from tests.system.private_cluster import call
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(3600)]
 

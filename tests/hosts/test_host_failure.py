@@ -11,7 +11,7 @@ from tests.clients.first_transaction import first_transactions
 from tests.hosts.deployment import EDGE, HEAD, NAME, RAY_S_MAX, SEQUENCERS, Deployment
 from tests.hosts.drills import run_drill
 from tests.hosts.host_faults import HostKilled
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.extended, pytest.mark.timeout(900)]
 

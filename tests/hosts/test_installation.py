@@ -11,7 +11,6 @@ from web3 import HTTPProvider, Web3
 
 from flashblocks.actors.component.version import VERSION
 from tests.clients.first_transaction import first_transactions
-from tests.endpoints import make_snapshot
 from tests.hosts import operator_steps as steps
 from tests.hosts.deployment import (
     DATA_DIRECTORY,
@@ -29,8 +28,9 @@ from tests.hosts.deployment import (
 )
 from tests.hosts.machine import HOME, VENV
 from tests.hosts.network import REPOSITORY
-from tests.installations import check_out_release
-from tests.waiting import wait_until
+from tests.support.endpoints import make_snapshot
+from tests.support.installations import check_out_release
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.timeout(1800)]
 

@@ -23,7 +23,7 @@ from tests.hosts.deployment import (
 )
 from tests.hosts.machine import Machine, MachineError
 from tests.hosts.sockets import exposed_sockets
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(1200)]
 

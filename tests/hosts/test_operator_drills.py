@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.hosts.deployment import EDGE, HEAD, NAME, Deployment
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(900)]
 

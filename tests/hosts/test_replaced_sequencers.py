@@ -5,7 +5,7 @@ import json
 import pytest
 
 from tests.hosts.deployment import DATA_DIRECTORY, EDGE, HEAD, NAME, SEQUENCERS, UP_S_MAX, deployed
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(900)]
 

@@ -29,7 +29,7 @@ from tests.hosts.deployment import (
     Deployment,
     deployed,
 )
-from tests.seeds import SEED
+from tests.support.seeds import SEED
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(3600)]
 

@@ -10,8 +10,8 @@ import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.wire.hexadecimal import data
-from tests.extremes import hash_of, sign, transfer
 from tests.hosts.deployment import DATA_DIRECTORY, MEASUREMENTS, SEQUENCERS, Deployment, deployed
+from tests.support.extremes import hash_of, sign, transfer
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(900)]
 

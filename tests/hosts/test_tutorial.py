@@ -30,8 +30,8 @@ from tests.hosts.firewall import close_undocumented_ports
 from tests.hosts.machine import HOME, VENV
 from tests.hosts.machines import Machines
 from tests.hosts.sockets import exposed_sockets
-from tests.waiting import wait_until
-from tests.wheels import build_wheel, read_package
+from tests.support.waiting import wait_until
+from tests.support.wheels import build_wheel, read_package
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(3600)]
 

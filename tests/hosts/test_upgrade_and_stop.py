@@ -12,13 +12,13 @@ from web3 import HTTPProvider, Web3
 from flashblocks.actors.component.version import Version
 from tests.clients.first_transaction import first_transactions
 from tests.docs.pages import ROOT, examples
-from tests.endpoints import make_snapshot
 from tests.hosts import operator_steps as steps
 from tests.hosts.deployment import EDGE, HEAD, NAME, OPERATOR, SEQUENCERS, SOURCES, Deployment, download_packages
 from tests.hosts.machine import HOME, VENV, Machine
 from tests.hosts.machines import Machines
-from tests.installations import check_out_release
-from tests.waiting import wait_until
+from tests.support.endpoints import make_snapshot
+from tests.support.installations import check_out_release
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(1800)]
 

@@ -12,7 +12,7 @@ from flashblocks.ingress.rejections import DROPPED_BY_OPERATOR, Rejection
 from flashblocks.ingress.target_queues import BATCH_BYTES_MAX, BATCH_TRANSACTIONS_MAX
 from flashblocks.ingress.transaction_table import OutboxLimits
 from tests.ingress.transactions import transaction
-from tests.state_machines import state_machine_test
+from tests.support.state_machines import state_machine_test
 
 TARGETS = ("builder-0", "el-0", "el-1")
 

@@ -42,7 +42,7 @@ from flashblocks.op_node.rewinds import RESEND_AFTER_S, REWIND_S_MAX
 from flashblocks.wire.payload_id import payload_id
 from tests.op_node.chain import CONFIG, GENESIS, L1, deposit, envelope
 from tests.op_node.core_harness import NOW, CoreHarness, blocks, following_harness, payload_on
-from tests.state_machines import state_machine_test
+from tests.support.state_machines import state_machine_test
 
 
 def sequencing_harness():

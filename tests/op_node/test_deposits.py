@@ -17,7 +17,7 @@ from flashblocks.op_node.deposits import (
 )
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.keccak import keccak256
-from tests.vectors import recorded_blocks
+from tests.support.vectors import recorded_blocks
 
 # Transaction 0 of OP-Sepolia block 26207960 (Ecotone format).
 OP_SEPOLIA_26207960 = bytes.fromhex(

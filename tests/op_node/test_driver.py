@@ -25,7 +25,7 @@ from flashblocks.op_node.references import block_ref_from_payload
 from flashblocks.wire.payload_id import payload_id
 from tests.op_node.chain import CONFIG, GENESIS, GENESIS_TIME, L1, envelope
 from tests.op_node.driver_steps import advance_to_build, expect
-from tests.state_machines import state_machine_test
+from tests.support.state_machines import state_machine_test
 
 NOW = float(GENESIS_TIME)
 

@@ -17,7 +17,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.wire.protocol import PROTOCOL
 from tests.docs.pages import ROOT
 from tests.docs.terminal import Terminal
-from tests.installations import create_installation
+from tests.support.installations import create_installation
 
 
 def start_cluster(terminal: Terminal) -> None:

@@ -8,8 +8,8 @@ import pytest
 from tests.cli.example_projects import run_example
 from tests.docs.example_runner import PAGE_S_MAX, is_exempt, run_examples
 from tests.docs.pages import MANUAL, ROOT, Example, examples
-from tests.installations import RELEASES, check_out_release
 from tests.promises import preparations
+from tests.support.installations import RELEASES, check_out_release
 
 PAGES = [
     ("0.2.0", "README.md"),

@@ -14,8 +14,8 @@ import pytest
 
 from flashblocks import story
 from flashblocks.cli.main import main
-from tests.archives import unpack
 from tests.promises.survey import missing_keys
+from tests.support.archives import unpack
 
 ARCHIVES = sorted(Path(__file__).with_name("incidents").glob("*.tar.xz"))
 

@@ -15,10 +15,10 @@ import pytest
 
 from flashblocks.actors.cluster.run_directory import run_root
 from flashblocks.wire.jwt import create_token, read_secret
-from tests.archives import unpack
 from tests.promises.survey import keys, known_methods, missing, missing_keys, released, servers
+from tests.support.archives import unpack
+from tests.support.waiting import wait_until
 from tests.system.command_line import flashblocks, running_cluster
-from tests.waiting import wait_until
 
 STORED = Path(__file__).with_name("stored")
 SAMPLES = sorted(path.name.removesuffix(".tar.xz") for path in STORED.glob("*.tar.xz"))

@@ -10,9 +10,9 @@ import pytest
 
 from flashblocks.raft.node import RaftCallbacks, RaftNode
 from flashblocks.raft.settings import RaftSettings
-from tests.ports import free_ports
 from tests.raft.scripted_member import ScriptedMember, scripted_member
-from tests.waiting import until
+from tests.support.ports import free_ports
+from tests.support.waiting import until
 
 SMALL_SEGMENT_BYTES = 1024 * 1024
 LONG_TIMEOUTS = {

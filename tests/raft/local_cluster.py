@@ -15,8 +15,8 @@ from typing import Any, Final
 
 import msgspec
 
-from tests.ports import free_ports
 from tests.raft.member import Load, MemberConfig
+from tests.support.ports import free_ports
 
 READY_TIMEOUT_S: Final = 60.0
 REQUEST_TIMEOUT_S: Final = 10.0

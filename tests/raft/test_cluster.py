@@ -6,9 +6,9 @@ import signal
 
 import pytest
 
-from tests.installations import PREVIOUS_RELEASE, check_out_release
 from tests.raft.local_cluster import LocalCluster
 from tests.raft.member import Load
+from tests.support.installations import PREVIOUS_RELEASE, check_out_release
 
 LOAD = Load(body_bytes=10_000, interval_s=0.02, leads=True)
 NO_LOAD = Load(body_bytes=10_000, interval_s=0.02, leads=False)

@@ -9,9 +9,9 @@ import pytest
 
 from flashblocks.raft.journal import SYNC_MARK_FILE, VOTE_FILE, Journal, JournalDamaged, quarantine_journal
 from flashblocks.raft.records import SECTOR_BYTES, RecordKind, encode_record, encode_sync_record, segment_header
-from tests.damage import damage_each_sector, read_files, restore
-from tests.installations import RELEASES, create_released_installation
 from tests.raft.journals import open_journal, segments
+from tests.support.damage import damage_each_sector, read_files, restore
+from tests.support.installations import RELEASES, create_released_installation
 
 LARGE_SEGMENT_BYTES = 100_000
 BLOCK_BYTES = 4096

@@ -9,10 +9,10 @@ from flashblocks.raft.membership import MemberChange, MemberChangeRejected, Memb
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import MEMBERS_MAX
 from flashblocks.replicated_state.state_machine import Claim, Rejected, RejectionReason, Seal
-from tests.ports import free_ports
 from tests.raft.member import next_append
 from tests.raft.proposals import append, claim, commit_blocks
-from tests.state_machines import state_machine_test
+from tests.support.ports import free_ports
+from tests.support.state_machines import state_machine_test
 
 BASE = {"n0": "h:1", "n1": "h:2", "n2": "h:3"}
 TIMEOUT_S = 10.0

@@ -9,7 +9,7 @@ from flashblocks.raft.node import RaftNode
 from flashblocks.raft.settings import RaftSettings
 from flashblocks.replicated_state.state import SNAPSHOT_VERSION
 from flashblocks.replicated_state.state_machine import Claim, StateMachine
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ import pytest
 
 from flashblocks.raft.node import RaftNode
 from flashblocks.replicated_state.state_machine import Accepted, Append, Claim
-from tests.ports import free_ports
 from tests.raft.member import next_append
+from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.timeout(240)
 CHUNK_BYTES = 64 * 1024

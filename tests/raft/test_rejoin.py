@@ -10,8 +10,8 @@ from flashblocks.raft.log_statuses import LogStatus, PeerLogStatuses
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.rejoin import needs_rejoin
 from flashblocks.wire.chain_identity import ChainIdentity, OtherChainData
-from tests.damage import read_files
 from tests.raft.proposals import append, claim, commit_blocks
+from tests.support.damage import read_files
 
 OTHERS = {"b", "c", "d", "e"}
 

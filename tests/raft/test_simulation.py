@@ -38,7 +38,7 @@ from tests.raft.simulated_members import (
     simulate,
 )
 from tests.raft.simulation_steps import is_ready_leader, partition, submit, wait_for_claimed_leader, wait_for_leader
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.extended) for n in range(1, 12))])

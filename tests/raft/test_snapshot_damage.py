@@ -6,10 +6,10 @@ import shutil
 import pytest
 
 from flashblocks.raft.journal import SNAPSHOT_FILE, JournalDamaged
-from tests.damage import SEEDS, damage_each_sector, read_files, restore
 from tests.raft.simulated_members import CALM_S, create_world, has_converged, run
 from tests.raft.simulation_steps import wait_for_claimed_leader
 from tests.raft.snapshot_stores import machine_with_blocks, store_in, write
+from tests.support.damage import SEEDS, damage_each_sector, read_files, restore
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -9,9 +9,9 @@ from flashblocks.raft import snapshot_format, snapshots
 from flashblocks.raft.journal import JournalDamaged
 from flashblocks.raft.snapshots import FAILED, IDLE, WRITING, WRITTEN, SnapshotStore
 from flashblocks.replicated_state.state_machine import Claim
-from tests.power_loss import power_loss_at_exit
 from tests.raft.scripted_member import snapshot_up_to
 from tests.raft.snapshot_stores import LAST, PREVIOUS, Clock, encoder_of, machine_with_blocks, store_in, write
+from tests.support.power_loss import power_loss_at_exit
 
 
 def test_one_thread_writes_every_snapshot_even_after_an_unexpected_error(tmp_path, monkeypatch):

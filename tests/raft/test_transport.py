@@ -18,8 +18,8 @@ from flashblocks.raft.unreachable import LASTING_S
 from flashblocks.wire.chain_identity import ChainIdentity
 from flashblocks.wire.keys import Keys, keys_of
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
-from tests.ports import free_ports
-from tests.stubs import raising
+from tests.support.ports import free_ports
+from tests.support.stubs import raising
 
 WAIT_S = 30.0
 CHAIN = ChainIdentity(genesis_hash="0x" + "00" * 32)

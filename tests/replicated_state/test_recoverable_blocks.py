@@ -18,7 +18,7 @@ from flashblocks.replicated_state.state import (
     snapshot_parts,
 )
 from flashblocks.replicated_state.state_machine import SealWithPayload, StateMachine
-from tests.installations import RELEASES, check_out_release
+from tests.support.installations import RELEASES, check_out_release
 
 RETH_PERSISTENCE_THRESHOLD = 50
 RETH_UNSTORED_BLOCKS_MAX = 105  # its backpressure threshold and its buffer target

@@ -25,7 +25,7 @@ from flashblocks.replicated_state.state_machine import (
     decode_command,
     encode_command,
 )
-from tests.state_machines import state_machine_test
+from tests.support.state_machines import state_machine_test
 
 GENESIS = b"\x00" * 32
 NODES = st.sampled_from(["a", "b", "c"])

@@ -18,7 +18,7 @@ from flashblocks.rpc_node.block_resolution import (
 from flashblocks.rpc_node.events import BlockRef
 from flashblocks.rpc_node.pending import MAX_UNCONFIRMED_BLOCKS
 from tests.rpc_node.harness import HEAD, PendingHarness, flashblock
-from tests.state_machines import state_machine_test
+from tests.support.state_machines import state_machine_test
 
 CLIENT_ADDRESS = "10.0.0.1"
 

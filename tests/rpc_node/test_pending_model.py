@@ -14,7 +14,7 @@ from flashblocks.rpc_node.actions import (
 from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent, FlashblockEvent
 from flashblocks.rpc_node.pending import PendingStateMachine
 from tests.rpc_node.harness import HEAD, fake_hash, flashblock
-from tests.state_machines import state_machine_test
+from tests.support.state_machines import state_machine_test
 
 NUMBERS = st.integers(98, 106)
 FORKS = st.sampled_from(["", "b"])

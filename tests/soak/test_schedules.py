@@ -3,7 +3,7 @@
 import pytest
 
 from flashblocks.chaos.simulation.cli import Selection, run_seed
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 
 @pytest.mark.release

@@ -9,7 +9,7 @@ from flashblocks.chaos.drill_cluster import drill_cluster
 from flashblocks.chaos.runner import DrillOptions
 from flashblocks.chaos.soak import COUNT_DEFAULT, format_soak_result, soak
 from flashblocks.chaos.soak_resources import ResourceGrowth
-from tests.seeds import SEED
+from tests.support.seeds import SEED
 
 FAULTS = int(os.environ.get("FLASHBLOCKS_SOAK_FAULTS", COUNT_DEFAULT))
 FAULT_S_MAX = 60

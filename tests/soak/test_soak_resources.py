@@ -5,7 +5,7 @@ from pathlib import Path
 
 from flashblocks.chaos.soak_resources import PAGE_BYTES, WARMUP_S, ResourceMonitor, growth_table
 from flashblocks.chaos.target import DrillTarget
-from tests.endpoints import write_endpoints
+from tests.support.endpoints import write_endpoints
 
 MIB_PAGES = 1024 * 1024 // PAGE_BYTES
 

@@ -4,11 +4,11 @@ import os
 import signal
 from contextlib import contextmanager, suppress
 
+from tests.support.waiting import wait_until
 from tests.system.private_cluster import WAIT_S_MAX, call
 from tests.system.sealed_blocks import (
     seal_transfer,
 )
-from tests.waiting import wait_until
 
 
 @contextmanager

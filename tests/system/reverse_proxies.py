@@ -9,7 +9,7 @@ from typing import Any
 import aiohttp
 
 from flashblocks.actors.cluster.ports import can_listen
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 FILES = {"haproxy": "haproxy.cfg", "nginx": "nginx.conf"}

@@ -3,8 +3,8 @@
 import shutil
 from typing import NamedTuple
 
+from tests.support.waiting import wait_until
 from tests.system.private_cluster import WAIT_S_MAX, call, run
-from tests.waiting import wait_until
 
 SIZE = ("--groups", 3, "--proxies", 1)
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from flashblocks.chaos.faults.full_disk import fill_file_system
+from tests.support.waiting import wait_until
 from tests.system.private_cluster import call, cluster, run, wait_for_status
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 

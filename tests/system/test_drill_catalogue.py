@@ -13,8 +13,8 @@ from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, run_root, ru
 from flashblocks.chaos.drill_cluster import drill_cluster
 from flashblocks.chaos.drills.catalogue import ALL, CATALOGUE, select_drills
 from tests.chaos.slow_floods import is_only_slowed_by_flood
-from tests.process_leaks import no_leaked_processes
-from tests.seeds import SEED
+from tests.support.process_leaks import no_leaked_processes
+from tests.support.seeds import SEED
 from tests.system.command_line import flashblocks
 
 DRILL_S_MAX = 1500

@@ -6,7 +6,7 @@ import pytest
 
 from flashblocks.chaos.api import connect
 from flashblocks.wire.hexadecimal import data
-from tests.extremes import (
+from tests.support.extremes import (
     LOGS_PER_TRANSACTION,
     WAIT_S_MAX,
     calldata_block,
@@ -17,8 +17,8 @@ from tests.extremes import (
     read_block,
     subscribed,
 )
+from tests.support.waiting import until
 from tests.system.private_cluster import NAME, cluster
-from tests.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(900)]
 

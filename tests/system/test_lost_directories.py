@@ -9,6 +9,7 @@ from contextlib import suppress
 import pytest
 
 from flashblocks.actors.cluster.run_directory import run_root
+from tests.support.waiting import wait_until
 from tests.system.command_line import flashblocks
 from tests.system.private_cluster import WAIT_S_MAX, call, cluster, run, wait_for_status
 from tests.system.sealed_blocks import (
@@ -20,7 +21,6 @@ from tests.system.sealed_blocks import (
     refusal,
     seal_transfer,
 )
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(900)]
 

@@ -12,7 +12,7 @@ import pytest
 
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.execution.evm.assembler import assemble
-from tests.file_systems import tmpfs, without_shared_mappings
+from tests.support.file_systems import tmpfs, without_shared_mappings
 from tests.system.private_cluster import WAIT_S_MAX, call, cluster, run
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]

@@ -17,9 +17,9 @@ from web3 import Web3
 from flashblocks.actors.cluster.run_directory import run_root
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
+from tests.support.waiting import wait_until
 from tests.system.command_line import FLASHBLOCKS, flashblocks, running_cluster
 from tests.system.namespaces import loopback_only
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(600)]
 

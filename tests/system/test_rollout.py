@@ -23,9 +23,10 @@ from flashblocks.client import stream
 from flashblocks.wire.frames import SUBPROTOCOL, FlashblockFrame, decode_frame
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
-from tests.endpoints import make_snapshot
-from tests.extremes import LOGS_PER_TRANSACTION, empty_logs, random_logs
-from tests.installations import (
+from tests.promises.survey import missing_keys
+from tests.support.endpoints import make_snapshot
+from tests.support.extremes import LOGS_PER_TRANSACTION, empty_logs, random_logs
+from tests.support.installations import (
     NEXT,
     PREVIOUS_RELEASE,
     RELEASES,
@@ -35,10 +36,9 @@ from tests.installations import (
     edit_source,
     site_packages,
 )
-from tests.promises.survey import missing_keys
+from tests.support.waiting import wait_until
 from tests.system.command_line import FLASHBLOCKS, running_cluster
 from tests.system.private_cluster import NAME, run
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 

@@ -14,8 +14,8 @@ from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import request_object
+from tests.support.waiting import wait_until
 from tests.system.command_line import flashblocks, running_cluster
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(400)]
 

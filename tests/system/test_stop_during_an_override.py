@@ -9,6 +9,7 @@ import pytest
 
 from flashblocks.actors.cluster.run_directory import RunDirectory, run_root
 from flashblocks.actors.component.override_file import OVERRIDE_FILE
+from tests.support.waiting import wait_until
 from tests.system.command_line import flashblocks
 from tests.system.overrides import hung_conductors, leading_alone, override
 from tests.system.private_cluster import NAME, WAIT_S_MAX, call, cluster, run
@@ -20,7 +21,6 @@ from tests.system.sealed_blocks import (
     refusal,
     seal_transfer,
 )
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(900)]
 

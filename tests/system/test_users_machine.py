@@ -16,10 +16,10 @@ import pytest
 
 from flashblocks.actors.cluster.ray_environment import missing_dashboard_extra
 from flashblocks.actors.cluster.run_directory import RunDirectory
+from tests.support.waiting import wait_until
 from tests.system.command_line import FLASHBLOCKS
 from tests.system.namespaces import loopback_only
 from tests.system.private_cluster import NAME, call, run, wait_for_status
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 

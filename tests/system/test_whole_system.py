@@ -11,8 +11,8 @@ from web3 import Web3
 from web3.types import RPCEndpoint
 
 from tests.clients.first_transaction import first_transactions
+from tests.support.waiting import wait_until
 from tests.system.command_line import Cluster
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 

@@ -24,7 +24,7 @@ from typing import NamedTuple
 from flashblocks.chaos.simulation.cli import SeedOutcome, Selection, run_seed
 from flashblocks.chaos.simulation.cluster import LIVENESS_RULES
 from flashblocks.chaos.soak import COUNT_DEFAULT
-from tests.seeds import SEEDS_PER_RUN
+from tests.support.seeds import SEEDS_PER_RUN
 from tests.tiers.results import RUNNING, Result, read_results
 from tests.tiers.suite_run import RESULTS, SEED_MAX, is_explained, pytest_command, seed_variables
 from tests.tiers.suites import BY_NAME, CLUSTER, IN_PROCESS, Suite

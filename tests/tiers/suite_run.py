@@ -13,7 +13,7 @@ import msgspec
 from pytest import ExitCode
 
 from flashblocks.wire.durable import write_file
-from tests.seeds import SEED_VARIABLE
+from tests.support.seeds import SEED_VARIABLE
 from tests.tiers.edits import concerns, concerns_every_test, edited_files
 from tests.tiers.results import RUNNING, Result, append_results, format_results, read_results
 from tests.tiers.suites import Suite

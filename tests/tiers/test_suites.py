@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.installations import RELEASES
+from tests.support.installations import RELEASES
 from tests.tiers.edits import READ_EVERY_TEST_FILE
 from tests.tiers.explore import SEARCHES
 from tests.tiers.sample_project import create_project

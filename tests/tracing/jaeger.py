@@ -15,7 +15,7 @@ from urllib.parse import urlencode
 
 from flashblocks.actors.cluster.jaeger import JAEGER, JaegerPorts, jaeger_config
 from flashblocks.tracing.reader import Span, spans_from_otlp
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 START_S_MAX = 90.0
 QUERY_S_MAX = 10.0

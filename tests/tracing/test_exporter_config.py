@@ -34,7 +34,7 @@ from flashblocks.tracing.exporter_config import (
 from flashblocks.tracing.otlp_json import FileExporter
 from flashblocks.tracing.reader import read_files
 from flashblocks.tracing.tracer import create_tracer
-from tests.ports import CLOSED_ADDRESS
+from tests.support.ports import CLOSED_ADDRESS
 from tests.tracing.http_server import serving
 
 COLLECTOR = "http://127.0.0.1:4318"

@@ -42,11 +42,11 @@ from flashblocks.tracing.reader import read_files, select_trace
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.summary import summarize
 from flashblocks.tracing.tracer import create_tracer
-from tests.ports import free_ports
+from tests.support.ports import free_ports
+from tests.support.waiting import until, wait_until
 from tests.system.browser import CHROMIUM, browser
 from tests.tracing.jaeger import get_json
 from tests.tracing.tracer_harness import hex_id, record_failover, write_failover
-from tests.waiting import until, wait_until
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(240)]
 

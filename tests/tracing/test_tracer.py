@@ -13,7 +13,7 @@ from flashblocks.tracing.context import TraceContext, block_root, failover_root,
 from flashblocks.tracing.otlp_json import FileExporter
 from flashblocks.tracing.reader import read_files
 from flashblocks.tracing.tracer import Tracer, create_tracer
-from tests.ports import CLOSED_ADDRESS
+from tests.support.ports import CLOSED_ADDRESS
 
 THREAD_EXIT_S_MAX = 40.0
 

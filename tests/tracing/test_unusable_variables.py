@@ -8,7 +8,7 @@ import pytest
 
 from flashblocks.tracing.tracer import create_tracer
 from flashblocks.tracing.unusable_variables import ignoring_unusable_variables
-from tests.ports import CLOSED_ADDRESS
+from tests.support.ports import CLOSED_ADDRESS
 
 GRPC = {"OTEL_EXPORTER_OTLP_PROTOCOL": "grpc", "OTEL_EXPORTER_OTLP_ENDPOINT": f"http://{CLOSED_ADDRESS}"}
 

@@ -21,8 +21,8 @@ from flashblocks.chaos.simulation.raft_node import SimulatedRaftNode
 from flashblocks.chaos.simulation.upstream_boost import UpstreamRollupBoost
 from flashblocks.chaos.simulation.upstream_client import UpstreamClient, imitate_op_rbuilder
 from flashblocks.chaos.simulation.upstream_op_node import ReorganisingL1, UpstreamOpNode
+from tests.support.virtual_clock import LOCALHOST
 from tests.upstream.stack import L1_BLOCK_TIME_S, REMOTE_ADDRESS, VERIFIER, Stack
-from tests.virtual_clock import LOCALHOST
 
 COMPONENTS = ("client", "builder", "rollup-boost", "op-node", "conductor", "rpc-node")
 PORTS = {"rpc": 1, "engine": 2, "ws": 3, "raft": 4, "debug": 5}

@@ -21,7 +21,7 @@ from flashblocks.l1.headers import BATCHER, CHAIN_ID, DEPOSIT_CONTRACT, SYSTEM_C
 from flashblocks.op_node.references import BlockId
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int
 from flashblocks.wire.keccak import keccak256
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 from tests.upstream.stack import (
     BLOCK_TIME_S,
     L1_BLOCK_TIME_S,

@@ -11,11 +11,11 @@ from functools import partial
 
 import pytest
 
+from tests.support.virtual_clock import World
 from tests.upstream.boost_stack import BoostStack
 from tests.upstream.double_stack import DoubleStack
 from tests.upstream.real_stack import RealStack, private_network, required_programs
 from tests.upstream.stack import Options
-from tests.virtual_clock import World
 
 DOUBLES = "doubles"
 REAL = "real"

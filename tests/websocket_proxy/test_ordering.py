@@ -13,7 +13,7 @@ from flashblocks.websocket_proxy.actions import (
 from flashblocks.websocket_proxy.events import FlashblockEvent
 from flashblocks.websocket_proxy.ordering import OrderSettings, StreamMerger
 from flashblocks.wire.frames import RewindFrame, SealedFrame
-from tests.state_machines import state_machine_test
+from tests.support.state_machines import state_machine_test
 
 
 def block_hash(number, index):

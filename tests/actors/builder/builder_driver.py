@@ -23,7 +23,7 @@ from flashblocks.wire.flashblock import Flashblock, decode_body, encode_body
 from flashblocks.wire.frames import FlashblockFrame, Frame, HealthFrame, build_frame, encode_frame
 from flashblocks.wire.payload_id import payload_id
 from tests.actors.rollup_boost.boost_harness import ChainFiles, quiet_log
-from tests.waiting import until
+from tests.support.waiting import until
 
 ZERO_HASH = bytes(32)
 

@@ -12,8 +12,8 @@ from flashblocks.wire.assembly import assemble
 from flashblocks.wire.flashblock import decode_body, encode_body
 from flashblocks.wire.frames import build_frame
 from tests.actors.builder.builder_driver import Driver, running_builder
+from tests.support.virtual_clock import World, on_virtual_clock
 from tests.tracing.tracer_harness import TracerHarness
-from tests.virtual_clock import World, on_virtual_clock
 
 
 async def send_traced(driver: Driver, account: int) -> bytes:

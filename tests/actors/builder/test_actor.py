@@ -17,8 +17,8 @@ from flashblocks.wire.flashblock import decode_body
 from tests.actors.builder.builder_driver import Driver, running_builder
 from tests.actors.execution.execution_driver import with_slow_processor
 from tests.execution.bytecode import SPIN
-from tests.virtual_clock import World, on_virtual_clock
-from tests.waiting import until
+from tests.support.virtual_clock import World, on_virtual_clock
+from tests.support.waiting import until
 
 
 def foreign_block(driver: Driver, attributes: PayloadAttributes) -> Envelope:

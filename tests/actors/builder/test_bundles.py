@@ -10,7 +10,7 @@ from flashblocks.wire.assembly import assemble
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import INVALID_PARAMS
 from tests.actors.builder.builder_driver import running_builder
-from tests.virtual_clock import World, on_virtual_clock
+from tests.support.virtual_clock import World, on_virtual_clock
 
 
 @on_virtual_clock

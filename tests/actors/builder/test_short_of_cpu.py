@@ -12,7 +12,7 @@ from flashblocks.wire.hexadecimal import to_bytes
 from tests.actors.builder.builder_driver import running_builder
 from tests.actors.execution.execution_driver import running_fallback_el
 from tests.execution.block_factory import BlockFactory
-from tests.virtual_clock import on_virtual_clock
+from tests.support.virtual_clock import on_virtual_clock
 
 FORGE = BlockFactory()
 WAIT_S = 0.25

@@ -11,7 +11,7 @@ from flashblocks.actors.links.platform import REAL_PLATFORM
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.flashblock_json import decode_json
 from tests.actors.builder.builder_driver import running_builder
-from tests.waiting import WAIT_S_MAX, until
+from tests.support.waiting import WAIT_S_MAX, until
 
 BLOCK_TIME_S = 60  # outlasts any stall of this process
 

@@ -8,8 +8,8 @@ import pytest
 from flashblocks.actors.cluster.catch_up import CatchUpDeadline
 from flashblocks.actors.cluster.status import parse_status
 from flashblocks.actors.component.startup_progress import PROGRESS_FILE, StartupProgress
-from tests.endpoints import make_endpoints, make_group
-from tests.virtual_clock import on_virtual_clock
+from tests.support.endpoints import make_endpoints, make_group
+from tests.support.virtual_clock import on_virtual_clock
 
 TIMEOUT_S = 8
 WORK_S = 40

@@ -3,7 +3,7 @@
 import pytest
 
 from flashblocks.actors.cluster.client import ClusterClient, ClusterError
-from tests.endpoints import make_group
+from tests.support.endpoints import make_group
 
 LEADER = make_group("sequencer-0", conductor={"rpc": "http://leader"})
 SERVERS = [{"id": f"sequencer-{number}", "addr": f"host-{number}:5050"} for number in range(3)]

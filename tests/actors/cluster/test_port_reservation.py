@@ -9,7 +9,7 @@ from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.port_reservation import is_reserved, try_reserve
 from flashblocks.actors.cluster.ports import NoFreePorts
 from flashblocks.actors.local import start
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.cluster import reaper
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 MARKER = f"FLASHBLOCKS_RUN=reaper-test-{os.getpid()}"  # one test kills every process on the machine that has it
 

@@ -10,7 +10,7 @@ import pytest
 
 from flashblocks.actors.cluster.reaper import descendants
 from flashblocks.actors.cluster.undo import Undo, finally_run, remove_paths
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 OWNER = """
 import os, sys

@@ -8,7 +8,7 @@ import orjson
 import structlog
 
 from flashblocks.actors.component.address_updates import POLL_S, AddressWatcher
-from tests.virtual_clock import on_virtual_clock
+from tests.support.virtual_clock import on_virtual_clock
 
 KIND = f"{__name__}:Recorder"
 

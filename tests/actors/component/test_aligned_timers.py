@@ -3,7 +3,7 @@ import asyncio
 import pytest
 
 from flashblocks.actors.component.aligned_timers import aligned_delay_s
-from tests.virtual_clock import on_virtual_clock
+from tests.support.virtual_clock import on_virtual_clock
 
 
 @on_virtual_clock

@@ -16,7 +16,7 @@ from flashblocks.actors.conductor.control import health_limits
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.cli.main import main
 from tests.actors.group_under_test import Cluster
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 EFFECTIVE_FLAGS: dict[str, tuple[str, Any]] = {
     "rpc.addr=0.0.0.0": ("host", "0.0.0.0"),

@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 from flashblocks.actors.component import event_loop
 from flashblocks.actors.component.open_files import first_reserved_descriptor
 from flashblocks.actors.component.process import create_runner
-from tests.waiting import WAIT_S_MAX
+from tests.support.waiting import WAIT_S_MAX
 
 
 @pytest.mark.parametrize("is_reserve_used", [False, True])

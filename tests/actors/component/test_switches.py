@@ -6,8 +6,8 @@ import structlog
 
 from flashblocks.actors.component.switches import Switches, SwitchNotSaved, SwitchStore
 from flashblocks.wire.files import FileError
-from tests.power_loss import power_loss_at_exit
-from tests.stubs import raising
+from tests.support.power_loss import power_loss_at_exit
+from tests.support.stubs import raising
 
 
 class Example(Switches, frozen=True):

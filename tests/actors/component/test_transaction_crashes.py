@@ -17,8 +17,8 @@ from flashblocks.actors.fallback_el.builder_crashes import POSTPONE_S_MAX, Build
 from flashblocks.builder.crash_guard import BRIEF_GAS_MAX, KILLS_MAX
 from flashblocks.execution.chain.database import Database
 from flashblocks.execution.primitives.transaction import decode_transaction
-from tests.child_process import in_child
 from tests.execution.block_factory import BlockFactory
+from tests.support.child_process import in_child
 
 BRIEF = decode_transaction(BlockFactory().transfer(0, 0))
 LONG = decode_transaction(BlockFactory().transfer(1, 0))

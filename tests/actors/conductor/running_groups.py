@@ -3,9 +3,9 @@
 from flashblocks.actors.links.jsonrpc.execution_peers import OLDEST_STATE_METHOD
 from flashblocks.wire.hexadecimal import data
 from tests.actors.group_under_test import cluster
-from tests.stubs import responding
-from tests.virtual_clock import LOCALHOST
-from tests.waiting import until
+from tests.support.stubs import responding
+from tests.support.virtual_clock import LOCALHOST
+from tests.support.waiting import until
 
 SECRET = bytes(range(32))
 OTHER_HASH = b"\x99" * 32

@@ -15,10 +15,10 @@ from flashblocks.conductor import transcript
 from flashblocks.conductor.catch_up import envelope_of
 from flashblocks.wire.frames import FlashblockFrame, RewindFrame
 from tests.actors.group_under_test import GENESIS_HASH, Cluster, Group, StreamObserver, cluster, wait_for_leader
-from tests.idle_clock import IdleClock
-from tests.ports import CLOSED_PORT
-from tests.virtual_clock import World, on_virtual_clock
-from tests.waiting import POLL_S, until
+from tests.support.idle_clock import IdleClock
+from tests.support.ports import CLOSED_PORT
+from tests.support.virtual_clock import World, on_virtual_clock
+from tests.support.waiting import POLL_S, until
 
 
 @on_virtual_clock

@@ -30,9 +30,9 @@ from tests.actors.conductor.running_groups import (
 )
 from tests.actors.group_under_test import GENESIS_HASH
 from tests.actors.rollup_boost.scripted_boost import ScriptedBoost
-from tests.stubs import raising, responding
-from tests.virtual_clock import LOCALHOST, on_virtual_clock
-from tests.waiting import until
+from tests.support.stubs import raising, responding
+from tests.support.virtual_clock import LOCALHOST, on_virtual_clock
+from tests.support.waiting import until
 
 
 async def hang(*params):

@@ -10,7 +10,7 @@ from flashblocks.actors.conductor import membership
 from flashblocks.actors.conductor.actor import Conductor
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from tests.actors.group_under_test import Cluster, RunningComponent, wait_for_leader
-from tests.waiting import WAIT_S_MAX, until
+from tests.support.waiting import WAIT_S_MAX, until
 
 
 @pytest.fixture

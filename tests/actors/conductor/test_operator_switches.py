@@ -10,8 +10,8 @@ from flashblocks.actors.conductor.switches import MinerCall
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.wire.hexadecimal import to_int
 from tests.actors.group_under_test import Group, cluster
-from tests.virtual_clock import World, on_virtual_clock
-from tests.waiting import until
+from tests.support.virtual_clock import World, on_virtual_clock
+from tests.support.waiting import until
 
 
 async def call(client: RpcClient, method: str, *params: Any) -> Any:

@@ -13,9 +13,9 @@ from flashblocks.chaos.simulation.raft_node import is_for_event_loop
 from flashblocks.replicated_state.commands import EpochClaimed
 from tests.actors.conductor.running_groups import call, start_groups, status
 from tests.actors.group_under_test import Cluster, Group, StreamObserver, cluster
-from tests.idle_clock import IdleClock
-from tests.virtual_clock import World, on_virtual_clock
-from tests.waiting import until
+from tests.support.idle_clock import IdleClock
+from tests.support.virtual_clock import World, on_virtual_clock
+from tests.support.waiting import until
 
 three_groups = partial(cluster, groups=3, flashblock_time_ms=250)
 

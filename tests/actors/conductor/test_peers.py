@@ -15,10 +15,10 @@ from flashblocks.chaos.simulation.kernel import NULL_LOGGER
 from flashblocks.raft import unreachable
 from flashblocks.raft.unreachable import LASTING_S
 from tests.actors.conductor.running_groups import SECRET, start_groups, status
-from tests.ports import free_ports
-from tests.stubs import responding
-from tests.virtual_clock import on_virtual_clock
-from tests.waiting import until
+from tests.support.ports import free_ports
+from tests.support.stubs import responding
+from tests.support.virtual_clock import on_virtual_clock
+from tests.support.waiting import until
 
 
 @pytest.mark.extended

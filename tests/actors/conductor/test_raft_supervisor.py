@@ -13,7 +13,7 @@ import structlog
 from flashblocks.chaos.faults.full_disk import fill_file_system
 from flashblocks.replicated_state.commands import ENTRY_SIZE_BYTES_MAX, Append
 from tests.actors.group_under_test import Cluster, StreamObserver, cluster
-from tests.waiting import until
+from tests.support.waiting import until
 
 DISK_BYTES = 160 * 1024 * 1024  # one segment, the required free space, and a margin
 RAFT_S_MAX = 20.0

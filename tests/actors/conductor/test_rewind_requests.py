@@ -16,8 +16,8 @@ from tests.actors.conductor.running_groups import (
     start_groups,
     subscribe,
 )
-from tests.stubs import responding
-from tests.virtual_clock import on_virtual_clock
+from tests.support.stubs import responding
+from tests.support.virtual_clock import on_virtual_clock
 
 
 @on_virtual_clock

@@ -12,9 +12,9 @@ from flashblocks.wire.hexadecimal import data, to_int
 from tests.actors.group_under_test import Group, cluster
 from tests.conductor.chain_builder import NODE
 from tests.conductor.core_harness import CoreHarness
-from tests.stubs import responding
-from tests.virtual_clock import LOCALHOST, on_virtual_clock
-from tests.waiting import until
+from tests.support.stubs import responding
+from tests.support.virtual_clock import LOCALHOST, on_virtual_clock
+from tests.support.waiting import until
 
 FIRST = 100
 

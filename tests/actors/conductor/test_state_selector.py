@@ -9,8 +9,8 @@ from flashblocks.replicated_state.commands import Claim, RejectionReason, Rewind
 from flashblocks.wire.frames import FlashblockFrame
 from tests.actors.conductor.running_groups import OTHER_HASH, call, start_groups, status, subscribe
 from tests.actors.websocket_proxy.upstreams import flashblock_frame
-from tests.virtual_clock import on_virtual_clock
-from tests.waiting import until
+from tests.support.virtual_clock import on_virtual_clock
+from tests.support.waiting import until
 
 BLOCK = append_command(1, "a", flashblock_frame(1, 0))
 

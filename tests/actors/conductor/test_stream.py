@@ -17,8 +17,8 @@ from flashblocks.wire.protocol import LIMIT_PROTOCOL_METHOD, PROTOCOL
 from tests.actors.conductor.running_groups import call, start_groups, status, subscribe
 from tests.actors.group_under_test import Cluster, cluster
 from tests.actors.websocket_proxy.upstreams import flashblock_frame, position_of
-from tests.virtual_clock import on_virtual_clock
-from tests.waiting import until
+from tests.support.virtual_clock import on_virtual_clock
+from tests.support.waiting import until
 
 
 @on_virtual_clock

@@ -23,7 +23,7 @@ from flashblocks.wire.flashblock import Flashblock, encode_body
 from flashblocks.wire.frames import CommittedFrame, build_frame, encode_frame
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.execution.block_factory import BlockFactory
-from tests.waiting import WAIT_S_MAX
+from tests.support.waiting import WAIT_S_MAX
 
 SECRET = b"\x5a" * 32
 CLOCK_READ_S = 0.001

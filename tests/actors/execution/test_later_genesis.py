@@ -16,8 +16,8 @@ from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY, encode_base_time
 from flashblocks.wire.hexadecimal import data, to_int
 from flashblocks.wire.jsonrpc import PRUNED_HISTORY
 from tests.actors.execution.execution_driver import running_fallback_el
-from tests.endpoints import write_endpoints
 from tests.execution.block_factory import BlockFactory
+from tests.support.endpoints import write_endpoints
 
 FIRST = 42_810_021
 HEADER = {"number": hex(FIRST), "parentHash": "0x" + "cd" * 32}

@@ -8,7 +8,7 @@ from flashblocks.actors.execution.miner import SWITCH_VALUE_MAX
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from tests.actors.execution.execution_driver import running_fallback_el
 from tests.execution.block_factory import BlockFactory
-from tests.virtual_clock import World, on_virtual_clock
+from tests.support.virtual_clock import World, on_virtual_clock
 
 FORGE = BlockFactory()
 

@@ -26,8 +26,8 @@ from flashblocks.chaos.faults.full_disk import fill_file_system, mount_group_dis
 from flashblocks.execution.chain.database import CODE, DATABASE_FILE, Database
 from flashblocks.execution.chain.persistence import DAMAGE_FILE, FAILED_CHECKPOINTS_MAX
 from flashblocks.execution.chain.store import StoreCorrupt, StoreError, StoreFull
-from tests.child_process import in_child
 from tests.execution.chain.state_model import SPEC, Model, small_limits  # noqa: F401
+from tests.support.child_process import in_child
 
 pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 

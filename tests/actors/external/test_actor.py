@@ -13,7 +13,7 @@ from flashblocks.actors.external import relay
 from flashblocks.actors.external.readiness import wait_until_ready
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.tracing.log_sinks import flush_logs
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 from tests.tracing.broken_sinks import CONDITIONS, broken_file
 
 HTTP_SERVER_CODE = (

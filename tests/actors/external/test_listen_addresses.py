@@ -18,7 +18,7 @@ from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import can_listen, choose_ports
 from flashblocks.actors.cluster.storage.data_directory import prepare_data_directory
 from flashblocks.actors.component.process import create_component
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 LISTENING, UDP_OPEN = "0A", "07"  # Linux, include/net/tcp_states.h
 

@@ -35,8 +35,8 @@ from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.payload_id import payload_id
 from tests.actors.execution.execution_driver import running_fallback_el
 from tests.execution.block_factory import BlockFactory
-from tests.virtual_clock import World, on_virtual_clock
-from tests.waiting import until
+from tests.support.virtual_clock import World, on_virtual_clock
+from tests.support.waiting import until
 
 replace = msgspec.structs.replace
 FORGE = BlockFactory()

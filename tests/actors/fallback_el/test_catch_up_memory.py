@@ -23,7 +23,7 @@ from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.op_node.attributes import next_attributes
 from flashblocks.op_node.origin import select_origin
 from flashblocks.op_node.references import block_ref_from_payload
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 BLOCKS = 10_000
 EXTRA_MB_MAX = 60  # compared with a client that opens the same chain from its own disk

@@ -26,9 +26,9 @@ from tests.actors.execution.execution_driver import Driver, running_fallback_el,
 from tests.builder.execution_faults import fail_after
 from tests.execution.block_factory import BlockFactory
 from tests.execution.bytecode import SPIN
-from tests.extremes import calldata_block
-from tests.virtual_clock import World, on_virtual_clock
-from tests.waiting import until
+from tests.support.extremes import calldata_block
+from tests.support.virtual_clock import World, on_virtual_clock
+from tests.support.waiting import until
 
 FORGE = BlockFactory()
 

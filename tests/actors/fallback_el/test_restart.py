@@ -20,7 +20,7 @@ from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.execution_driver import Driver, write_files
 from tests.execution.block_factory import BlockFactory
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 FORGE = BlockFactory()
 GENESIS_HASH = FORGE.block.hash

@@ -41,7 +41,7 @@ from tests.actors.fork.mock_provider import (
     rejecting_requests,
     result,
 )
-from tests.virtual_clock import on_virtual_clock
+from tests.support.virtual_clock import on_virtual_clock
 
 URL = "https://alice:pass%2Fword@rpc.example/v2/path-key-123?apikey=query-key-456"
 SECRETS = ("pass/word", "pass%2Fword", "path-key-123", "query-key-456", b64encode(b"alice:pass/word").decode())

@@ -10,7 +10,7 @@ import pytest
 from flashblocks.actors.fork.transport import HttpTransport, _parse_retry_after
 from flashblocks.fork.failures import FailureKind
 from tests.actors.fork.mock_provider import MockProvider
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 CALL = b'{"id": 0, "method": "eth_chainId", "params": []}'
 

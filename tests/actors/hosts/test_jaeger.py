@@ -17,7 +17,7 @@ from flashblocks.actors.hosts.jaeger import HostFollower, read_trace_changes
 from flashblocks.tracing.exporter_config import read_endpoints
 from flashblocks.tracing.reader import spans_from_otlp
 from tests.actors.hosts.example_spec import cluster_spec
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 from tests.tracing.http_server import serving
 from tests.tracing.tracer_harness import write_failover
 

@@ -23,9 +23,9 @@ from flashblocks.cli.trace.source import open_source
 from flashblocks.tracing import names
 from flashblocks.tracing.reader import faults_between
 from tests.actors.local import ray_user
+from tests.support.waiting import wait_until
 from tests.system.overrides import leading_alone
 from tests.system.sealed_blocks import assert_chain_continues
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.release, pytest.mark.timeout(500)]
 

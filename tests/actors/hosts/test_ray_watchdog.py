@@ -19,8 +19,8 @@ from flashblocks.actors.cluster.reaper import descendants
 from flashblocks.actors.hosts import ray_watchdog
 from flashblocks.actors.hosts.ray_watchdog import WatchdogConfig, WatchdogFiles, launch
 from flashblocks.wire.durable import write_file
+from tests.support.waiting import wait_until
 from tests.tracing.broken_sinks import CONDITIONS, broken_stream
-from tests.waiting import wait_until
 
 WAIT_S_MAX = 40.0
 FAKE_RAY_SCRIPT = """#!/bin/sh

@@ -12,7 +12,7 @@ from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.keccak import keccak256
 from tests.actors.execution.fake_client import signed_transfer_hex
 from tests.actors.ingress.simulated import CONNECT_S, spawn_ingress, spawn_pools, url_of
-from tests.virtual_clock import World
+from tests.support.virtual_clock import World
 
 SECRET = bytes(range(32))
 DELIVERY_S = 0.01

@@ -11,7 +11,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.chaos.simulation.network import ComponentSlot
 from flashblocks.wire.hexadecimal import data
 from tests.actors.execution.fake_client import FakeExecutionClient
-from tests.virtual_clock import World
+from tests.support.virtual_clock import World
 
 PORT = 8545
 CONNECT_S = 1.0  # enough for every link to connect

@@ -23,7 +23,7 @@ from flashblocks.wire.flashblock import (
 from flashblocks.wire.frames import build_frame
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.fake_client import FakeExecutionClient, signed_transfer_hex
-from tests.waiting import until
+from tests.support.waiting import until
 
 LOG = structlog.get_logger()
 

@@ -21,7 +21,7 @@ from tests.actors.ingress.simulated import (
     spawn_ingress,
     spawn_pools,
 )
-from tests.virtual_clock import World, on_virtual_clock
+from tests.support.virtual_clock import World, on_virtual_clock
 
 SEND = "eth_sendRawTransaction"
 NEWCOMER = data(

@@ -17,7 +17,7 @@ from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.fake_client import signed_transfer_hex
 from tests.actors.ingress.ingress_harness import IngressHarness, hash_of
 from tests.actors.ingress.simulated import client_of, spawn_ingress, spawn_pools, url_of
-from tests.virtual_clock import World, on_virtual_clock
+from tests.support.virtual_clock import World, on_virtual_clock
 
 
 class Listener:

@@ -12,8 +12,8 @@ from flashblocks.execution.pool.validation import DROPPED_PREFIX
 from flashblocks.ingress.outbox import RESEND_AFTER_S
 from flashblocks.wire.hexadecimal import data
 from tests.actors.ingress.ingress_harness import DELIVERY_S, IngressHarness, hash_of, transfer
-from tests.stubs import raising
-from tests.virtual_clock import on_virtual_clock
+from tests.support.stubs import raising
+from tests.support.virtual_clock import on_virtual_clock
 
 EXPIRED = "not included within 2 s"
 

@@ -10,7 +10,7 @@ import pytest
 from flashblocks.actors.ingress.journal import COMPACTION_BYTES_MIN, JOURNAL_FILE, OutboxJournal
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.lineage import Lineage
-from tests.power_loss import power_loss_at_exit
+from tests.support.power_loss import power_loss_at_exit
 
 
 def load_from_disk(directory: Path) -> list[tuple[float, bytes]]:

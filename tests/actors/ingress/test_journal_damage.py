@@ -13,8 +13,8 @@ from flashblocks.actors.ingress.sealed_journal import SealedJournal
 from flashblocks.wire.hexadecimal import data
 from tests.actors.execution.fake_client import signed_transfer_hex
 from tests.actors.ingress.simulated import CONNECT_S, SEND, client_of, restored_by, spawn_ingress, spawn_pools
-from tests.damage import SECTOR_BYTES, SEEDS, damage_each_sector, read_files
-from tests.virtual_clock import World, on_virtual_clock
+from tests.support.damage import SECTOR_BYTES, SEEDS, damage_each_sector, read_files
+from tests.support.virtual_clock import World, on_virtual_clock
 
 RECORD_BYTES_MIN = 100
 

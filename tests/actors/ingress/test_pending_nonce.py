@@ -23,7 +23,7 @@ from tests.actors.ingress.simulated import (
     url_of,
 )
 from tests.actors.ingress.wallet import Wallet
-from tests.virtual_clock import World, on_virtual_clock
+from tests.support.virtual_clock import World, on_virtual_clock
 
 
 @pytest.mark.extended

@@ -18,9 +18,9 @@ from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE
 from tests.actors.ingress.ingress_harness import DELIVERY_S, IngressHarness, hash_of, transfer
 from tests.actors.ingress.simulated import CONNECT_S, announce_builder, client_of, spawn_ingress, spawn_pools, url_of
-from tests.power_loss import power_loss_at_exit
-from tests.stubs import raising
-from tests.virtual_clock import on_virtual_clock
+from tests.support.power_loss import power_loss_at_exit
+from tests.support.stubs import raising
+from tests.support.virtual_clock import on_virtual_clock
 
 
 @pytest.mark.parametrize("a_sync_fails", [False, True])

@@ -13,8 +13,8 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
 from flashblocks.wire.hexadecimal import to_bytes
 from tests.actors.execution.fake_client import FakeExecutionClient, signed_transfer_hex
-from tests.ports import free_ports
-from tests.waiting import until
+from tests.support.ports import free_ports
+from tests.support.waiting import until
 
 RUN = "import sys, json, flashblocks.actors.component.process as p; p.run_component('ingress', json.loads(sys.argv[1]))"
 START_S_MAX = 90.0

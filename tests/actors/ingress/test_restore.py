@@ -8,7 +8,7 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from tests.actors.execution.fake_client import signed_transfer_hex
 from tests.actors.ingress.simulated import SEND, client_of, restored_by, spawn_ingress, spawn_pools
-from tests.virtual_clock import World, on_virtual_clock
+from tests.support.virtual_clock import World, on_virtual_clock
 
 
 @on_virtual_clock

@@ -7,7 +7,7 @@ import pytest
 from flashblocks.actors.ingress import sealed_journal
 from flashblocks.actors.ingress.journal import JOURNAL_FILE
 from flashblocks.actors.ingress.sealed_journal import SealedJournal
-from tests.power_loss import power_loss_at_exit
+from tests.support.power_loss import power_loss_at_exit
 
 LIMIT = 4
 

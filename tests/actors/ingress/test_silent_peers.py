@@ -26,9 +26,9 @@ from flashblocks.wire.transactions import PATH
 from tests.actors.execution.fake_client import signed_transfer_hex
 from tests.actors.ingress.simulated import SEND, announce_builder, client_of, spawn_ingress, url_of
 from tests.actors.ingress.wallet import ALICE, Wallet
+from tests.support.virtual_clock import World, now, on_virtual_clock
+from tests.support.waiting import until
 from tests.tracing.tracer_harness import TracerHarness, hex_id
-from tests.virtual_clock import World, now, on_virtual_clock
-from tests.waiting import until
 
 DETECTION_S = 0.4
 PROMPT_S = 0.05

@@ -24,9 +24,9 @@ from flashblocks.wire.seal_request import ON_DEMAND_PREFIX
 from flashblocks.wire.transactions import UNKNOWN_ERA
 from tests.actors.ingress.ingress_harness import IngressHarness, transfer
 from tests.conductor.chain_builder import GENESIS, flashblock
-from tests.stubs import responding
+from tests.support.stubs import responding
+from tests.support.virtual_clock import on_virtual_clock
 from tests.tracing.tracer_harness import TracerHarness
-from tests.virtual_clock import on_virtual_clock
 
 SENDER = b"\x77" * 20
 OTHER_HASH = b"\x99" * 32

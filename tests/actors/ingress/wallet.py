@@ -24,7 +24,7 @@ from tests.actors.ingress.simulated import (
     spawn_pools,
     url_of,
 )
-from tests.virtual_clock import World
+from tests.support.virtual_clock import World
 
 ALICE = data(TEST_ACCOUNTS[0].address)
 

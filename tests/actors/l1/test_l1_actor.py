@@ -12,7 +12,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.l1.chain import L1Chain
 from flashblocks.l1.headers import CHAIN_ID, SEED, build_header
-from tests.virtual_clock import START_UNIX_S, World, on_virtual_clock
+from tests.support.virtual_clock import START_UNIX_S, World, on_virtual_clock
 
 
 @on_virtual_clock

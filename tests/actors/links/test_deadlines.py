@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from flashblocks.actors.links.deadlines import Deadlines
-from tests.virtual_clock import on_virtual_clock
+from tests.support.virtual_clock import on_virtual_clock
 
 
 async def test_short_deadline_expires_before_an_earlier_long_one():

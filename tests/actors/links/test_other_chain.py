@@ -13,7 +13,7 @@ from flashblocks.actors.links.jsonrpc.server import ExtraPaths
 from flashblocks.actors.links.platform import REAL_PLATFORM
 from flashblocks.wire.frames import LeadershipFrame
 from flashblocks.wire.transactions import PATH
-from tests.waiting import until
+from tests.support.waiting import until
 
 OWN = {"chain_id": 901, "genesis_hash": "0x" + "11" * 32, "run": "aa"}
 PEERS = {

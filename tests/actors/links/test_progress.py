@@ -13,9 +13,9 @@ from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.conductor.edge import PROBE_S
 from tests.actors.links.websocket.helpers import Inbox, flashblock_frame, start_server
-from tests.idle_clock import IdleClock
-from tests.narrow_link import NarrowLink
-from tests.waiting import until
+from tests.support.idle_clock import IdleClock
+from tests.support.narrow_link import NarrowLink
+from tests.support.waiting import until
 
 SECRET = bytes(range(32))
 BLOCK = "ab" * 2_000_000

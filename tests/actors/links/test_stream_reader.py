@@ -8,8 +8,8 @@ from websockets.asyncio.server import serve
 from flashblocks.actors.links.stream_reader import stream_messages
 from flashblocks.wire.frames import SUBPROTOCOL, RewindFrame, encode_frame
 from tests.actors.links.websocket.helpers import flashblock_frame
-from tests.ports import free_ports
-from tests.waiting import WAIT_S_MAX
+from tests.support.ports import free_ports
+from tests.support.waiting import WAIT_S_MAX
 
 
 async def test_loopback_stream_bypasses_the_proxy(monkeypatch):

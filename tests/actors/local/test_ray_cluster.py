@@ -27,7 +27,7 @@ from flashblocks.cli.discovery import find_cluster
 from flashblocks.cli.main import main
 from tests.actors.local import ray_user
 from tests.actors.local.tiny_cluster import start_tiny_cluster
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
 WAIT_S_MAX = 100.0

@@ -22,7 +22,7 @@ from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, claim_name
 from flashblocks.actors.local import actor_monitor, ray_health
 from flashblocks.actors.local.start import LaunchSpec, write_state
 from flashblocks.actors.local.supervisor import Supervisor
-from tests.waiting import until
+from tests.support.waiting import until
 
 OPTIONS = ClusterOptions(groups=1, proxies=1, dashboard=True)  # with the dashboard, no workers are preloaded
 LARGER = msgspec.structs.replace(OPTIONS, proxies=2)

@@ -5,7 +5,7 @@ import time
 from flashblocks.actors.cluster.plan import Addresses, ClusterOptions, ComponentPlan
 from flashblocks.actors.cluster.run_directory import claim_name
 from flashblocks.actors.local.start import LaunchSpec, LocalClusterHandle, launch, write_state
-from tests.ports import free_ports
+from tests.support.ports import free_ports
 
 
 def start_tiny_cluster(name: str, count: int = 2) -> LocalClusterHandle:

@@ -17,8 +17,8 @@ from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import RpcError
 from tests.actors.group_under_test import RunningComponent
 from tests.actors.rollup_boost.scripted_boost import ScriptedBoost
-from tests.ports import free_ports
-from tests.waiting import until
+from tests.support.ports import free_ports
+from tests.support.waiting import until
 
 GENESIS_HASH = b"\xaa" * 32
 

@@ -30,7 +30,7 @@ from flashblocks.wire.flashblock import encode_body
 from flashblocks.wire.frames import FlashblockFrame, build_frame
 from flashblocks.wire.payload_id import payload_id
 from tests.execution.block_factory import BlockFactory
-from tests.waiting import until
+from tests.support.waiting import until
 
 LOG = structlog.get_logger()
 

@@ -15,9 +15,9 @@ from flashblocks.tracing.logs import get_logger
 from flashblocks.wire.engine import Envelope
 from flashblocks.wire.hexadecimal import data
 from tests.actors.op_node.op_node_harness import GENESIS_HASH, running_harness
-from tests.ports import free_ports
-from tests.virtual_clock import World, on_virtual_clock
-from tests.waiting import until
+from tests.support.ports import free_ports
+from tests.support.virtual_clock import World, on_virtual_clock
+from tests.support.waiting import until
 
 
 async def test_nothing_is_inserted_that_was_not_committed(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from flashblocks.op_node.deposits import UserDeposit
 from flashblocks.op_node.events import DepositsSyncedEvent
 from flashblocks.op_node.l1 import L1_BLOCK_TIME_S, SimulatedL1
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
-from tests.virtual_clock import START_UNIX_S, World, on_virtual_clock
+from tests.support.virtual_clock import START_UNIX_S, World, on_virtual_clock
 
 LOG = structlog.get_logger()
 DEPOSIT = UserDeposit(sender=b"\x11" * 20, to=b"\x22" * 20, mint=1)

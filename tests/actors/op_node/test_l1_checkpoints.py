@@ -9,7 +9,7 @@ from flashblocks.actors.op_node import l1_checkpoints
 from flashblocks.actors.op_node.l1_checkpoints import CHECKPOINTS_FILE, CHECKPOINTS_METHOD, L1Checkpoints
 from flashblocks.op_node import l1 as l1_module
 from flashblocks.op_node.l1 import L1_BLOCK_TIME_S, SimulatedL1
-from tests.virtual_clock import START_UNIX_S, World, on_virtual_clock
+from tests.support.virtual_clock import START_UNIX_S, World, on_virtual_clock
 
 INTERVAL_BLOCKS = 8
 AGE_BLOCKS = 403

@@ -15,7 +15,7 @@ from flashblocks.actors.cluster.status import Status
 from flashblocks.actors.component.version import Version
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.wire.protocol import VersionRange
-from tests.virtual_clock import now
+from tests.support.virtual_clock import now
 
 START_S = 1.0
 SYNC_S = 3.0

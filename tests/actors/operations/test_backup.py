@@ -26,9 +26,9 @@ from flashblocks.conductor.lag import BlockStatus
 from flashblocks.execution.chain.database import ACCOUNT_NODES, BLOCKS, DATABASE_FILE, Database
 from flashblocks.execution.chain.store import StoreCorrupt, StoreError
 from flashblocks.execution.chain.verification import verify_store
-from tests.endpoints import make_endpoints, make_group
 from tests.execution.chain.state_model import Model, small_limits  # noqa: F401
-from tests.file_systems import without_shared_mappings
+from tests.support.endpoints import make_endpoints, make_group
+from tests.support.file_systems import without_shared_mappings
 
 
 class Stores:

@@ -13,7 +13,7 @@ from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory
 from flashblocks.actors.hosts.lease import LEASE_S, OperationLease
 from flashblocks.actors.local.request_server import RequestServer
 from flashblocks.actors.operations.cluster import open_cluster
-from tests.virtual_clock import on_virtual_clock
+from tests.support.virtual_clock import on_virtual_clock
 
 
 class Manager:

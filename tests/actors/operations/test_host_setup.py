@@ -10,7 +10,7 @@ from flashblocks.actors.cluster.endpoints import HostEntry
 from flashblocks.actors.cluster.inventory import Installations
 from flashblocks.actors.operations.rollout import Rollout
 from tests.actors.operations.model_cluster import VERSIONS, ModelCluster
-from tests.virtual_clock import now, on_virtual_clock
+from tests.support.virtual_clock import now, on_virtual_clock
 
 HEAD = {"is_managed": True, "python": "/old", "tree": "new tree", "build": "new build"}
 OUTDATED = HEAD | {"tree": "old tree", "build": "old build"}

@@ -12,7 +12,7 @@ from flashblocks.actors.hosts.endpoints import describe_hosts
 from flashblocks.actors.operations.replace_host import replace_host
 from tests.actors.hosts.example_spec import HOSTS, cluster_spec
 from tests.actors.operations.model_cluster import SYNC_S, ModelCluster, sequencers
-from tests.virtual_clock import now, on_virtual_clock
+from tests.support.virtual_clock import now, on_virtual_clock
 
 FOLLOWER = "10.0.0.10"
 LEADER = "10.0.0.11"

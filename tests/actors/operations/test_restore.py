@@ -17,7 +17,7 @@ from flashblocks.execution.chain import checkpoints
 from tests.fork.exchange import BOB, address_of, live_exchange
 from tests.fork.forked_chain import RECIPIENT, User, forked_cluster
 from tests.fork.in_process_cluster import InProcessCluster, eventually, in_process_cluster
-from tests.waiting import WAIT_S_MAX
+from tests.support.waiting import WAIT_S_MAX
 
 pytestmark = pytest.mark.release
 

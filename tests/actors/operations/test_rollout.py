@@ -9,7 +9,7 @@ from flashblocks.actors.cluster.client import ClusterError
 from flashblocks.actors.cluster.inventory import Installations
 from flashblocks.actors.operations.rollout import Rollout
 from tests.actors.operations.model_cluster import SYNC_S, ModelCluster, sequencers
-from tests.virtual_clock import now, on_virtual_clock
+from tests.support.virtual_clock import now, on_virtual_clock
 
 EDGE = ["proxy-0", "proxy-1", "ingress-0", "rpc-0", "page-0"]
 

@@ -14,8 +14,8 @@ from flashblocks.actors.cluster.run_directory import run_root
 from flashblocks.actors.operations.scale import removal_risk
 from flashblocks.cli.main import main
 from tests.clients.first_transaction import first_transactions
+from tests.support.waiting import WAIT_S_MAX
 from tests.system.command_line import FLASHBLOCKS, flashblocks
-from tests.waiting import WAIT_S_MAX
 
 NAME = f"scale-{os.getpid()}"
 

@@ -15,8 +15,8 @@ from flashblocks.actors.operations.scale import group_names, scale
 from flashblocks.cli.scale import describe
 from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.suffrage import NON_VOTER, VOTER
-from tests.endpoints import make_endpoints
-from tests.virtual_clock import on_virtual_clock
+from tests.support.endpoints import make_endpoints
+from tests.support.virtual_clock import on_virtual_clock
 
 TIMEOUT_S = 600.0
 

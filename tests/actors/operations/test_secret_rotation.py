@@ -13,8 +13,8 @@ from flashblocks.actors.component.secret_files import REFRESH_S
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.actors.links.websocket.connections import REVOCATION_CHECK_S
 from flashblocks.actors.operations.secret_rotation import SETTLE_S, rotate_secrets
-from tests.endpoints import make_endpoints, make_group
-from tests.virtual_clock import on_virtual_clock
+from tests.support.endpoints import make_endpoints, make_group
+from tests.support.virtual_clock import on_virtual_clock
 
 OLD = {"jwt.hex": b"11" * 32, "raft-password": b"22" * 32}
 GROUPS = ("a", "b", "c")

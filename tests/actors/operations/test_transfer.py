@@ -6,7 +6,7 @@ from flashblocks.actors.cluster.client import ClusterClient, ClusterError
 from flashblocks.actors.cluster.status import Status
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.actors.operations.transfer import transfer
-from tests.endpoints import make_group
+from tests.support.endpoints import make_group
 
 
 class Cluster(ClusterClient):

@@ -53,7 +53,7 @@ from flashblocks.wire.frames import (
     SealedFrame,
     build_frame,
 )
-from tests.waiting import until
+from tests.support.waiting import until
 
 BLOCK_TIME_S = 1
 FLASHBLOCKS_PER_BLOCK = 5

@@ -20,10 +20,10 @@ from flashblocks.wire.frames import (
 )
 from flashblocks.wire.jwt import create_token
 from tests.actors.rollup_boost.boost_harness import BoostHarness, ChainFiles, quiet_log, running_harness
-from tests.idle_clock import IdleClock
-from tests.ports import CLOSED_ADDRESS
-from tests.virtual_clock import World, on_virtual_clock
-from tests.waiting import until
+from tests.support.idle_clock import IdleClock
+from tests.support.ports import CLOSED_ADDRESS
+from tests.support.virtual_clock import World, on_virtual_clock
+from tests.support.waiting import until
 
 
 def prefix(frames: list[FlashblockFrame], count: int) -> Envelope:

@@ -9,8 +9,8 @@ from flashblocks.actors.rollup_boost.switches import RETRY_S
 from flashblocks.rollup_boost.selection import ExecutionMode
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
 from tests.actors.rollup_boost.boost_harness import BoostHarness, running_harness
-from tests.virtual_clock import World, on_virtual_clock
-from tests.waiting import until
+from tests.support.virtual_clock import World, on_virtual_clock
+from tests.support.waiting import until
 
 
 async def debug_call(harness: BoostHarness, method: str, *params: Any) -> Any:

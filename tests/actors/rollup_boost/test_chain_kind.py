@@ -8,7 +8,7 @@ from flashblocks.actors.rollup_boost.chain_kind import ChainKind
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 from flashblocks.wire.seal_request import ON_DEMAND_PREFIX
 from tests.actors.rollup_boost.boost_harness import ChainFiles, running_harness
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("is_dev_chain", [True, False])

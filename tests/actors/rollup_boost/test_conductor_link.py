@@ -9,8 +9,8 @@ from flashblocks.rollup_boost.get_payload import COMMIT_WAIT_S_MAX
 from flashblocks.wire.engine import ForkchoiceState
 from flashblocks.wire.frames import LeadershipFrame, RejectedFrame, RewindFrame, SealedFrame, frame_for_protocol
 from tests.actors.rollup_boost.boost_harness import ChainFiles, SimulatedSubscriber, running_harness
-from tests.virtual_clock import on_virtual_clock
-from tests.waiting import until
+from tests.support.virtual_clock import on_virtual_clock
+from tests.support.waiting import until
 from tests.wire.additions import frame_with_additions
 
 

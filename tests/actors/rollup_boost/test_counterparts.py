@@ -26,9 +26,9 @@ from flashblocks.wire.frames import (
     HealthFrame,
 )
 from tests.actors.rollup_boost.boost_harness import FLASHBLOCKS_PER_BLOCK, ChainFiles, rebuild_frame, running_harness
-from tests.idle_clock import IdleClock
-from tests.virtual_clock import World, on_virtual_clock
-from tests.waiting import until
+from tests.support.idle_clock import IdleClock
+from tests.support.virtual_clock import World, on_virtual_clock
+from tests.support.waiting import until
 
 Change = Callable[[Flashblock], Flashblock]
 

@@ -9,8 +9,8 @@ from flashblocks.actors.fallback_el.actor import Settings as FallbackElSettings
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.rpc_node.actor import RpcNode, Settings
 from tests.actors.op_node.single_sequencer import LOG, SingleSequencer
-from tests.virtual_clock import World
-from tests.waiting import until
+from tests.support.virtual_clock import World
+from tests.support.waiting import until
 
 OTHER_CLIENT = {"X-Forwarded-For": "10.1.2.3"}
 

@@ -5,7 +5,7 @@ from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.execution.block.open_block import BuiltBlock
 from flashblocks.wire.frames import Frame, RewindFrame, SealedFrame, merge_rewind
 from tests.actors.op_node.single_sequencer import SingleSequencer
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class RewindingSequencer(SingleSequencer):

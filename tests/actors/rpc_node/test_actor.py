@@ -22,8 +22,8 @@ from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.hexadecimal import data
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
 from tests.actors.rpc_node.following_node import wait_for_pending
-from tests.ports import CLOSED_ADDRESS
-from tests.waiting import until
+from tests.support.ports import CLOSED_ADDRESS
+from tests.support.waiting import until
 
 ALICE = TEST_ACCOUNTS[0]
 BOB = TEST_ACCOUNTS[9]

@@ -5,7 +5,7 @@ from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.wire.hexadecimal import data
 from tests.actors.op_node.single_sequencer import SingleSequencer
 from tests.actors.rpc_node.token import TOKEN, deployment, token_transfer
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 async def test_polled_filters(node: RpcNode, sequencer: SingleSequencer) -> None:

@@ -8,7 +8,7 @@ from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keccak import keccak256
 from tests.actors.rpc_node.token import TOKEN, deployment, token_transfer
 from tests.actors.rpc_node.websocket_client import WebSocketClient
-from tests.waiting import until
+from tests.support.waiting import until
 
 BY_TOKEN = {"address": data(TOKEN)}
 SUBSCRIPTIONS = {

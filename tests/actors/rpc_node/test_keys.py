@@ -15,7 +15,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.wire.hexadecimal import data
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
-from tests.waiting import until
+from tests.support.waiting import until
 
 ALICE, BOB = (data(account.address) for account in TEST_ACCOUNTS[:2])
 

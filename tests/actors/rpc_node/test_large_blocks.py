@@ -15,7 +15,7 @@ from flashblocks.client import stream
 from flashblocks.wire.jsonrpc import request_object
 from flashblocks.wire.sizes import BLOCK_LOGS_MAX, DEFAULT_GAS_LIMIT
 from tests.actors.op_node.single_sequencer import following_rpc_node
-from tests.extremes import (
+from tests.support.extremes import (
     FULL_BLOCKS,
     WAIT_S_MAX,
     empty_logs,
@@ -25,7 +25,7 @@ from tests.extremes import (
     read_block,
     subscribed,
 )
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture(autouse=True)

@@ -5,8 +5,8 @@ import asyncio
 from flashblocks.actors.links.jsonrpc.response_budget import claim_room
 from tests.actors.op_node.single_sequencer import following_rpc_node
 from tests.actors.rpc_node.following_node import OTHER_CLIENT, wait_for_pending
-from tests.extremes import empty_logs, hash_of, patient_client, random_logs
-from tests.waiting import until
+from tests.support.extremes import empty_logs, hash_of, patient_client, random_logs
+from tests.support.waiting import until
 
 LOGS = {"tracer": "callTracer", "tracerConfig": {"withLog": True}}
 EMITS_DATA = {"input": "0x620200005fa0"}

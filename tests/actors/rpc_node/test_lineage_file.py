@@ -9,8 +9,8 @@ from flashblocks.actors.rpc_node.lineage_file import LINEAGE_FILE, LineageFile
 from flashblocks.execution.chain.store import ChainStore, StoredForkchoice, StoreError
 from flashblocks.wire.frames import RewindFrame
 from flashblocks.wire.lineage import Lineage
-from tests.power_loss import power_loss_at_exit
-from tests.stubs import raising
+from tests.support.power_loss import power_loss_at_exit
+from tests.support.stubs import raising
 
 REWOUND = Lineage(5, 2, (RewindFrame(3, 7, bytes(32), 1, "first"), RewindFrame(5, 9, bytes(32), 2, "second")))
 

@@ -17,7 +17,7 @@ from flashblocks.execution.chain.sync_mark import SyncMark
 from flashblocks.rpc_node.actions import BackfillAction
 from tests.actors.op_node.single_sequencer import LOG, following_rpc_node
 from tests.actors.rpc_node.rewinding_sequencer import RewindingSequencer, wait_for_head
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.extended
 

@@ -15,7 +15,7 @@ from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED
 from tests.actors.rpc_node.following_node import start_node
-from tests.virtual_clock import World, on_virtual_clock
+from tests.support.virtual_clock import World, on_virtual_clock
 
 INCLUDED_PER_FLASHBLOCK = 8
 OFFERED_PER_FLASHBLOCK = 16

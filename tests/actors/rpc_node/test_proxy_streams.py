@@ -7,8 +7,8 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.rpc_node.proxy_streams import ProxyStreams
 from tests.actors.links.websocket.helpers import Inbox, flashblock_frame, start_server
-from tests.narrow_link import NarrowLink
-from tests.waiting import until
+from tests.support.narrow_link import NarrowLink
+from tests.support.waiting import until
 
 
 async def test_resend_lasts_until_a_large_flashblock_has_arrived(idle_clock):

@@ -9,7 +9,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.execution.block.genesis import default_genesis
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
 from tests.execution.block_factory import BlockFactory
-from tests.waiting import until
+from tests.support.waiting import until
 
 RECORDED = orjson.loads(Path(__file__).with_name("recorded.json").read_bytes())
 HEAD = 54

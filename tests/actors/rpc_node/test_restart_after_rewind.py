@@ -11,7 +11,7 @@ from flashblocks.actors.rpc_node.lineage_file import LINEAGE_FILE
 from flashblocks.rpc_node.chain_updates import HeadChanged
 from tests.actors.op_node.single_sequencer import following_rpc_node
 from tests.actors.rpc_node.rewinding_sequencer import RewindingSequencer, wait_for_head
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

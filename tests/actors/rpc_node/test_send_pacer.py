@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from flashblocks.actors.rpc_node.send_pacer import EXTENSION_S, RELEASED_AT_ONCE_MAX, WINDOW_S_MAX, SendPacer
-from tests.virtual_clock import World, on_virtual_clock
+from tests.support.virtual_clock import World, on_virtual_clock
 
 
 @on_virtual_clock

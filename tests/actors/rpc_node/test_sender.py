@@ -19,7 +19,7 @@ from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.transactions import PATH, ForwardedTransaction, ForwardResult
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
-from tests.waiting import until
+from tests.support.waiting import until
 
 ALICE = data(TEST_ACCOUNTS[0].address)
 

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(("setting_s", "chain_s"), [(0, 1), (0, 12), (3, 3)])

@@ -16,7 +16,7 @@ from flashblocks.wire.keccak import keccak256
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
 from tests.actors.rpc_node.token import TOKEN, TRANSFER_TOPIC, deployment, token_transfer
 from tests.actors.rpc_node.websocket_client import WebSocketClient
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from flashblocks.wire.frames import SealedFrame
 from flashblocks.wire.hexadecimal import data
 from tests.actors.op_node.single_sequencer import LOG, SingleSequencer
 from tests.actors.rpc_node.following_node import start_node
-from tests.virtual_clock import World, on_virtual_clock
+from tests.support.virtual_clock import World, on_virtual_clock
 
 SETTLE_S = 0.01  # enough for all messages in flight, and less than any timer of the node
 

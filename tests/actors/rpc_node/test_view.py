@@ -18,7 +18,7 @@ from flashblocks.wire.keccak import keccak256
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
 from tests.actors.rpc_node.following_node import OTHER_CLIENT, wait_for_pending
 from tests.actors.rpc_node.token import ALICE, deployment, token_transfer
-from tests.waiting import WAIT_S_MAX, until
+from tests.support.waiting import WAIT_S_MAX, until
 
 TOKEN = "0x5fbdb2315678afecb367f032d93f642f64180aa3"  # Alice's first contract
 BALANCE_OF_ALICE = {"to": TOKEN, "data": "0x70a08231" + data(ALICE.address)[2:].rjust(64, "0")}

@@ -38,7 +38,7 @@ from tests.actors.websocket_proxy.upstreams import (
     token,
     topic,
 )
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.additions import frame_with_additions
 
 pytestmark = pytest.mark.usefixtures("idle_clock")

@@ -17,7 +17,7 @@ from flashblocks.chaos.simulation.proxy import PUBLIC_PORT, Subscribers
 from flashblocks.wire.frames import AnnounceGapFrame, RewindFrame, SealedFrame, decode_frame
 from flashblocks.wire.hexadecimal import data
 from tests.actors.websocket_proxy.upstreams import ProxyHarness, block_hash, flashblock_frame, last_index
-from tests.virtual_clock import on_virtual_clock
+from tests.support.virtual_clock import on_virtual_clock
 
 DELIVERY_S = 0.05
 TIMEOUTS_S = 10.0

@@ -13,7 +13,7 @@ from flashblocks.wire.frames import RewindFrame
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keccak import keccak256
 from tests.actors.websocket_proxy.upstreams import ProxyHarness, block_hash, flashblock_frame, last_index, text_of
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("idle_clock")
 

@@ -9,7 +9,7 @@ from websockets.exceptions import InvalidStatus
 from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.wire.external_stream import ExternalStreamDecoder
 from tests.actors.websocket_proxy.upstreams import ProxyHarness, flashblock_frame
-from tests.stubs import raising
+from tests.support.stubs import raising
 
 
 async def test_public_port_reveals_neither_the_story_nor_the_address_of_any_upstream():

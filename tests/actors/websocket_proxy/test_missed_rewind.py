@@ -13,7 +13,7 @@ from flashblocks.websocket_proxy.conversion import event_from_frame
 from flashblocks.websocket_proxy.ordering import StreamMerger
 from flashblocks.wire.frames import RewindFrame
 from tests.actors.websocket_proxy.upstreams import ProxyHarness, block_hash, flashblock_frame, last_index, position_of
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("idle_clock")
 

@@ -12,9 +12,9 @@ from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.settings import Settings
 from flashblocks.wire.frames import FlashblockFrame, decode_frame
 from tests.actors.websocket_proxy.upstreams import FakeConductor, flashblock_frame, last_index
-from tests.idle_clock import IdleClock
-from tests.narrow_link import NarrowLink
-from tests.waiting import until
+from tests.support.idle_clock import IdleClock
+from tests.support.narrow_link import NarrowLink
+from tests.support.waiting import until
 
 FLASHBLOCK_BYTES = 100_000
 INTERVAL_S = 0.2

@@ -12,7 +12,7 @@ from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.settings import Settings
 from flashblocks.wire.chain_identity import CHAIN_HEADER, ChainIdentity
 from tests.actors.websocket_proxy.upstreams import flashblock_frame, position_of
-from tests.waiting import until
+from tests.support.waiting import until
 
 OWN = ChainIdentity("901", "0x" + "11" * 32, "aa")
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from flashblocks.chaos.audit.auditor import Audit
 from flashblocks.chaos.audit.collector import collect
 from tests.actors.op_node.single_sequencer import SingleSequencer
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 async def test_blocks_streamed_after_they_were_sealed_are_checked_while_the_head_stands_still(tmp_path: Path) -> None:

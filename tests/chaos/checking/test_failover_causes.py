@@ -15,7 +15,7 @@ from flashblocks.chaos.drills.commands import OperationFault
 from flashblocks.chaos.expectation import StreamExpectation
 from flashblocks.chaos.history import DrillStarted, FailoverTraced
 from flashblocks.chaos.target import DrillError, DrillTarget
-from tests.endpoints import write_endpoints
+from tests.support.endpoints import write_endpoints
 
 BUILDER = ("unhealthy", "builder", "connection lost")
 PLANNED = ("transfer", "", "requested by an operator")

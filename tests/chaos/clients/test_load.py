@@ -19,9 +19,9 @@ from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.wire.hexadecimal import data, to_bytes, to_int
 from flashblocks.wire.jsonrpc import RpcError
 from flashblocks.wire.keccak import keccak256
-from tests.endpoints import make_endpoints
-from tests.idle_clock import IdleClock
-from tests.ports import CLOSED_ADDRESS
+from tests.support.endpoints import make_endpoints
+from tests.support.idle_clock import IdleClock
+from tests.support.ports import CLOSED_ADDRESS
 
 ENDPOINTS: dict[str, Any] = {
     "chain_id": 901,

@@ -10,7 +10,7 @@ from aiohttp import web
 from flashblocks.actors.links.platform import REAL_PLATFORM
 from flashblocks.chaos.clients.rpc_observer import RpcObserver
 from flashblocks.chaos.history import ConnectionChanged, PendingRead, PreconfirmationInvalidated
-from tests.ports import CLOSED_ADDRESS
+from tests.support.ports import CLOSED_ADDRESS
 
 WAIT_S_MAX = 20.0
 

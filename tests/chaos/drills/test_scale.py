@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from flashblocks.chaos.drills.scale import scale_drills
-from tests.endpoints import make_endpoints
+from tests.support.endpoints import make_endpoints
 
 
 @pytest.mark.parametrize(("external", "is_skipped"), [("op-node", True), ("conductor", True), ("builder", False)])

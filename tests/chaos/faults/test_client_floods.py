@@ -9,7 +9,7 @@ from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.chaos.faults.client_floods import FLOOD_SOURCE_ADDRESS, FLOODS, HOLD_S, FloodClient, FloodTargets
-from tests.endpoints import make_endpoints
+from tests.support.endpoints import make_endpoints
 
 
 @pytest.mark.parametrize("kind", FLOODS)

@@ -36,7 +36,7 @@ from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.chain.store import ChainStore
 from flashblocks.execution.rpc.calls import call
 from flashblocks.raft.journal import Journal, JournalDamaged
-from tests.endpoints import make_group
+from tests.support.endpoints import make_group
 
 JOURNAL_BYTES = 1 << 16
 

@@ -20,8 +20,8 @@ from flashblocks.chaos.faults import network
 from flashblocks.chaos.faults.operator_actions import PauseConductors
 from flashblocks.chaos.faults.process import ACTORS
 from flashblocks.chaos.target import DrillTarget
-from tests.endpoints import write_endpoints
-from tests.waiting import wait_until
+from tests.support.endpoints import write_endpoints
+from tests.support.waiting import wait_until
 
 INJECTOR = """
 import asyncio, pathlib, sys

@@ -24,7 +24,7 @@ from flashblocks.chaos.faults.network import (
     nft_ruleset,
     parse_sockets,
 )
-from tests.endpoints import make_group
+from tests.support.endpoints import make_group
 
 LISTEN = 0x0A
 TABLE = """\

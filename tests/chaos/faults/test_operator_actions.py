@@ -12,9 +12,9 @@ from flashblocks.chaos.faults import operator_actions
 from flashblocks.chaos.faults.operator_actions import PauseConductors, TransferToPaused
 from flashblocks.chaos.target import DrillError, DrillTarget
 from tests.actors.group_under_test import Cluster, Group, cluster
-from tests.endpoints import make_group
-from tests.idle_clock import IdleClock
-from tests.waiting import until
+from tests.support.endpoints import make_group
+from tests.support.idle_clock import IdleClock
+from tests.support.waiting import until
 
 
 @asynccontextmanager

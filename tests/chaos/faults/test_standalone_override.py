@@ -9,7 +9,7 @@ import pytest
 from flashblocks.actors.cluster.status import Status
 from flashblocks.chaos.faults.operator_actions import REJOIN_S_MAX, wait_for_rejoin
 from flashblocks.chaos.target import DrillError
-from tests.virtual_clock import on_virtual_clock
+from tests.support.virtual_clock import on_virtual_clock
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import pytest
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.schedule import GROUP
 from tests.chaos.simulation.scenario import Scenario
-from tests.seeds import SEED
+from tests.support.seeds import SEED
 
 OUTAGE_S_MAX = 2.0
 FAULTS = {

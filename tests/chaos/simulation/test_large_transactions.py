@@ -8,8 +8,8 @@ from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.chaos.history import FlashblockSeen
 from flashblocks.wire.hexadecimal import data
 from tests.actors.rpc_node.dev.simulated_chain import run_on_dev_chain
-from tests.extremes import FULL_BLOCKS, empty_logs, hash_of, random_logs, read_block, transfer
-from tests.waiting import until
+from tests.support.extremes import FULL_BLOCKS, empty_logs, hash_of, random_logs, read_block, transfer
+from tests.support.waiting import until
 
 extended, release = pytest.mark.extended, pytest.mark.release
 

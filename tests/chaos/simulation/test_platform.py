@@ -10,7 +10,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.operator_methods import require_token
 from flashblocks.actors.links.jsonrpc.server import ExtraPaths
 from flashblocks.wire.transactions import PATH, ForwardResult
-from tests.virtual_clock import START_UNIX_S, World, on_virtual_clock
+from tests.support.virtual_clock import START_UNIX_S, World, on_virtual_clock
 
 SECRET = bytes(range(32))
 

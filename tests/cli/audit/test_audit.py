@@ -20,9 +20,9 @@ from flashblocks.chaos.audit.auditor import UNREADABLE
 from flashblocks.chaos.checking.checker import DUPLICATE, GAP, LOST_FLASHBLOCK, LOST_TRANSACTION
 from flashblocks.wire.dialects import Dialect
 from tests.actors.op_node.single_sequencer import LOG, SingleSequencer
-from tests.ports import CLOSED_ADDRESS
 from tests.promises.survey import missing_keys
-from tests.waiting import WAIT_S_MAX, until
+from tests.support.ports import CLOSED_ADDRESS
+from tests.support.waiting import WAIT_S_MAX, until
 
 pytestmark = pytest.mark.extended
 for_each_dialect = pytest.mark.parametrize("dialect", ["flashblocks", "subblocks"])

@@ -10,7 +10,7 @@ import pytest
 from flashblocks.cli.main import main
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from tests.clients.rpc_stack import running_rpc_stack
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 KEY = TEST_ACCOUNTS[0].private_key.hex()
 RUN_S_MAX = 150

@@ -1,7 +1,7 @@
 """The endpoints of the cluster that the tests of the live page display."""
 
-from tests.endpoints import DEFAULTS
-from tests.ports import CLOSED_ADDRESS
+from tests.support.endpoints import DEFAULTS
+from tests.support.ports import CLOSED_ADDRESS
 
 ENDPOINTS = DEFAULTS | {
     "stream": [f"ws://{CLOSED_ADDRESS}/ws"],

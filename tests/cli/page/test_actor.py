@@ -20,7 +20,7 @@ from flashblocks.cli.page import actor
 from flashblocks.cli.page.actor import Page, Settings
 from flashblocks.wire.durable import write_file
 from tests.cli.page.example_endpoints import ENDPOINTS
-from tests.ports import CLOSED_ADDRESS
+from tests.support.ports import CLOSED_ADDRESS
 from tests.tracing.tracer_harness import record_send
 
 FOLLOW = {"jsonrpc": "2.0", "id": 1, "method": "page_follow", "params": []}

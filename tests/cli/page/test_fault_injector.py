@@ -16,8 +16,8 @@ from flashblocks.cli.page.fault_injector import FaultInjector
 from flashblocks.cli.page.monitor import DOWN, HEALTHY, HUNG, process_state
 from flashblocks.page.events import FaultEvent
 from tests.chaos.scripted_cluster import NotedSpans
-from tests.endpoints import write_endpoints
-from tests.ports import CLOSED_ADDRESS
+from tests.support.endpoints import write_endpoints
+from tests.support.ports import CLOSED_ADDRESS
 
 
 @pytest.fixture

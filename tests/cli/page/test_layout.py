@@ -19,7 +19,7 @@ from flashblocks.page.events import (
     LeaderEvent,
 )
 from tests.cli.page.example_endpoints import ENDPOINTS
-from tests.ports import CLOSED_ADDRESS
+from tests.support.ports import CLOSED_ADDRESS
 from tests.system.browser import CHROMIUM, browser
 
 pytestmark = [

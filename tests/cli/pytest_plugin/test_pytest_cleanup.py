@@ -16,7 +16,7 @@ from flashblocks.actors.component.processes import is_alive
 from flashblocks.actors.local import firewall
 from flashblocks.chaos.drill_cluster import choose_cluster
 from flashblocks.chaos.faults.network import partition_skip_reason
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[3]
 PYTEST = [sys.executable, "-m", "pytest", "-q", "-rA", "--disable-plugin-autoload", "-p", "flashblocks"]
@@ -28,7 +28,7 @@ from flashblocks.chaos.observers import OBSERVERS
 from flashblocks.cli.pytest_plugin import evidence as pytest_evidence
 from flashblocks.tracing import cluster_variables
 from tests.chaos.scripted_cluster import NotedFault, scripted_chain
-from tests.endpoints import write_endpoints
+from tests.support.endpoints import write_endpoints
 
 cluster_variables.EXPORT_S = pytest_evidence.FAILOVER_S_MAX = 0
 faults = {}
@@ -100,7 +100,7 @@ import pytest
 
 from flashblocks.chaos.observers import OBSERVERS
 from tests.chaos.scripted_cluster import NotedFault, scripted_chain
-from tests.endpoints import write_endpoints
+from tests.support.endpoints import write_endpoints
 
 calls = []
 

@@ -30,7 +30,7 @@ from flashblocks.chaos.observers import OBSERVERS
 from flashblocks.cli.pytest_plugin import evidence as pytest_evidence
 from flashblocks.tracing import cluster_variables
 from tests.chaos.scripted_cluster import scripted_chain
-from tests.endpoints import write_endpoints
+from tests.support.endpoints import write_endpoints
 
 fault_durations.EFFECTIVE_MS_MIN = math.inf
 cluster_variables.EXPORT_S = pytest_evidence.FAILOVER_S_MAX = 0

@@ -2,7 +2,7 @@
 
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory
 from flashblocks.cli.status.cluster_warnings import describe_warnings
-from tests.endpoints import make_endpoints
+from tests.support.endpoints import make_endpoints
 
 
 def test_names_the_supervisors_warnings_and_unwritable_logs(tmp_path, monkeypatch):

@@ -8,8 +8,8 @@ from flashblocks.cli.status.command import describe_round_trip, describe_voters
 from flashblocks.cli.status.diagnosis import Blocker, describe_blocker, find_blocker, is_advancing
 from flashblocks.tracing.log_sinks import flush_logs
 from flashblocks.tracing.logs import get_logger, last_warning
-from tests.endpoints import make_snapshot
-from tests.virtual_clock import on_virtual_clock
+from tests.support.endpoints import make_snapshot
+from tests.support.virtual_clock import on_virtual_clock
 
 NOW = 1_700_000_000
 NAMES = ["sequencer-0", "sequencer-1", "sequencer-2"]

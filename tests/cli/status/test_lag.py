@@ -5,8 +5,8 @@ import pytest
 from flashblocks.actors.cluster.status import Status
 from flashblocks.cli.status.lag import behind_clock_s, blocks_behind, describe_catch_up, describe_lag, format_duration
 from flashblocks.cli.status.snapshot import DEGRADED, health, health_grade
-from tests.endpoints import make_snapshot
-from tests.virtual_clock import World, on_virtual_clock
+from tests.support.endpoints import make_snapshot
+from tests.support.virtual_clock import World, on_virtual_clock
 
 NIGHT_S = 8 * 3600
 

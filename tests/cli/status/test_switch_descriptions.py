@@ -5,7 +5,7 @@ from flashblocks.cli.status.switches import (
     describe_switches,
     describe_unused_builder,
 )
-from tests.endpoints import make_snapshot
+from tests.support.endpoints import make_snapshot
 
 PAUSED = {"switches": {"paused": True}}
 

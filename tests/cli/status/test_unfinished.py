@@ -6,7 +6,7 @@ from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.size import SIZE_FILE, encode_size
 from flashblocks.cli.status.unfinished import OperationRecord, find_unfinished
-from tests.endpoints import make_endpoints
+from tests.support.endpoints import make_endpoints
 
 
 @pytest.fixture

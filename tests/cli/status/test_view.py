@@ -10,7 +10,7 @@ from flashblocks.cli.status.component_states import describe_problems
 from flashblocks.cli.status.view import StreamView, addresses_table, groups_table, live_view, status_line
 from flashblocks.cli.stream import SeenFlashblock, SeenGap
 from flashblocks.cli.watch import format_event
-from tests.endpoints import make_snapshot
+from tests.support.endpoints import make_snapshot
 
 
 def seen_flashblock(number: int, index: int, *, at: float, transactions: int = 0, epoch: int = 3) -> SeenFlashblock:

@@ -35,8 +35,8 @@ from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import create_tracer
 from flashblocks.tracing.transaction_spans import SendTrace
 from tests.actors.hosts.example_spec import cluster_spec
-from tests.endpoints import write_endpoints
-from tests.ports import CLOSED_ADDRESS
+from tests.support.endpoints import write_endpoints
+from tests.support.ports import CLOSED_ADDRESS
 from tests.tracing.http_server import serving
 from tests.tracing.tracer_harness import record_failover
 

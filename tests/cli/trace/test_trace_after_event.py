@@ -27,11 +27,11 @@ from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import create_tracer
 from flashblocks.tracing.transaction_spans import SendTrace
 from tests.cli.stream_frames import frame
-from tests.endpoints import write_endpoints
 from tests.promises.survey import missing_keys
-from tests.stubs import responding
+from tests.support.endpoints import write_endpoints
+from tests.support.stubs import responding
+from tests.support.waiting import WAIT_S_MAX, until
 from tests.tracing.tracer_harness import record_failover
-from tests.waiting import WAIT_S_MAX, until
 
 GROUP = "sequencer-1"
 TX = b"\x11" * 32

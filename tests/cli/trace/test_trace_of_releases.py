@@ -9,8 +9,8 @@ from flashblocks.cli.main import main
 from flashblocks.cli.trace.command import read_trace
 from flashblocks.tracing import names
 from flashblocks.tracing.reader import TRACE_FILES, read_files
-from tests.archives import unpack
 from tests.promises.survey import missing_keys
+from tests.support.archives import unpack
 
 STORED = Path(__file__).parents[2] / "promises" / "stored"
 WITHOUT_TRACES = {"backup-77b6e22.tar.xz", "data-7b23bf9.tar.xz", "data-format4-200ms.tar.xz"}

@@ -9,7 +9,7 @@ import pytest
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.up import command as up
 from flashblocks.cli.up.fork_options import format_fork_summary, prepare_fork
-from tests.endpoints import make_endpoints
+from tests.support.endpoints import make_endpoints
 
 BLOCK = "0x" + "ab" * 32
 

@@ -7,8 +7,8 @@ from contextlib import closing
 import pytest
 
 from flashblocks.execution.chain.store import DAMAGED_SEGMENT_FILE, ChainStore, StoreCorrupt, StoredBlock
-from tests.damage import SEEDS, damage_each_sector, read_files, restore
 from tests.execution.chain.store_records import NO_CHANGE, block_hash, forkchoice_at, records, reopen
+from tests.support.damage import SEEDS, damage_each_sector, read_files, restore
 
 SEGMENT = "blocks-00000000.log"
 

@@ -13,7 +13,7 @@ from flashblocks.execution.evm import portable, precompiles, wasm
 from flashblocks.execution.rpc import calls
 from tests.execution.evm.precompile_calls import BN_ORDER, bn_g1, bn_g2, word
 from tests.execution.evm.precompile_vectors import mutated, run_ours, valid_inputs
-from tests.stubs import raising
+from tests.support.stubs import raising
 
 pytestmark = pytest.mark.extended
 

@@ -21,7 +21,7 @@ from tests.execution.evm.precompile_vectors import (
     run_ours,
     valid_inputs,
 )
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 import_eels()
 from ethereum.exceptions import EthereumException  # noqa: E402

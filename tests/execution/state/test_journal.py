@@ -13,7 +13,7 @@ from flashblocks.execution.state.code import NO_CODE, Code
 from flashblocks.execution.state.journal import Journal
 from flashblocks.execution.state.trie import update
 from flashblocks.execution.state.world import Account, WorldState
-from tests.state_machines import state_machine_test
+from tests.support.state_machines import state_machine_test
 
 ADDRESSES = st.sampled_from([bytes([n]) * 20 for n in range(1, 7)])
 SLOTS = st.integers(0, 5)

@@ -20,7 +20,7 @@ from flashblocks.actors.cluster.storage.stored_history import (
 from flashblocks.actors.ingress.sealed_journal import SealedJournal
 from flashblocks.actors.local.start import start
 from flashblocks.wire.chain_identity import ChainIdentity
-from tests.archives import unpack
+from tests.support.archives import unpack
 
 ROOT = Path(__file__).parents[4]
 STORED = ROOT / "tests/promises/stored"

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.file_systems import tmpfs
+from tests.support.file_systems import tmpfs
 
 pytest.importorskip("mclbn256")
 pytestmark = pytest.mark.extended

@@ -16,8 +16,8 @@ from flashblocks.actors.execution.rpc.call_executor import (
     CallExecutor,
 )
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
-from tests.virtual_clock import World, on_virtual_clock
-from tests.waiting import until
+from tests.support.virtual_clock import World, on_virtual_clock
+from tests.support.waiting import until
 
 
 @pytest.fixture

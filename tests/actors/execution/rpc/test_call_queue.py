@@ -12,7 +12,7 @@ from flashblocks.actors.links.jsonrpc.abandoned_reads import REQUEST, RequestSta
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.session_calls import QueuedReads, SessionCalls
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
-from tests.virtual_clock import now, on_virtual_clock
+from tests.support.virtual_clock import now, on_virtual_clock
 
 SLICE_S = 0.02
 RECOVERY_S = 10

@@ -26,7 +26,7 @@ from flashblocks.execution.rpc.serialization import receipt_json
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import RpcError
 from tests.execution.block_factory import BlockFactory
-from tests.waiting import WAIT_S_MAX, until
+from tests.support.waiting import WAIT_S_MAX, until
 
 FORGE = BlockFactory()
 ALICE = TEST_ACCOUNTS[0]

@@ -19,8 +19,8 @@ from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.execution_driver import SECRET, running_fallback_el
 from tests.actors.execution.fake_client import FakeExecutionClient
 from tests.execution.block_factory import BlockFactory
-from tests.ports import CLOSED_ADDRESS
-from tests.waiting import until
+from tests.support.ports import CLOSED_ADDRESS
+from tests.support.waiting import until
 
 FORGE = BlockFactory()
 LOG = structlog.get_logger()

@@ -8,7 +8,7 @@ from flashblocks.actors.execution.rpc.pre_fork_proxy import UNKNOWN_HASH_S_MAX, 
 from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkFile
 from flashblocks.wire.jsonrpc import RpcError
-from tests.virtual_clock import on_virtual_clock
+from tests.support.virtual_clock import on_virtual_clock
 
 PIN = 100
 HASH = "0x" + "cd" * 32

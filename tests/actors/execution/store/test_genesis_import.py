@@ -21,7 +21,7 @@ from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire import genesis_outline
-from tests.virtual_clock import on_virtual_clock
+from tests.support.virtual_clock import on_virtual_clock
 
 LOG = structlog.get_logger()
 ALLOC = {f"0x{n:040x}": {"balance": hex(n), "code": "0x5b", "storage": {"0x1": hex(n)}} for n in range(1000, 1050)}

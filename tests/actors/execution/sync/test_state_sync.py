@@ -29,8 +29,8 @@ from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, PRUNED_HISTORY
 from tests.actors.execution.execution_driver import Driver, write_files
 from tests.execution.block_factory import BlockFactory
-from tests.virtual_clock import LOCALHOST, START_UNIX_S, on_virtual_clock
-from tests.waiting import until
+from tests.support.virtual_clock import LOCALHOST, START_UNIX_S, on_virtual_clock
+from tests.support.waiting import until
 
 BLOCKS = 40
 DEPTH_BLOCKS = 4

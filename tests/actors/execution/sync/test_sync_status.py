@@ -2,7 +2,7 @@ import asyncio
 
 from flashblocks.actors.execution.sync.sync_status import SyncStatus
 from flashblocks.conductor.lag import LAG_S_MAX
-from tests.virtual_clock import World, on_virtual_clock
+from tests.support.virtual_clock import World, on_virtual_clock
 
 
 class Client:

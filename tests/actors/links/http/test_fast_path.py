@@ -10,7 +10,7 @@ from flashblocks.actors.links.http.fast_path import BODY_BYTES_MAX, PostResponse
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.server import Access, ExtraPaths, RpcServer
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("idle_clock")
 

@@ -11,7 +11,7 @@ from flashblocks.actors.links.http.half_close import STATUS_LINE_PREFIX
 from flashblocks.actors.links.jsonrpc.abandoned_reads import REQUEST
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.server import RpcServer
-from tests.waiting import until
+from tests.support.waiting import until
 
 READS = ("eth_call", "eth_estimateGas", "eth_simulateV1", "eth_getLogs", "debug_traceCall")
 SENDS = ("eth_sendRawTransaction", "eth_sendRawTransactionSync", "eth_sendTransaction")

@@ -17,7 +17,7 @@ from flashblocks.execution.primitives.header import Block
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data
 from tests.execution.block_factory import BlockFactory
-from tests.narrow_link import NarrowLink
+from tests.support.narrow_link import NarrowLink
 
 
 def build_block(forge: BlockFactory, transactions: int) -> Block:

@@ -18,7 +18,7 @@ from flashblocks.execution.block.payloads import block_from_envelope, envelope_f
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import RpcError
-from tests.ports import CLOSED_ADDRESS
+from tests.support.ports import CLOSED_ADDRESS
 
 
 class FakeExecutionClient:

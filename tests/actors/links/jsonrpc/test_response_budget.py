@@ -15,7 +15,7 @@ from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.response_budget import SMALL_BYTES_MAX, STALL_S, Allowance, claim_room
 from flashblocks.actors.links.jsonrpc.server import Access, CallRules, RpcServer
 from flashblocks.wire.jwt import create_token
-from tests.waiting import until
+from tests.support.waiting import until
 
 PART_BYTES = 200_000
 BUDGET_BYTES = 1_000_000

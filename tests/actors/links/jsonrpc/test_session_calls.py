@@ -9,7 +9,7 @@ import structlog
 from flashblocks.actors.execution.rpc.call_queue import CallQueue
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.server import RpcServer
-from tests.waiting import until
+from tests.support.waiting import until
 
 LIMITS = ServerLimits(calls_at_once_max=2, connections_max=5)
 READ_COUNT_MAX = LIMITS.calls_at_once_max + LIMITS.connections_max

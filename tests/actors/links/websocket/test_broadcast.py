@@ -11,7 +11,7 @@ from websockets.asyncio.server import serve
 
 from flashblocks.actors.links.websocket.broadcast import BroadcastGroup
 from flashblocks.actors.links.websocket.connections import LinkClientConnection, SubscriberConnection, binary_message
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.wire.sizes import JSON_BYTES_MAX
 from tests.actors.links.websocket.helpers import Inbox, start_server
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("idle_clock")
 

@@ -39,7 +39,7 @@ from flashblocks.wire.frames import (
 )
 from flashblocks.wire.jwt import bearer_header
 from tests.actors.links.websocket.helpers import Inbox, flashblock_frame, start_server
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.wire.additions import frame_with_additions
 
 

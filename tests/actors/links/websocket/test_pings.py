@@ -20,7 +20,7 @@ from flashblocks.wire.frames import HealthFrame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.transactions import PATH
 from tests.actors.links.websocket.helpers import Inbox, start_server
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("idle_clock")
 

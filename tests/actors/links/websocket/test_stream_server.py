@@ -11,7 +11,7 @@ from flashblocks.actors.links.websocket.stream_server import HttpRoutesServer, s
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.metrics import add_global_labels
 from flashblocks.actors.websocket_proxy.settings import Settings
-from tests.ports import CLOSED_ADDRESS
+from tests.support.ports import CLOSED_ADDRESS
 
 
 @pytest.mark.parametrize(

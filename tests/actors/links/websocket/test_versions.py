@@ -12,7 +12,7 @@ from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.wire.protocol import PROTOCOL, Subprotocols, VersionRange
 from flashblocks.wire.transactions import PATH
 from tests.actors.links.websocket.helpers import start_server
-from tests.waiting import until
+from tests.support.waiting import until
 
 NEXT = VersionRange(PROTOCOL.highest, PROTOCOL.highest + 1)
 DISTANT = VersionRange(PROTOCOL.highest + 1, PROTOCOL.highest + 2)

@@ -14,7 +14,7 @@ import pytest
 from flashblocks.actors.local.fast_start import worker_launcher
 from flashblocks.actors.local.fast_start.preloaded_workers import LAUNCHER_FILE, RESTART_DELAY_S, PreloadedWorkers
 from flashblocks.actors.local.fast_start.worker_server import RAY_MODULES
-from tests.waiting import wait_until
+from tests.support.waiting import wait_until
 
 WORKER = """
 import json, os, sys

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 SUBPACKAGES = ("actors", "chaos", "cli", "raft", "tracing")
 RUN_S_MAX = 150.0
 

@@ -17,7 +17,7 @@ from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import request_object
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.sizes import BLOCK_TRANSACTIONS_MAX, DEFAULT_GAS_LIMIT, TRANSACTION_SIZE_BYTES_MAX
-from tests.waiting import until
+from tests.support.waiting import until
 
 SENDERS = TEST_ACCOUNTS[2:]  # the simulator's wallets use the first two
 USABLE_GAS = DEFAULT_GAS_LIMIT - 200_000  # the L1 attributes come first

@@ -1,7 +1,7 @@
 """An event loop clock that advances only while the loop waits, for tests of timeouts on real loopback sockets.
 
 Computation and stalls take no time on it, and data that one task writes is read by another before any timer fires. Time
-spent waiting for a thread or a process still counts, so prefer the virtual clock (`tests/virtual_clock.py`) unless the
+spent waiting for a thread or a process still counts, so prefer the virtual clock (`virtual_clock.py`) unless the
 test needs real sockets.
 """
 

@@ -14,7 +14,7 @@ import flashblocks
 from flashblocks._version import DISTRIBUTION
 from flashblocks.actors.component.version import Version
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
-from tests.archives import unpack
+from tests.support.archives import unpack
 
 
 class Release(NamedTuple):
@@ -50,7 +50,7 @@ def check_out_release(release: str, directory: Path, *paths: str) -> Path:
     """Put the files of a release or commit, or only its *paths*, into *directory*. Skip the test without the commit."""
     commit = RELEASES[release].commit if release in RELEASES else release
     with tempfile.NamedTemporaryFile() as archive:
-        command = ["git", "-C", Path(__file__).parents[1], "archive", f"--output={archive.name}", commit, *paths]
+        command = ["git", "-C", Path(__file__).parents[2], "archive", f"--output={archive.name}", commit, *paths]
         if shutil.which("git") is None or subprocess.run(command, capture_output=True, check=False).returncode:
             pytest.skip(f"needs git and a clone that has commit {commit}")
         unpack(Path(archive.name), directory)

@@ -6,7 +6,7 @@ The repository holds one small block. Set FLASHBLOCKS_VECTORS to a directory of 
 import os
 from pathlib import Path
 
-SMALL_BLOCK = Path(__file__).parent / "execution" / "op_sepolia" / "block-26207960.json.gz"
+SMALL_BLOCK = Path(__file__).parents[1] / "execution" / "op_sepolia" / "block-26207960.json.gz"
 
 
 def recorded_blocks() -> list[Path]:
