@@ -49,6 +49,7 @@ async def test_merges_metrics_and_flags_unreachable_components() -> None:
         "flashblocks_scrape_up",
         "flashblocks_telemetry_dropped",
         "flashblocks_log_lines_suppressed",
+        "flashblocks_rpc_waiting_reads",
     }
 
 
