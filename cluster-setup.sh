@@ -69,7 +69,9 @@ set_up_shell() {
     # shellcheck disable=SC2016 # the shell that reads the line expands it
     grep -qs flashblocks/venv ~/.bashrc || echo 'export PATH="$HOME/.flashblocks/venv/bin:$PATH"' >>~/.bashrc
     # Ray's own commands, such as `ray status`, send the token only in this mode.
-    grep -qs RAY_AUTH_MODE ~/.bashrc || echo 'export RAY_AUTH_MODE=token' >>~/.bashrc
+    if ! grep -qs RAY_AUTH_MODE ~/.bashrc && ! printf '\nexport RAY_AUTH_MODE=token\n' >>~/.bashrc; then
+        echo "flashblocks setup: ~/.bashrc is not writable; set RAY_AUTH_MODE=token for Ray's own commands" >&2
+    fi
 }
 
 pip_install() {

@@ -106,6 +106,19 @@ def test_only_the_head_gets_pytest_and_is_set_up_without_it_too(failing: str, tm
     assert host.run(". ~/.bashrc && printenv RAY_AUTH_MODE") == "token\n"
 
 
+def test_last_line_of_the_users_bashrc_stays_intact_without_a_newline(tmp_path: Path) -> None:
+    host = Host(tmp_path)
+    (host.home / ".bashrc").write_text("PATH=~/.flashblocks/venv/bin:$PATH\nexport EDITOR=vi")
+    host.update("a")
+    assert host.run(". ~/.bashrc && printenv EDITOR RAY_AUTH_MODE") == "vi\ntoken\n"
+
+
+def test_read_only_bashrc_that_has_the_path_does_not_end_the_setup(tmp_path: Path) -> None:
+    host = Host(tmp_path)
+    (host.home / ".bashrc").symlink_to("/proc/self/environ")  # not even root can write it
+    assert host.update("a", failing="a variable with the text flashblocks/venv")
+
+
 def test_script_leaves_a_checkout_alone(tmp_path: Path) -> None:
     host = Host(tmp_path)
     shutil.copy(SCRIPT, host.home / "flashblocks")
