@@ -35,7 +35,10 @@ def read_head_setup(name: str, pythons: Sequence[str]) -> Any:
     """Return the head's encodable `Setup`, or None if it does not respond."""
     heads = [host.address for host in read_hosts(ray_cluster.nodes()) if host.head]
     if ray_cluster.own_address() in heads:  # its Ray has just restarted, and may be slow to run a task
-        return _make_setup_reader()(pythons)
+        try:
+            return _make_setup_reader()(pythons)
+        except (OSError, RuntimeError):  # this user has no usable home directory, as in some containers
+            return None
     return next(iter(read_setups(name, heads, pythons).values()), None)
 
 
