@@ -23,7 +23,7 @@ def fetch_host_files(cluster: RunDirectory, since: float) -> tuple[dict[str, Per
     """Return each host's files from the Unix time *since* on, and a sentence for each host that did not send all."""
     from flashblocks.actors.hosts.controller_client import fetch_first
     from flashblocks.actors.hosts.start import CONTROLLER_S_MAX
-    from flashblocks.actors.operations.traces import open_host_traces
+    from flashblocks.actors.operations.host_traces import open_host_traces
 
     def fetch() -> tuple[dict[str, PeriodFiles], list[str]]:
         state = cluster.read_state()

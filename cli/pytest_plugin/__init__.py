@@ -3,7 +3,7 @@
 The fixture `flashblocks` is the running chain, started once per session. `flashblocks_clean` is the same chain, rewound
 after each test. The ini option `flashblocks_up` holds options for ``flashblocks up``, which add to `UP_DEFAULT`.
 With ``--flashblocks-cluster NAME``, the fixtures use that running cluster instead.
-`pytest_cleanup` undoes what tests and fixtures leave behind, and `pytest_evidence` reports on the tests that fail.
+`cleanup` undoes what tests and fixtures leave behind, and `evidence` reports on the tests that fail.
 """
 
 from __future__ import annotations

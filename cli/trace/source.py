@@ -28,7 +28,7 @@ from flashblocks.tracing.reader import Span
 from flashblocks.tracing.window import LEAD_S, Window, read_batches, read_window
 
 if TYPE_CHECKING:
-    from flashblocks.actors.operations.traces import HostTraces
+    from flashblocks.actors.operations.host_traces import HostTraces
 
 
 class TraceFiles:
@@ -140,7 +140,7 @@ def open_source(name: str | None, data_dir: Path | None = None, jaeger: str | No
         if not state.ray_address:
             yield TraceFiles(Path(state.data_dir))
             return
-        from flashblocks.actors.operations.traces import open_host_traces
+        from flashblocks.actors.operations.host_traces import open_host_traces
 
         hosts = load_endpoints(cluster).hosts
         with ExitStack() as stack:

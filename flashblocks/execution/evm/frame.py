@@ -28,10 +28,11 @@ from eth.vm.opcode import as_opcode
 from eth.vm.stack import Stack
 
 from flashblocks.execution.chain_spec import ALL_RULES, Rules
-from flashblocks.execution.errors import CODE_SIZE_LIMIT_BYTES, CallCannotStart, geth_error_text, rejected_code_text
+from flashblocks.execution.errors import CallCannotStart, geth_error_text
 from flashblocks.execution.evm import interpreter, precompiles
 from flashblocks.execution.evm.gas_costs import expand_memory
 from flashblocks.execution.evm.message import TRANSFER_ADDRESS, TRANSFER_TOPIC, EvmCall, EvmResult
+from flashblocks.execution.evm.rejected_code import CODE_SIZE_LIMIT_BYTES, rejected_code_text
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.receipt import Log
 from flashblocks.execution.state.block_state import BlockState

@@ -5,9 +5,9 @@ The encoded result describes the call completely, so a node that receives it can
 
 from struct import Struct
 
-from flashblocks.execution.errors import rejected_code_text
 from flashblocks.execution.evm.assembler import opcode_name
 from flashblocks.execution.evm.message import EvmResult
+from flashblocks.execution.evm.rejected_code import rejected_code_text
 from flashblocks.execution.primitives.receipt import Log
 from flashblocks.execution.state.block_state import BlockState
 from flashblocks.execution.state.code import Code

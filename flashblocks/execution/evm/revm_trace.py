@@ -14,11 +14,11 @@ from eth.exceptions import (
     VMError,
 )
 
-from flashblocks.execution.errors import rejected_code_text
 from flashblocks.execution.evm import opcodes as op
 from flashblocks.execution.evm.frame import frame_class
 from flashblocks.execution.evm.opcode_failure import FailedStep, failure_text
 from flashblocks.execution.evm.precompiles import PrecompileCall
+from flashblocks.execution.evm.rejected_code import rejected_code_text
 from flashblocks.execution.evm.traced_frame import TRACE_ACCESSES
 from flashblocks.execution.state.block_state import BlockState
 

@@ -12,7 +12,7 @@ from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.host_requests import HOST_HANDLERS, HostPaths, handle_host_request
 from flashblocks.actors.cluster.requests import find_handler
 from flashblocks.actors.operations import period_files
-from flashblocks.actors.operations.traces import HostTraces
+from flashblocks.actors.operations.host_traces import HostTraces
 from flashblocks.chaos.reports.host_files import save_host_files
 from flashblocks.chaos.reports.saved_traces import saved_failovers
 from flashblocks.cli.trace.source import HostFiles

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from flashblocks.execution.errors import CODE_STORAGE_ERROR
+from flashblocks.execution.evm.rejected_code import CODE_STORAGE_ERROR
 from flashblocks.execution.rpc.tracers.call_tree import CallTracer
 
 TRACE_ADDRESS_ITEM_BYTES = 8  # memory per element of a traceAddress

@@ -1,0 +1,96 @@
+"""Read the trace files and logs of every host of a multi-host cluster, through the hosts' agents."""
+
+from __future__ import annotations
+
+import asyncio
+import zlib
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, contextmanager
+from typing import Any, TypeVar
+
+import msgspec
+
+from flashblocks.actors.cluster.endpoints import HostEntry
+from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.requests import UNKNOWN_REQUEST, RequestClient
+from flashblocks.actors.operations.cluster import REQUEST_S_MAX, connect_to_agents
+from flashblocks.actors.operations.period_files import PeriodFiles, period_of_spans
+from flashblocks.tracing import names
+from flashblocks.tracing.reader import Span
+from flashblocks.tracing.window import Window
+
+T = TypeVar("T")
+
+
+class HostTraces:
+    """Reads the hosts' trace files. A host that fails is not asked again; `failures` has the reason, by host."""
+
+    def __init__(self, runner: asyncio.Runner, requests: RequestClient, hosts: Sequence[str]) -> None:
+        self._runner = runner
+        self._requests = requests
+        self._hosts = hosts
+        self.failures: dict[str, str] = {}
+
+    def read_spans(self, needle: str) -> list[Span]:
+        """Return the spans of all batches that contain *needle*."""
+        parts = self._runner.run(self._ask_all("read-trace-spans", {"needle": needle}, list[Span]))
+        return [span for part in parts for span in part]
+
+    def read_windows(self, since: float, until: float) -> list[Window]:
+        """Return the window of each host that responds."""
+        return self._runner.run(self._ask_all("read-trace-window", {"since": since, "until": until}, Window))
+
+    def read_periods(self, since: float, until: float, *, with_logs: bool) -> dict[str, PeriodFiles]:
+        """Return the files of the time between two Unix times, for each host that responds."""
+
+        async def read(host: str) -> PeriodFiles:
+            period = {"since": since, "until": until}
+            try:
+                return await self._ask(host, "read-period", period | {"with_logs": with_logs}, PeriodFiles)
+            except ClusterError as error:
+                if not str(error).startswith(UNKNOWN_REQUEST):
+                    raise
+            spans = (await self._ask(host, "read-trace-window", period, Window)).spans
+            for needle in (names.CAUSE, names.FAULT_KIND):
+                spans += await self._ask(host, "read-trace-spans", {"needle": needle}, list[Span])
+            return period_of_spans(host, spans, since, until)
+
+        return self._runner.run(self._from_all(read))
+
+    def describe_gaps(self, periods: Mapping[str, PeriodFiles]) -> list[str]:
+        """Return a sentence for each host whose files are missing from *periods*, or incomplete."""
+        failed = [f"{host} sent no files: {reason}" for host, reason in sorted(self.failures.items())]
+        return [*failed, *(f"{host} {note}" for host, files in periods.items() for note in files.notes)]
+
+    async def _ask_all(self, request: str, arguments: dict[str, Any], kind: type[T]) -> list[T]:
+        return list((await self._from_all(lambda host: self._ask(host, request, arguments, kind))).values())
+
+    async def _from_all(self, read: Callable[[str], Awaitable[T]]) -> dict[str, T]:
+        found = {}
+
+        async def try_host(host: str) -> None:
+            try:
+                found[host] = await read(host)
+            except ClusterError as error:
+                self.failures[host] = str(error)
+
+        await asyncio.gather(*(try_host(host) for host in self._hosts if host not in self.failures))
+        return {host: found[host] for host in self._hosts if host in found}
+
+    async def _ask(self, host: str, request: str, arguments: dict[str, Any], kind: type[T]) -> T:
+        packed = await self._requests.ask(host, request, arguments, REQUEST_S_MAX)
+        return msgspec.json.decode(zlib.decompress(packed), type=kind)
+
+
+@contextmanager
+def open_host_traces(name: str, ray_address: str, hosts: Sequence[HostEntry]) -> Iterator[HostTraces]:
+    """Connect to the agents of the cluster *name*. Raises `ClusterError` without Ray's token."""
+    with asyncio.Runner() as runner:
+        stack = AsyncExitStack()
+        requests = runner.run(stack.enter_async_context(connect_to_agents(name, ray_address)))
+        try:
+            traces = HostTraces(runner, requests, [host.address for host in hosts])
+            traces.failures |= {host.address: "the host is down" for host in hosts if not host.alive}
+            yield traces
+        finally:
+            runner.run(stack.aclose())
