@@ -25,7 +25,6 @@ from msgspec import Meta
 
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.inventory import Installations, take_inventory
-from flashblocks.actors.cluster.jaeger import JAEGER
 from flashblocks.actors.cluster.placement import read_hosts
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE, ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
@@ -468,13 +467,12 @@ class Controller:
                 self._log.warning("recreating killed actors failed", error=repr(error))
 
     async def _recreate_killed_jaeger(self) -> None:
-        """Recreate Jaeger's actor if Ray has given it up. No agent reports on it."""
+        """Recreate Jaeger's actor if it is gone or silent. A restarted head may not know that the actor has died."""
         while True:
             await asyncio.sleep(JAEGER_POLL_S)
             cluster = self._ray.ClusterActors(self._spec)
             try:
-                if JAEGER not in await asyncio.to_thread(cluster.existing_names):
-                    await asyncio.to_thread(cluster.create_jaeger)
+                await asyncio.to_thread(cluster.ensure_jaeger_responds)
             except Exception as error:  # for example, the Ray head is down
                 self._log.warning("recreating Jaeger failed", error=repr(error))
 

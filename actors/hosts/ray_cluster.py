@@ -54,6 +54,7 @@ GONE_S_MAX = 20.0
 GONE_POLL_S = 0.1
 REMOVE_S_MAX = 10.0
 CONNECT_S_MAX = 3.0
+JAEGER_SILENT_S_MAX = 60.0
 
 
 @contextlib.contextmanager
@@ -163,6 +164,15 @@ class ClusterActors:
             )
             .remote(spec.run_dir, head_jaeger_program(spec), AgentPoller(spec.options.name).poll)
         )
+
+    def ensure_jaeger_responds(self) -> None:
+        """Create Jaeger's actor again, unless it responds within `JAEGER_SILENT_S_MAX`."""
+        with contextlib.suppress(ValueError):  # there is none
+            jaeger = ray.get_actor(JAEGER, namespace=self._spec.namespace)
+            if call_all({JAEGER: jaeger}, "wait_until_started", timeout_s=JAEGER_SILENT_S_MAX):
+                return
+            self.kill([JAEGER])
+        self.create_jaeger()
 
     def ensure_components(self, plan: Sequence[ComponentPlan]) -> dict[str, Any]:
         """Return the actors of *plan* by name, creating missing ones. Does not wait for them to start."""
