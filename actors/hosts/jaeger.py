@@ -55,6 +55,9 @@ class HeadJaeger:
         self._outcome.is_known.wait()
         return self._outcome.error
 
+    def stop(self) -> None:
+        """Do nothing. The ``down`` of release 0.6.0 takes this actor for a component, and kills it after this call."""
+
 
 class StartOutcome:
     """Whether Jaeger has started, or why not."""
