@@ -433,6 +433,7 @@ def render_trace(spans: Sequence[Any], link: str | None, width: int, source_opti
     from flashblocks.tracing import names, reader
     from flashblocks.tracing.clock_skew import align, describe_offsets
 
+    peer_waits = [span for span in spans if span.stage == names.LABEL and names.PEER in span.attributes]
     spans = reader.outline(spans)
     aligned = align(spans[0], spans)
     parts: list[Any] = [_title(spans), waterfall(reader.outline(aligned.spans), width)]
@@ -445,6 +446,9 @@ def render_trace(spans: Sequence[Any], link: str | None, width: int, source_opti
     elif phases:
         parts.append("  ".join(f"[dim]{name}[/] {_ms(seconds):.1f} ms" for name, seconds in phases.items()))
     parts += describe_offsets([aligned])
+    for wait in sorted(peer_waits, key=lambda span: span.start):
+        call = wait.name.removeprefix(f"{names.PEER_WAIT} ")
+        parts.append(f"{WAIT_LABEL}{_ms(wait.seconds):.0f} ms for {call}: {wait.attributes[names.OUTCOME]}")
     for wait in (span for span in spans if span.stage == names.FAILOVER_WAIT):
         took = f"{wait.seconds:.0f} s" if wait.seconds >= 10 else f"{wait.seconds:.2g} s"
         command = f"flashblocks trace {wait.links[0][0].zfill(32)}{source_options}"

@@ -5,6 +5,7 @@ import pytest
 from flashblocks.cli.trace.command import render_trace
 from flashblocks.tracing import names
 from flashblocks.tracing.context import failover_root, transaction_root
+from flashblocks.tracing.peer_waits import PeerWait, PeerWaits
 from flashblocks.tracing.reader import select_trace
 from flashblocks.tracing.summary import summarize
 from flashblocks.tracing.transaction_spans import CALLER_RECORDS_ROOT, WAITING_S_MAX, SendTrace
@@ -40,6 +41,15 @@ def test_transaction_links_to_the_failover_that_it_overlapped(harness, sends):
     assert (wait.trace_id, wait.links) == (hex_id(transaction_root(TX)), ((failover, failover[:16]),))
     shown = render_trace(select_trace(spans, wait.trace_id), None, 80, " --name one")
     assert f"waited 29 s for the failover to epoch 5: flashblocks trace {failover} --name one" in shown
+
+
+def test_trace_names_the_peer_that_a_send_waited_for(harness, sends):
+    waits = PeerWaits(harness.tracer)
+    waits.add(TX, PeerWait(peer="ingress [::1]:8080", purpose="send", start=101.0, end=101.865, outcome="no response"))
+    waits.record(TX, transaction_root(TX))
+    sends.on_included("", 7, 3, [TX], 102.0, 102.0)
+    shown = render_trace(select_trace(harness.spans(), hex_id(transaction_root(TX))), None, 80)
+    assert "waited 865 ms for ingress [::1]:8080 (send): no response" in shown
 
 
 def test_rewind_is_no_failover(harness, sends):
