@@ -35,7 +35,8 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         "--address",
         metavar="RAY",
         default=None,
-        help="Ray address of a multi-host cluster, or 'auto' on a Ray host (default: read from the run directory)",
+        help="Ray address of a multi-host cluster, or 'auto' on a Ray host; a cluster that is not named 'default' "
+        "then needs --name (default: read from the run directory)",
     )
     parser.add_argument(
         "--all", action="store_true", help="stop all clusters of this user and clean up after crashed ones"

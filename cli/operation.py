@@ -25,7 +25,8 @@ def add_operation_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--address",
         metavar="RAY",
-        help="Ray address of a multi-host cluster, or 'auto' on a Ray host (default: read from the run directory)",
+        help="Ray address of a multi-host cluster, or 'auto' on a Ray host; a cluster that is not named 'default' "
+        "then needs --name (default: read from the run directory)",
     )
     parser.add_argument("--json", action="store_true", help="print the result as JSON; progress goes to stderr")
 
