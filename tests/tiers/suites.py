@@ -119,6 +119,6 @@ GATE = (
     # From the oldest release and from the previous one, but not from those in between.
     Suite("rollouts", "release", CLUSTER, "system/test_rollout.py", options=("-k", "not release_is_upgraded or 0.2.0")),
     BY_NAME["installation"],
-    Suite("wheel", "release", HOSTS, "hosts/test_installation_from_a_wheel.py"),
+    Suite("wheel", "release", HOSTS, "hosts/test_tutorial.py"),
 )
 """What `make gate` runs after `.ci/run`. The three new names are parts of `manual`, `earlier-releases` and `hosts`."""
