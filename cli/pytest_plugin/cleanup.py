@@ -40,7 +40,8 @@ class CleanupPlugin(ChainObserver):
         self._open: list[_Scope] = []
         self._running: list[_Scope] = []  # a test or a fixture can request another fixture while it runs
         self._is_connected = False
-        self._handles: list[weakref.ref[Any]] = []
+        self._handles: list[weakref.ref[Any]] = []  # those that the current test and its fixtures have asked for
+        self._earlier_handles: list[weakref.ref[Any]] = []
         self._disturbed: set[str] = set()  # the clusters that may not have recovered yet
         self._lasting: dict[str, list[FaultLifecycle]] = {}  # by cluster, which may have several `Chain`s
         OBSERVERS.append(self)
@@ -89,10 +90,7 @@ class CleanupPlugin(ChainObserver):
     def pytest_runtest_call(self) -> Generator[None, Result[None], None]:
         """Undo a test's faults before its fixtures are torn down."""
         scope = self._enter()
-        earlier = len(self._handles)
         outcome = yield
-        if outcome.excinfo is not None:
-            del self._handles[earlier:]  # pytest keeps the traceback, and with it the test's variables
         try:
             self._leave(scope)
         except Exception as error:
@@ -108,16 +106,23 @@ class CleanupPlugin(ChainObserver):
         self._disconnect_if_unused()
 
     @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_makereport(self, call: pytest.CallInfo[None]) -> None:
+        """Forget the handles of a test that has failed. pytest keeps its traceback, and with it its variables."""
+        if call.excinfo is not None:
+            self._handles.clear()
+
+    @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self) -> None:
         """Disconnect if only the previous test's arguments had a handle. They outlast its teardown."""
+        self._earlier_handles = [each for each in (*self._earlier_handles, *self._handles) if each() is not None]
+        self._handles = []
         self._disconnect_if_unused()
 
     def _disconnect_if_unused(self) -> None:
         if not self._is_connected or any(scope.uses_ray for scope in self._open):
             return
         gc.collect()
-        self._handles = [each for each in self._handles if each() is not None]
-        if not self._handles:
+        if all(each() is None for each in (*self._earlier_handles, *self._handles)):
             from flashblocks.actors.local import ray_access
 
             self._is_connected = False
