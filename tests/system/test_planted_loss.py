@@ -28,10 +28,11 @@ BUG = {
     ),
     # That alone loses nothing, because the new leader's other components have the flashblocks too.
     "actors/builder/source.py": (
-        "        followed = self._live.executor.followed_block(payload_id)\n",
+        'Raises InvalidAttributes."""\n        followed = ',
+        'Raises InvalidAttributes."""\n'
         "        if self.core.payload_id != payload_id:\n"
         "            self._live.executor._followed.pop(payload_id, None)\n"
-        "        followed = self._live.executor.followed_block(payload_id)\n",
+        "        followed = ",
     ),
     "actors/rollup_boost/engine.py": (
         '        identifier = b"" if requested is None else payload_id(forkchoice.head, requested)\n',
