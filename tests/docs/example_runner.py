@@ -28,6 +28,7 @@ NEEDS_ROLLUP_BOOST = "needs upstream's rollup-boost; see tests/system/test_exter
 NEEDS_INDEX = "installs a release, which needs a package index"
 EXEMPT = {
     "make test": "runs the test suite itself, as CI does",
+    ".venv/bin/pytest -s -o tmp_path_retention_policy=failed -m cluster tests/upstream": "is the suite `upstream`",
     "make trace": "needs conda-forge; .ci/first_use.py runs it",
     "flashblocks jaeger demo": "needs conda-forge; tests/cli/test_jaeger_command.py runs it",
     "flashblocks up --detach --op-node ./op-node": NEEDS_OP_NODE,
