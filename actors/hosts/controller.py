@@ -153,7 +153,7 @@ class Controller:
             tasks.create_task(self._publish_endpoints())
             tasks.create_task(self._recreate_killed_actors())
             if self._spec.jaeger_host:
-                tasks.create_task(self._recreate_killed_jaeger())
+                tasks.create_task(self._keep_jaeger_running())
             if self._spec.version > 1:  # a host was replaced, or the previous controller died while scaling
                 tasks.create_task(self._remove_unplanned_actors())
 
@@ -466,7 +466,7 @@ class Controller:
             except Exception as error:  # for example, the Ray head is down
                 self._log.warning("recreating killed actors failed", error=repr(error))
 
-    async def _recreate_killed_jaeger(self) -> None:
+    async def _keep_jaeger_running(self) -> None:
         """Recreate Jaeger's actor if it is gone or silent. A restarted head may not know that the actor has died."""
         while True:
             await asyncio.sleep(JAEGER_POLL_S)

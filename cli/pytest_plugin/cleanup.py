@@ -72,7 +72,7 @@ class CleanupPlugin(ChainObserver):
         Raises:
             ClusterError: If it does not recover.
         """
-        # Whoever has an actor's handle may have called `ray.kill`.
+        # A test that has an actor's handle may have called `ray.kill`.
         if (chain.name in self._disturbed or self._is_connected) and not self._held(chain):
             self._disturbed.discard(chain.name)
             chain.wait_until_healthy()

@@ -160,7 +160,7 @@ class Peer:
             self._on_response()
 
     def _is_prompt(self, started_at: float) -> bool:
-        """Return whether a call failed at once. A peer that refuses connections delays nobody, and is not silent."""
+        """Return whether a call failed at once. A peer that refuses connections causes no wait, and is not silent."""
         return self.group.now() < started_at + HEDGE_AFTER_S
 
     def _on_response(self) -> None:

@@ -46,7 +46,7 @@ def owner(directory, then):
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, None])
 def test_cleanup_runs_after_a_signal_to_the_process_group_or_os_exit(tmp_path, number):
     with owner(tmp_path, "print('armed', flush=True); sys.stdin.read(); os._exit(1)") as (process, fault):
-        assert not descendants(process.pid), "whoever kills the process tree would kill the guard"
+        assert not descendants(process.pid), "killing the process tree would kill the guard"
         if number is not None:
             os.killpg(process.pid, number)
         process.stdin.close()

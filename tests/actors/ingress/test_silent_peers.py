@@ -268,7 +268,7 @@ async def test_included_transaction_is_accepted_once_and_the_woken_ingress_lets_
     assert await seconds_for(edge.send()) == pytest.approx(1.0, abs=0.1)
     await asyncio.sleep(1.5)
     assert edge.held() == [0, 0]
-    assert not edge.ingresses[0].component._outbox.drop_reasons, "nobody is told that it was dropped"
+    assert not edge.ingresses[0].component._outbox.drop_reasons, "it is not reported as dropped"
 
 
 @on_virtual_clock

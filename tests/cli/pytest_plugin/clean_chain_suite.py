@@ -13,7 +13,7 @@ import ray
 
 from flashblocks.chaos.api import connect
 
-STRANGER = "0x" + "ab" * 20
+UNFUNDED = "0x" + "ab" * 20
 WHALE = "0x" + "cd" * 20
 
 
@@ -36,12 +36,12 @@ def chain(process_before, flashblocks_clean):
     """The clean chain, checked and then changed."""
     chain = flashblocks_clean
     assert process_state() == process_before
-    assert chain.call("eth_getBalance", STRANGER, "pending") == "0x0"
+    assert chain.call("eth_getBalance", UNFUNDED, "pending") == "0x0"
     assert chain.call("txpool_status") == {"pending": "0x0", "queued": "0x0"}
     assert [each.lower() for each in chain.call("eth_accounts")[len(chain.accounts) :]] == [WHALE]
     with pytest.raises(RuntimeError):
-        chain.call("eth_sendTransaction", {"from": STRANGER, "to": STRANGER})
-    payment = {"from": chain.accounts[0].address, "to": STRANGER, "value": "0x1"}
+        chain.call("eth_sendTransaction", {"from": UNFUNDED, "to": UNFUNDED})
+    payment = {"from": chain.accounts[0].address, "to": UNFUNDED, "value": "0x1"}
     chain.call("eth_sendTransaction", payment)
     chain.call("eth_sendTransaction", payment | {"nonce": "0x9"})  # waits
     assert int(chain.call("eth_getBlockByNumber", "latest", False)["timestamp"], 16) < time.time() + 10**6
@@ -50,7 +50,7 @@ def chain(process_before, flashblocks_clean):
 
 def test_settings(chain):
     chain.call("anvil_stopImpersonatingAccount", WHALE)
-    chain.call("anvil_impersonateAccount", STRANGER)
+    chain.call("anvil_impersonateAccount", UNFUNDED)
     chain.call("anvil_autoImpersonateAccount", True)
     chain.call("evm_increaseTime", 10**7)
 
