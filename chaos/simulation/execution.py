@@ -55,7 +55,7 @@ from flashblocks.wire.base_time import read_millis_part
 from flashblocks.wire.engine import has_only_deposits
 from flashblocks.wire.flashblock import decode_body, encode_body
 from flashblocks.wire.frames import FlashblockFrame, Frame, build_frame
-from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.hexadecimal import data, to_bytes
 
 GENESIS_TIME_S: Final = 1_700_000_000
 """Wall clock at the start of a run, in Unix seconds."""
@@ -260,7 +260,7 @@ class ExecutionLayer:
     def _branch(self, chain: Chain) -> list[ObservedBlock]:
         blocks = []
         block_hash = data(chain.head.hash)
-        while (block := self._stored.get(block_hash)) is not None:
+        while (block := self._stored.get(block_hash) or _describe_unstored(chain, block_hash)) is not None:
             blocks.append(block)
             block_hash = block.parent_hash
         return blocks[::-1]
@@ -330,6 +330,12 @@ def _describe(block: ChainBlock) -> ObservedBlock:
     hashes = tuple(map(data, block.transaction_hashes()))
     deposits_only = has_only_deposits(raws) and read_millis_part(raws) is None
     return ObservedBlock("", block.number, data(block.hash), data(block.header.parent_hash), hashes, deposits_only)
+
+
+def _describe_unstored(chain: Chain, block_hash: str) -> ObservedBlock | None:
+    """Describe a block that no client has stored yet. An rpc-node may seal it first, from the stream."""
+    block = chain.block_in_memory(to_bytes(block_hash))
+    return None if block is None or block.number == chain.genesis_number else _describe(block)
 
 
 def _url(slot: str) -> str:

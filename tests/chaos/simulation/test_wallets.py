@@ -11,6 +11,7 @@ from flashblocks.chaos.history import ObservedBlock, RewindAnnounced, Transactio
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cluster import NO_RECOVERY, ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.commit_log import Commit
+from flashblocks.chaos.simulation.execution import CLIENTS
 from flashblocks.chaos.simulation.schedule import INGRESS, LEADER, RPC_NODES, FaultPlan
 from flashblocks.chaos.simulation.wallets import (
     DROPPED_TRANSACTION_MINED,
@@ -114,6 +115,38 @@ def test_catches_a_transaction_that_is_acknowledged_and_discarded(monkeypatch):
 
     override_rpc_method(monkeypatch, "eth_sendRawTransaction", lambda send: discard)
     assert VANISHED_TRANSACTION in rules_of(cluster_with().run())
+
+
+@pytest.mark.release
+def test_only_a_discarded_transaction_has_vanished_while_an_rpc_node_is_ahead_of_every_client(monkeypatch):
+    discarded = []
+
+    def discard_the_first(send):
+        async def call(raw):
+            if discarded:
+                return await send(raw)
+            discarded.append(data(keccak256(to_bytes(raw))))
+            return discarded[0]
+
+        return call
+
+    override_rpc_method(monkeypatch, "eth_sendRawTransaction", discard_the_first)
+    with Scenario(single_flashblock_from=0) as s:
+        execution = s.cluster.execution
+        s.network.slots[CLIENTS].component.sending = False
+        s.wait(1.0)
+
+        def is_ahead():
+            heads = {name: chain.head.number for name, chain in execution.chains().items()}
+            return heads[RPC_NODES[0]] > max(number for name, number in heads.items() if name not in RPC_NODES)
+
+        for group in s.groups:  # the clients store a block only when op-node names it
+            s.act("pause", group, component="op-node")
+        require(s.until(is_ahead, 1.0), "the rpc-node has sealed a block first")
+        vanished = [each.text.split()[0] for each in execution.violations() if each.rule == VANISHED_TRANSACTION]
+        assert vanished == discarded
+        observed = [each.number for each in execution.observe_blocks() if each.source == RPC_NODES[0]]
+        assert observed == list(range(1, execution.chains()[RPC_NODES[0]].head.number + 1))
 
 
 @pytest.mark.release
