@@ -189,7 +189,7 @@ class ExecutionClient:
         )
 
     def _request_block(self, block_hash: bytes) -> None:
-        self.backfill.request(block_hash)
+        self.backfill.request_parent(block_hash)
 
     async def start(self) -> None:
         """Bind both ports."""

@@ -31,7 +31,7 @@ RETRIES_MAX = 20
 
 
 class ChainBackfill:
-    """Syncs to one target block at a time; the newest request wins.
+    """Syncs to one target block at a time; the newest request wins, but op-node's go before a flashblock's.
 
     Stops after `RETRIES_MAX` until the next request.
     """
@@ -45,6 +45,7 @@ class ChainBackfill:
             self.state_sync = StateSync(live, live.chain, live.persistence, self.peers, secret, live.log, live.platform)
         self.target_number: int | None = None
         self._target: bytes | None = None
+        self._is_target_preferred = False  # op-node has named it, and no attempt at it has failed
         self._unknown_target: bytes | None = None  # a target whose ancestors the only peer lacks too
         self._forkchoice: ForkchoiceState | None = None
         self._orphans: dict[bytes, Block] = {}
@@ -55,6 +56,19 @@ class ChainBackfill:
         """Request this block and its ancestors. If `forkchoice` is given, apply it once the block is imported."""
         if forkchoice is not None:
             self._forkchoice = forkchoice
+        self._set_target(block_hash, is_preferred=True)
+
+    def request_parent(self, block_hash: bytes) -> None:
+        """Request the parent of a flashblock, unless a block that op-node has named is still to be fetched.
+
+        rollup-boost repeats its recent blocks to a restarted client, and keeps retrying the oldest. That block's parent
+        is far behind the head, and the peers may have pruned it.
+        """
+        if self._target is None or not self._is_target_preferred:
+            self._set_target(block_hash, is_preferred=False)
+
+    def _set_target(self, block_hash: bytes, *, is_preferred: bool) -> None:
+        self._is_target_preferred = is_preferred
         if self._target != block_hash:
             self._target = block_hash
             self._wake.set()
@@ -106,6 +120,8 @@ class ChainBackfill:
             done = await self._import_up_to(target)
         except (RpcRejected, RpcNoResponse, WireError, ExecutionError, StoreError) as error:
             self._log.warning("backfill failed", target=target, error=str(error))
+            if self._target == target:
+                self._is_target_preferred = False
             if isinstance(error, StoreError):
                 self._live.on_store_error(error)
             elif isinstance(error, RpcRejected) and NOT_FOUND in error.message and len(self.peers.urls) == 1:

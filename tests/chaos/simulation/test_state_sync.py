@@ -12,6 +12,7 @@ from flashblocks.chaos.simulation import execution
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.schedule import CRASH, GROUP, FaultPlan
 from flashblocks.execution.chain import persistence, sync_pivot
+from tests.chaos.simulation.scenario import DefaultScenario, require
 
 NO_FORK = 10**6
 
@@ -42,3 +43,18 @@ def test_group_and_rpc_node_sync_while_the_chain_grows(seed, upstream_share, mon
     )
     assert SimulatedCluster(seed, options).run().report.violations == ()
     assert sorted(synced) == ["builder", "fallback-el", "rpc-1"]
+
+
+@pytest.mark.release
+def test_emptied_builder_syncs_although_it_is_sent_flashblocks_whose_parent_is_pruned():
+    """rollup-boost repeats its blocks to a restarted client, and retries the oldest while the distant peers respond."""
+    regions = {"regions": (0, 1, 2), "round_trip_ms": 80}
+    with DefaultScenario(pruned=True, small_limits=True, single_flashblock_from=0, **regions) as s:
+        chains = s.cluster.execution.chains
+        require(s.until(lambda: all(each.earliest_number > 1 for each in chains().values()), 20.0), "all have pruned")
+        group, number = s.followers[0], s.head(s.leader)
+        s.act("kill", group, component="builder")
+        s.slot(group, "builder").disk.erase()
+        s.act("start", group, component="builder")
+        assert s.until(lambda: chains()[f"{group}/builder"].head.number > number, 6.0)
+        assert s.until(lambda: chains()[f"{group}/builder"].head.number >= s.head(s.leader) - 1, 6.0)
