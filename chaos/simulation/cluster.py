@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import itertools
+import logging
 import math
 import time
 from collections.abc import Callable, Iterator
@@ -73,6 +74,8 @@ SETTLED_BLOCKS: Final = 2
 RUNS_PER_GC: Final = 32
 CHECK_PERIOD_S: Final = 0.5
 POLL_S: Final = 0.1
+NO_LOGGING: Final[Override] = (logging.Logger, "isEnabledFor", lambda logger, level: False)
+"""Silences the modules that have a logger of their own, instead of their component's."""
 
 
 _runs = itertools.count(1)
@@ -184,6 +187,7 @@ class SimulatedCluster:
         self._parts = parts or ClusterParts()
         self._options = options
         self.clock.overrides = [
+            NO_LOGGING,
             *DISK_OVERRIDES,
             *raft_overrides(self.clock),
             *(small_limits(is_pruned=options.pruned) if options.small_limits else ()),

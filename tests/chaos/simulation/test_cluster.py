@@ -14,6 +14,7 @@ from flashblocks.chaos.history import FaultInjected, FlashblockSeen, GapAnnounce
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cli import Selection, run_seed
 from flashblocks.chaos.simulation.cluster import GENESIS_TIME_S, ClusterShape, SimulationOptions, simulate
+from tests.chaos.simulation.scenario import DefaultScenario, require
 
 FIXED_SEEDS = 16  # with plain, pruned and development chains
 SEEDS_PER_TEST = 8
@@ -99,3 +100,11 @@ def test_seed_replays_exactly_in_another_process_and_leaves_no_file(tmp_path, mo
     environment = {**os.environ, "PYTHONHASHSEED": "1"}  # this process's hash seed is normally random
     done = subprocess.run([sys.executable, "-c", code], env=environment, check=True, capture_output=True, timeout=150)
     assert done.stdout.strip() == encode([run.events, run.history])
+
+
+@pytest.mark.extended
+def test_simulated_components_log_nothing(caplog):
+    with DefaultScenario() as s:
+        s.act("kill", s.followers[0])
+        require(s.until(lambda: "the Raft port" in str(s.status(s.leader)["problems"]), 8.0), "the leader would warn")
+    assert caplog.messages == []
