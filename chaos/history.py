@@ -187,6 +187,13 @@ class TransactionIncluded(msgspec.Struct, frozen=True, tag="included"):
     number: int
 
 
+class TransactionSuperseded(msgspec.Struct, frozen=True, tag="superseded"):
+    """The client found that something else has used its transaction's nonce, such as a deposit from the account."""
+
+    at: float
+    transaction: str
+
+
 class PendingRead(msgspec.Struct, frozen=True, tag="pending"):
     """An rpc-node's response to one batch request for `latest`, then `pending`. `number` is None for a null block.
 
@@ -345,6 +352,7 @@ HistoryEvent = (
     | TransactionAcknowledged
     | TransactionPreconfirmed
     | TransactionIncluded
+    | TransactionSuperseded
     | PendingRead
     | PreconfirmationInvalidated
     | LeaderObserved

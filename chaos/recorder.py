@@ -30,6 +30,7 @@ from flashblocks.chaos.history import (
     SealAnnounced,
     TransactionAcknowledged,
     TransactionIncluded,
+    TransactionSuperseded,
 )
 from flashblocks.chaos.target import DrillError, DrillTarget
 
@@ -107,7 +108,8 @@ async def wait_for_backlog(history: Sequence[HistoryEvent], stall_s: float = INC
             progressed_at = time.monotonic()
         since = time.time() - INCLUSION_DEADLINE_S / 2
         late = {each.transaction for each in history if isinstance(each, TransactionAcknowledged) and each.at < since}
-        late -= streamed | {each.transaction for each in history if isinstance(each, TransactionIncluded)}
+        ended = (each for each in history if isinstance(each, TransactionIncluded | TransactionSuperseded))
+        late -= streamed | {each.transaction for each in ended}
         if not late:
             return
         await asyncio.sleep(BACKLOG_POLL_S)

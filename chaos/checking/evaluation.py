@@ -54,6 +54,7 @@ from flashblocks.chaos.history import (
     TransactionIncluded,
     TransactionPreconfirmed,
     TransactionSent,
+    TransactionSuperseded,
     WindowClosed,
     WindowOpened,
 )
@@ -441,7 +442,7 @@ def _check_users_served(history: Sequence[HistoryEvent]) -> list[str]:
     }
     end = sightings[-1].at - INCLUSION_DEADLINE_S if sightings else 0.0
     sent = {event.transaction for event in history if isinstance(event, TransactionSent) and event.at < end}
-    if missing := sent - shown:
+    if missing := sent - shown - _superseded(history):
         texts.append(f"not served: {len(missing)} of {len(sent)} transactions were not preconfirmed")
     return texts
 
@@ -458,7 +459,12 @@ def _check_nothing_forgotten(history: Sequence[HistoryEvent], report: CheckRepor
     if ended_at is not None and (not report.tally.unchecked_flashblocks or streamed[-1].at < ended_at):
         times.append(ended_at)
     unchecked = {each for event in streamed if event.number not in read for each in event.transactions}
-    return check_accepted_included(history, max(times, default=0.0) - INCLUSION_DEADLINE_S, unchecked)
+    exempt = unchecked | _superseded(history)
+    return check_accepted_included(history, max(times, default=0.0) - INCLUSION_DEADLINE_S, exempt)
+
+
+def _superseded(history: Sequence[HistoryEvent]) -> set[str]:
+    return {event.transaction for event in history if isinstance(event, TransactionSuperseded)}
 
 
 def check_accepted_included(

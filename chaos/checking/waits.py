@@ -16,6 +16,7 @@ from flashblocks.chaos.history import (
     TransactionIncluded,
     TransactionPreconfirmed,
     TransactionSent,
+    TransactionSuperseded,
     WindowOpened,
 )
 from flashblocks.tracing.context import SLOW_S
@@ -50,6 +51,8 @@ def transaction_waits(history: Sequence[HistoryEvent]) -> list[Wait]:
                 receipts.setdefault(event.transaction, event.at)
             case TransactionIncluded():
                 shown.setdefault(event.transaction, event.at)
+            case TransactionSuperseded():
+                sent.pop(event.transaction, None)
             case FlashblockSeen(edge=True):
                 for transaction in event.transactions:
                     shown.setdefault(transaction, event.at)

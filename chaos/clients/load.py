@@ -96,6 +96,7 @@ class LoadGenerator:
                 if observer.needs_stream:
                     await tracker.wait_for_subscription()
             watchers.append(asyncio.create_task(tracker.watch_blocks()))
+            watchers.append(asyncio.create_task(tracker.watch_nonces()))
             watchers.append(asyncio.create_task(tracker.gas_meter.run()))
             if options.resends:
                 watchers.append(asyncio.create_task(sender.resend_overdue()))

@@ -45,6 +45,10 @@ class LoadHistory:
         if not any(accepted.transaction in block for block in self._recent_blocks):
             self._unsealed[accepted.transaction] = accepted
 
+    def excuse(self, transaction: str) -> None:
+        """Stop requiring a transaction that can no longer be sealed."""
+        self._unsealed.pop(transaction, None)
+
     def record(self, event: HistoryEvent) -> None:
         """Take one observation."""
         if isinstance(event, FlashblockSeen):

@@ -28,8 +28,8 @@ class LoadObserver:
     def on_signed(self, transaction: str) -> None:
         """Handle a transaction that is about to be sent."""
 
-    def on_accepted(self, transaction: str, at: float, *, is_sealed: bool) -> None:
-        """Handle the node's response. The transaction may have been sealed before that arrived."""
+    def on_accepted(self, transaction: str, at: float, *, is_awaited: bool) -> None:
+        """Handle the node's response. The transaction may have been sealed or superseded before that arrived."""
 
     def on_stream_event(self, event: history.HistoryEvent) -> None:
         """Handle any event of the stream."""
@@ -42,6 +42,9 @@ class LoadObserver:
 
     def on_sealed(self, transaction: str, number: int, at: float) -> None:
         """Handle one of the load's transactions in a sealed block."""
+
+    def on_superseded(self, transaction: str) -> None:
+        """Handle one of the load's transactions whose nonce something else has used."""
 
     def conclude(self, doubts: Sequence[str], node_error: str) -> dict[str, Any]:
         """Return the verdict's fields of a `LoadReport`, or none if the load has no verdict."""
@@ -56,9 +59,9 @@ class VerdictObserver(LoadObserver):
     def __init__(self, first_head: int, *, has_stream: bool) -> None:
         self._history = LoadHistory(first_head, has_stream=has_stream)
 
-    def on_accepted(self, transaction: str, at: float, *, is_sealed: bool) -> None:
+    def on_accepted(self, transaction: str, at: float, *, is_awaited: bool) -> None:
         """Require that the transaction is sealed."""
-        if not is_sealed:
+        if is_awaited:
             self._history.expect(history.TransactionAcknowledged(at, transaction))
 
     def on_stream_event(self, event: history.HistoryEvent) -> None:
@@ -68,6 +71,10 @@ class VerdictObserver(LoadObserver):
     def on_block(self, block: history.ObservedBlock) -> None:
         """Pass the block to the checker."""
         self._history.record(block)
+
+    def on_superseded(self, transaction: str) -> None:
+        """Stop requiring that the transaction is sealed."""
+        self._history.excuse(transaction)
 
     def conclude(self, doubts: Sequence[str], node_error: str) -> dict[str, Any]:
         """Return the checker's verdict."""
@@ -100,7 +107,7 @@ class DrillObserver(LoadObserver):
         """Record the send."""
         self._record(history.TransactionSent(time.time(), transaction))
 
-    def on_accepted(self, transaction: str, at: float, *, is_sealed: bool) -> None:
+    def on_accepted(self, transaction: str, at: float, *, is_awaited: bool) -> None:
         """Record the acknowledgement."""
         self._record(history.TransactionAcknowledged(at, transaction))
 
@@ -115,6 +122,10 @@ class DrillObserver(LoadObserver):
     def on_sealed(self, transaction: str, number: int, at: float) -> None:
         """Record the inclusion."""
         self._record(history.TransactionIncluded(at, transaction, number))
+
+    def on_superseded(self, transaction: str) -> None:
+        """Record that the transaction can no longer be sealed."""
+        self._record(history.TransactionSuperseded(time.time(), transaction))
 
     async def _poll_receipt(self, transaction: str, number: int) -> None:
         if self._poll_count >= CONCURRENT_RECEIPT_POLLS_MAX:

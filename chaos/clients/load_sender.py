@@ -194,7 +194,7 @@ class LoadSender:
             await asyncio.sleep(RESEND_AFTER_S / 2)
             for transaction, raw in list(self._unsealed.items()):
                 timing = self._tracker.timings.get(transaction)
-                if timing is None or timing.sealed_at:
+                if timing is None or not timing.is_awaited:
                     del self._unsealed[transaction]
                 elif time.time() - timing.accepted_at > RESEND_AFTER_S:
                     with suppress(RpcNoResponse, RpcRejected):

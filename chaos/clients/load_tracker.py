@@ -6,6 +6,8 @@ import asyncio
 import time
 from array import array
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from itertools import islice
 
 import msgspec
 
@@ -17,10 +19,12 @@ from flashblocks.chaos.clients.load_options import LoadOptions, StreamUnavailabl
 from flashblocks.chaos.clients.senders import Sender
 from flashblocks.chaos.clients.subscribers import Subscriber
 from flashblocks.fork.failures import url_origin
-from flashblocks.wire.hexadecimal import WireError, data
+from flashblocks.wire.hexadecimal import WireError, data, to_int
 
 SUBSCRIBE_S_MAX = 10.0
 SEALED_POLL_S = 0.2
+NONCE_POLL_S = 2.0
+NONCES_PER_POLL_MAX = 16
 
 
 class TransactionTiming(msgspec.Struct):
@@ -36,6 +40,13 @@ class TransactionTiming(msgspec.Struct):
     streamed_at: float = 0.0
     sealed_at: float = 0.0
     block_number: int = 0
+    is_superseded: bool = False
+    """Whether something else has used its nonce, so that it can never be sealed."""
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether it may yet be sealed."""
+        return not self.sealed_at and not self.is_superseded
 
 
 class Latencies:
@@ -88,7 +99,7 @@ class LoadTracker:
     def on_accepted(self, transaction: bytes, timing: TransactionTiming) -> None:
         """Record that the node has accepted a transaction."""
         timing.accepted_at = time.time()
-        self._observer.on_accepted(data(transaction), timing.accepted_at, is_sealed=bool(timing.sealed_at))
+        self._observer.on_accepted(data(transaction), timing.accepted_at, is_awaited=timing.is_awaited)
 
     # The stream
 
@@ -156,6 +167,27 @@ class LoadTracker:
         if not self._observer.follows_rewinds:
             self._retire([key for key, each in self.timings.items() if self._is_finished(each)])
 
+    # Nonces that the load has lost
+
+    async def watch_nonces(self) -> None:
+        """Find the transactions whose nonce a deposit or another sender of their account has used, until cancelled."""
+        while True:
+            awaited = (each for each in self.timings.items() if each[1].is_awaited)
+            oldest = list(islice(awaited, NONCES_PER_POLL_MAX))
+            await asyncio.sleep(NONCE_POLL_S)
+            with suppress(RpcNoResponse, RpcRejected, WireError):
+                for transaction, timing in oldest:
+                    if timing.is_awaited and await self._is_superseded(transaction, timing):
+                        timing.is_superseded = True
+                        self._observer.on_superseded(data(transaction))
+
+    async def _is_superseded(self, transaction: bytes, timing: TransactionTiming) -> bool:
+        count = await self._rpc.call("eth_getTransactionCount", timing.sender.address, hex(self._sealed_up_to))
+        if to_int(count) <= timing.nonce or timing.sealed_at:
+            return False
+        # After a rewind, it may be in a block whose number was read before.
+        return await self._rpc.call("eth_getTransactionReceipt", data(transaction)) is None
+
     # The end of a transaction, and of the load
 
     def _is_finished(self, timing: TransactionTiming) -> bool:
@@ -172,8 +204,8 @@ class LoadTracker:
         self._retire(list(self.timings))
 
     def is_all_sealed(self) -> bool:
-        """Return whether every accepted transaction is sealed."""
-        return all(each.sealed_at for each in self.timings.values() if each.accepted_at)
+        """Return whether every accepted transaction is sealed, unless it is superseded."""
+        return not any(each.is_awaited for each in self.timings.values() if each.accepted_at)
 
     def is_stream_behind(self) -> bool:
         """Return whether the stream may yet deliver a transaction that is already sealed."""

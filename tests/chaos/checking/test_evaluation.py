@@ -27,6 +27,7 @@ from flashblocks.chaos.history import (
     ProcessReplaced,
     TransactionAcknowledged,
     TransactionSent,
+    TransactionSuperseded,
     WindowClosed,
     WindowOpened,
 )
@@ -149,6 +150,14 @@ def test_accepted_transaction_in_no_block_fails():
     assert result.violations == ["forgotten: 1 accepted transactions are in no block, the first is early"]
     headless = [event for event in [*failover(), early] if not isinstance(event, ObservedBlock)]
     assert not any("forgotten" in text for text in evaluate(headless).violations)
+
+
+def test_transaction_whose_nonce_a_deposit_has_used_is_not_forgotten_unserved_or_slow():
+    history = failover(drill_started(expect=StreamExpectation.SERVES))
+    sends = [TransactionSent(99.1, "beaten"), TransactionAcknowledged(99.2, "beaten")]
+    assert [text.partition(":")[0] for text in evaluate([*history, *sends]).violations] == ["not served", "forgotten"]
+    result = evaluate([*history, *sends, TransactionSuperseded(103.0, "beaten")])
+    assert (result.verdict, result.wait_ms_max) == ("pass", evaluate(history).wait_ms_max)
 
 
 def test_violated_guarantee_fails_and_is_named():

@@ -102,15 +102,15 @@ class FakeNode:
     async def find(self, _hash: str) -> dict[str, Any] | None:
         return None
 
+    async def nonce(self, _address: str, _block: str) -> str:
+        return "0x0"
+
 
 @contextlib.asynccontextmanager
 async def serving(node: FakeNode) -> AsyncIterator[dict[str, Any]]:
-    async def nothing(*_: Any) -> str:
-        return "0x0"
-
     methods = {
         "eth_blockNumber": node.number,
-        "eth_getTransactionCount": nothing,
+        "eth_getTransactionCount": node.nonce,
         "eth_sendRawTransaction": node.transaction,
         "eth_getBlockByNumber": node.block,
         "eth_getTransactionByHash": node.find,
@@ -240,6 +240,47 @@ async def test_accepted_transactions_that_are_never_seen_are_explained(
     printed = capsys.readouterr().out
     assert "accepted but never seen: 4" in printed
     assert all(tx_hash in printed for tx_hash, nonce in node.nonces.items() if nonce != 3)
+
+
+class DroppingNode(FakeNode):
+    """A fake node that accepts the last of five transactions, and never seals it. A deposit may use its nonce."""
+
+    def __init__(self, *, has_deposit: bool) -> None:
+        super().__init__()
+        self.has_deposit = has_deposit
+        self.dropped = ""
+
+    async def transaction(self, raw: Any) -> str:
+        transaction = decode_transaction(to_bytes(raw))
+        if transaction.nonce < 4:
+            return await super().transaction(raw)
+        self.dropped = data(transaction.hash)
+        self.hashes += [data(bytes(32))] * self.has_deposit
+        return self.dropped
+
+    async def nonce(self, _address: str, block: str) -> str:
+        return hex(sum(map(len, self.sealed if block == "pending" else self.sealed[: to_int(block)])))
+
+    async def receipt(self, tx_hash: str) -> Any:
+        return None if tx_hash == self.dropped else await super().receipt(tx_hash)
+
+
+@pytest.mark.usefixtures("short_timeouts")
+@pytest.mark.parametrize("has_deposit", [False, True])
+async def test_transaction_is_forgotten_unless_a_deposit_has_used_its_nonce(has_deposit, monkeypatch) -> None:
+    monkeypatch.setattr(load, "SETTLE_S_MAX", 0.3)
+    monkeypatch.setattr(load_tracker, "NONCE_POLL_S", 0.02)
+    options = LoadOptions(tps=50, duration_s=0.1)
+    async with serving(DroppingNode(has_deposit=has_deposit)) as endpoints:
+        report = await LoadGenerator(LoadTarget.of(endpoints), options).run()
+    assert [each.partition(":")[0] for each in report.violations] == ([] if has_deposit else ["forgotten"])
+    assert ["has used its nonce" in each.reason for each in report.never_seen_transactions] == [has_deposit]
+
+    events: list[Any] = []
+    async with serving(node := DroppingNode(has_deposit=has_deposit)) as endpoints:
+        await LoadGenerator(LoadTarget.of(endpoints), options, events.append).run()
+    superseded = [each.transaction for each in events if isinstance(each, history.TransactionSuperseded)]
+    assert superseded == [node.dropped] * has_deposit
 
 
 class SlowNode(FakeNode):
