@@ -122,7 +122,7 @@ $(COMPILED_STAMP): $(TESTS_STAMP)
 	@$(BIN)/pytest --collect-only -qq --no-header -m "release and not release" || test $$? = 5
 	@touch $@
 
-bench: tools  ## print the benchmarks as ratios (minutes); run regions.py and long_run.py separately
+bench: tools  ## run the benchmarks with their defaults (about an hour), except regions.py and long_run.py
 	for file in $(filter-out %/regions.py %/long_run.py,$(wildcard benchmarks/*.py)); \
 		do $(BIN)/python $$file || exit 1; done
 

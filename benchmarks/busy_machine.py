@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import math
 import subprocess
 import time
 from collections.abc import Iterator
@@ -20,6 +19,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from cluster_cost import FLASHBLOCKS, STARTUP_SETTLE_S, Cluster
+from helpers import Durations
 
 from flashblocks.actors.cluster.endpoints import decode_endpoints
 from flashblocks.actors.links.stream_reader import stream_messages
@@ -27,6 +27,7 @@ from flashblocks.chaos.clients.load import LoadGenerator, LoadOptions, LoadTarge
 from flashblocks.wire.frames import FlashblockFrame
 
 LOOP_S_MAX = 600
+WARM_UP_S = 2
 
 
 @contextmanager
@@ -43,6 +44,7 @@ def busy_loops(count: int) -> Iterator[None]:
 
 async def send_beside_loops(cluster: Cluster, loops: int, options: LoadOptions, settle_s: float) -> str:
     target = LoadTarget.of(decode_endpoints(cluster.stdout))
+    await LoadGenerator(target, LoadOptions(tps=options.tps, duration_s=WARM_UP_S, mix=options.mix)).run()
     load = LoadGenerator(target, options)
     await load.prepare()
     arrivals: list[float] = []
@@ -65,7 +67,7 @@ async def send_beside_loops(cluster: Cluster, loops: int, options: LoadOptions, 
         report = await sending
     during = [each for each in arrivals if each > began]
     gap_s = max(later - earlier for earlier, later in pairwise([began, *during, ended]))
-    latency = ", ".join(f"{rank} {report.preconfirmed_ms.get(rank, math.inf):.0f} ms" for rank in ("p50", "p99"))
+    latency = Durations(report.preconfirmed, report.preconfirmed_ms)
     return (
         f"{cores:.2f} cores, {report.sealed} of {report.due} transactions sealed, {latency}, "
         f"{len(during)} flashblocks, longest gap {gap_s:.2f} s, {report.broken} preconfirmations broken"

@@ -27,11 +27,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from helpers import CpuSpeedProbe, cpu_s
+from helpers import CpuSpeedProbe, Durations, cpu_s
 
 from flashblocks.actors.cluster.progress import ProgressReader
 from flashblocks.actors.cluster.reaper import marked_processes
 from flashblocks.actors.cluster.run_directory import MARKER_VARIABLE
+from flashblocks.tracing.cluster_variables import EXPORT_S
+from flashblocks.tracing.reader import Span, read_files
 
 FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 NAME = "cost"
@@ -65,7 +67,9 @@ class Cluster:
             raise SystemExit(up.stderr)
         self.stdout = up.stdout
         self._stderr = up.stderr
-        marker = json.loads((self._run_directory / "state.json").read_bytes())["marker"]
+        state = json.loads((self._run_directory / "state.json").read_bytes())
+        marker = state["marker"]
+        self._data_dir = Path(state["data_dir"])
         self.kinds = dict.fromkeys(marked_processes(f"{MARKER_VARIABLE}={marker}"), RAY)
         self.kinds.update(_components(json.loads(self.stdout)))
         return self
@@ -115,6 +119,11 @@ class Cluster:
         done = self._run("trace", "summary", "--last", f"{seconds:.0f}s", "--json")
         rows = [] if done.returncode else json.loads(done.stdout)["transactions"]["hops"]
         return Counter({row["hop"]: row["p50_ms"] for row in rows})
+
+    def spans(self, stage: str) -> list[Span]:
+        """Wait until the components have exported their spans, and return those of one stage."""
+        time.sleep(2 * EXPORT_S)
+        return [span for span in read_files(self._data_dir, stage) if span.stage == stage]
 
     def epoch(self) -> int | None:
         """Return the current leader epoch, or None if there is no leader."""
@@ -257,8 +266,8 @@ def measure_memory(cluster: Cluster, tps: float, minutes: float) -> None:
 
 
 def _format_latency(report: dict[str, Any]) -> str:
-    seen = report["preconfirmed_ms"]
-    return f"preconfirmed after p50 {seen['p50']:.0f}, p99 {seen['p99']:.0f} ms" if seen else "none preconfirmed"
+    latency = Durations(report["preconfirmed"], report["preconfirmed_ms"])
+    return f"preconfirmed after {latency}" if latency.samples else "none preconfirmed"
 
 
 def _format_speed(recovery_s: float) -> str:

@@ -1,12 +1,13 @@
 """Measure what committing a flashblock costs: its delay beside a plain relay, a failover's pause, and a compaction.
 
-    python benchmarks/commit_cost.py [--kilobytes 140,700,1400] [--seconds 30] [--kills 5]
+    python benchmarks/commit_cost.py [--kilobytes 140,700,1400] [--seconds 64] [--kills 5]
     python benchmarks/commit_cost.py --compaction [--kilobytes 200] [--seconds 60]
 
 Five conductors and a proxy run as processes. This process stands in for every group's op-node and upstream
 rollup-boost, and executes nothing. A block has a flashblock with one deposit, and then ten of the given size, of which
 two fifths are transactions and the rest receipts. The leader validates and seals it, and the followers push it to their
 op-nodes. Each flashblock also goes through a plain WebSocket relay, shortly before, to the same subscriber process.
+Each size gets a new cluster, whose first blocks are not measured. A second gives five samples, and a p99 needs 300.
 
 A leader is killed halfway between the fifth and the sixth flashblock. As with upstream's programs, the next builder
 first streams the committed transactions again. An idle chain has one transaction in each flashblock.
@@ -36,7 +37,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 import orjson
 import structlog
-from helpers import Figures, cpu_s, print_rows, quantiles
+from helpers import Durations, Figures, cpu_s, print_rows
 from msgspec.structs import replace
 from websockets.asyncio.client import connect
 from websockets.asyncio.server import Server, broadcast, serve
@@ -77,6 +78,8 @@ KILLED_AFTER_INDEX = 5
 FAILOVER_KILOBYTES = 700
 COMPACTION_MARGIN_S = 1.0
 """A silence counts as one with a compaction if a snapshot file changed within this time of it."""
+WARM_UP_BLOCKS = 2
+"""A new chain's first block starts late, so its flashblocks come in a burst and queue behind each other."""
 SETTLING_BLOCKS = 3
 """In these, a hurried chain returns to its pace."""
 POLL_S = 0.05
@@ -397,6 +400,7 @@ class Cluster:
         self.cleanup.callback(asyncio.create_task(self._read_arrivals(subscriber.stdout, routes)).cancel)
         await wait_until(lambda: self.relayed.arrived_at)
         await self.settle()
+        await self.run_blocks(WARM_UP_BLOCKS * BLOCK_TIME_S)
 
     async def start_component(self, component: str, name: str, **settings: object) -> asyncio.subprocess.Process:
         settings |= {"name": name, "data_dir": self.directory / name, "jwt_secret_path": self.directory / "secret"}
@@ -431,10 +435,6 @@ class Cluster:
             routes[int(port)].on_arrival((int(number), int(index)), float(arrived_at))
 
 
-def summarise(label: str, values: list[float], *points: str) -> Figures:
-    return {f"{label}, {point}, ms": value for point, value in quantiles(values).items() if point in points}
-
-
 async def measure_delay(cluster: Cluster, seconds: float) -> Figures:
     leader = await cluster.find_leader()
     pids = {
@@ -451,9 +451,9 @@ async def measure_delay(cluster: Cluster, seconds: float) -> Figures:
     relay_ms = statistics.median(relayed.values())  # for the flashblocks of a resumed block
     added = [delay_ms - relayed.get(position, relay_ms) for position, delay_ms in committed.items()]
     return {
-        **summarise("plain relay", list(relayed.values()), "p50", "p99"),
-        **summarise("conductors and proxy", list(committed.values()), "p50", "p99"),
-        **summarise("added delay", added, "p50", "p90", "p99"),
+        **Durations.of(list(relayed.values())).figures("plain relay"),
+        **Durations.of(list(committed.values())).figures("conductors and proxy"),
+        **Durations.of(added).figures("added delay"),
         **{
             f"CPU time of {name} per flashblock, ms": 1000
             * (statistics.mean(map(cpu_s, each)) - before_s[name])
@@ -479,7 +479,7 @@ async def measure_failovers(cluster: Cluster, kills: int) -> Figures:
         pauses_ms.append(1000 * max(end - start for start, end in cluster.committed.silences(killed_at)))
         await leader.start_conductor()
         await cluster.settle()
-    return summarise("failover pause", pauses_ms, "p50", "max")
+    return Durations.of(pauses_ms).figures("failover pause")
 
 
 class Compaction(NamedTuple):
@@ -581,7 +581,7 @@ async def measure_each(sizes: list[int], measure: Callable[[Cluster], Awaitable[
 async def main(options: argparse.Namespace) -> None:
     kilobytes = options.kilobytes or ("200" if options.compaction else "140,700,1400")
     sizes = [int(each) for each in kilobytes.split(",")]
-    seconds = (60 if options.compaction else 30) if options.seconds is None else options.seconds
+    seconds = (60 if options.compaction else 64) if options.seconds is None else options.seconds
     if seconds:
         await measure_each(sizes, partial(measure_compaction if options.compaction else measure_delay, seconds=seconds))
     if options.kills and not options.compaction:

@@ -138,6 +138,8 @@ def build_time(chain: BenchmarkChain, raws: Sequence[bytes], pieces: int) -> tup
 
 def flashblocks() -> dict[str, Any]:
     """Measure ten flashblocks of 14 Mgas, ten at 200 tx/s, and the same kind of transactions on stock py-evm."""
+    warm_up_chain = create_chain()
+    build_time(warm_up_chain, mixed_transactions(warm_up_chain, 20), 1)
     chain = create_chain()
     raws = mixed_transactions(chain, 4_400)
     times, admission, block = build_time(chain, raws, 10)
@@ -157,6 +159,7 @@ def flashblocks() -> dict[str, Any]:
     each = sum(times) / len(raws)
     return {
         "Mgas per flashblock": round(block.gas_used / 10 / 1e6, 1),
+        "flashblocks": len(times),
         "build and seal p50 ms": round(statistics.median(times) * 1e3, 1),
         "build and seal max ms": round(max(times) * 1e3, 1),
         "at 200 tx/s p50 ms": round(statistics.median(small) * 1e3, 2),

@@ -4,7 +4,7 @@
 
 The load is transfers from ten wallets to accounts spread over a state of the given size. Senders are recovered in
 advance, because the client does that on another thread. The ratio compares importing an already followed block with
-executing it again.
+executing it again. One more block comes first, as a warm-up that is not timed.
 """
 
 import argparse
@@ -86,7 +86,7 @@ def measure(directory: Path, accounts: int, transactions: int, blocks: int) -> N
     first_size = log_size_bytes(directory)
     gc.collect()
     gc.disable()
-    for _ in range(blocks):
+    for _ in range(1 + blocks):
         flashblocks = build(
             chain, [[wallets.transfer() for _ in range(transactions)] for _ in range(FLASHBLOCKS_PER_BLOCK)]
         )
@@ -98,6 +98,7 @@ def measure(directory: Path, accounts: int, transactions: int, blocks: int) -> N
         import_s.append(time.process_time() - started_at)
         chain.set_head(block.hash)
         executor.prune_below(chain.head.number + 1)
+    del validation_s[:FLASHBLOCKS_PER_BLOCK], import_s[0], reexecution_s[0]
     report("validate a flashblock", validation_s)
     report("import and store a followed block", import_s)
     report("re-execute that block", reexecution_s)
@@ -187,7 +188,8 @@ def log_size_bytes(directory: Path) -> int:
 
 
 def report(what: str, seconds: Sequence[float]) -> None:
-    print(f"{what}: p50 {statistics.median(seconds) * 1e3:.2f} ms, max {max(seconds) * 1e3:.2f} ms of CPU time")
+    times = f"p50 {statistics.median(seconds) * 1e3:.2f} ms, max {max(seconds) * 1e3:.2f} ms"
+    print(f"{what}: {times} of CPU time, {len(seconds)} samples")
 
 
 if __name__ == "__main__":

@@ -2,8 +2,11 @@
 
     python benchmarks/full_blocks.py [--baseline OTHER/.venv/bin/flashblocks] [--anvil PATH] [--turns 3]
 
-One group gets 90 % of the gas limit; on two cores it stands for a deployment with a host per group. Five groups get
-increasing rates until one is not sustained, and then lose their leader's conductor at the highest sustained rate.
+Each cluster rests, gets a warm-up that is not measured, and then a steady 16 Mgas/s. That load gives the latency from
+a swap's scheduled send to its flashblock, and the time of the span `flashblock build` in flashblocks that have swaps.
+
+One group then gets 90 % of the gas limit; on two cores it stands for a deployment with a host per group. Five groups
+get increasing rates until one is not sustained, and then lose their leader's conductor at the highest sustained rate.
 With --overload-seconds, they finally get twice the rate that they can seal.
 The releases take turns on new clusters, and the table has the medians. This release's load generator drives all of
 them, and its own CPU time is not counted. The CPU time per swap includes what the processes use at rest.
@@ -15,7 +18,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import itertools
-import math
 import os
 import shutil
 import signal
@@ -29,19 +31,21 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from cluster_cost import FLASHBLOCKS, LATENCY_LIMITS_MS, Cluster, format_breakdown
-from helpers import CpuSpeedProbe, Figures, cpu_s, print_rows
+from cluster_cost import FLASHBLOCKS, LATENCY_LIMITS_MS, STARTUP_SETTLE_S, Cluster, format_breakdown
+from helpers import CpuSpeedProbe, Durations, Figures, cpu_s, print_rows
 
 from flashblocks.actors.cluster.endpoints import AccountEntry, decode_endpoints
 from flashblocks.actors.links.stream_reader import stream_messages
 from flashblocks.chaos.clients.load import SWAP, LoadGenerator, LoadOptions, LoadReport, LoadTarget
 from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.tracing import names
 from flashblocks.wire.frames import FlashblockFrame
 from tests.support.ports import free_ports
 
 GAS_PER_SWAP = 139_000
 """What a swap uses. It only converts the offered gas to a rate; the results come from receipts."""
 FULL_MGAS_PER_S = 63
+WARM_UP_S = 2
 STATUS_TRIES_MAX = 20
 ANVIL_CHAIN_ID = 31_337
 ANVIL_BLOCK_GAS = 30_000_000
@@ -70,9 +74,16 @@ def create_load(target: LoadTarget, mgas_per_s: float, seconds: float) -> LoadGe
     return LoadGenerator(target, LoadOptions(tps=mgas_per_s * 1e6 / GAS_PER_SWAP, duration_s=seconds, mix=(SWAP,)))
 
 
+def warm_up(target: LoadTarget, mgas_per_s: float) -> None:
+    asyncio.run(create_load(target, mgas_per_s, WARM_UP_S).run())
+
+
+def latency_of(report: LoadReport) -> Durations:
+    return Durations(report.preconfirmed, report.preconfirmed_ms)
+
+
 def describe(report: LoadReport) -> str:
-    latency = "".join(f", {rank} {report.preconfirmed_ms.get(rank, math.inf):.0f} ms" for rank in LATENCY_LIMITS_MS)
-    return f"{report.sealed} of {report.due} sealed, {report.mgas_per_s_sealed:.1f} Mgas/s{latency}"
+    return f"{report.sealed} of {report.due} sealed, {report.mgas_per_s_sealed:.1f} Mgas/s, {latency_of(report)}"
 
 
 def cost_figures(cost_ms: Counter[str]) -> Figures:
@@ -82,25 +93,58 @@ def cost_figures(cost_ms: Counter[str]) -> Figures:
     }
 
 
-def measure_one_group(command: Path, mgas_per_s: float, seconds: float) -> Figures:
+def measure_steady_load(cluster: Cluster, target: LoadTarget, subject: str, options: argparse.Namespace) -> Figures:
+    """Warm up a new cluster, and return the build time and the latency at a steady rate."""
+    time.sleep(options.settle_seconds)
+    warm_up(target, options.steady_mgas)
+    if not options.steady_seconds:
+        return {}
+
+    async def send() -> tuple[float, LoadReport]:
+        load = create_load(target, options.steady_mgas, options.steady_seconds)
+        await load.prepare()
+        return time.time(), await load.run()
+
+    started_at, report = asyncio.run(send())
+    builds_ms = [
+        1000 * span.seconds
+        for span in cluster.spans(names.BUILD)
+        # A block's first flashblock has only deposits.
+        if span.start >= started_at and span.attributes[names.FLASHBLOCK_INDEX] and span.attributes[names.TRANSACTIONS]
+    ]
+    label = f"{subject} at {options.steady_mgas:g} Mgas/s"
+    print(f"  {label}: {describe(report)}", file=sys.stderr)
+    return {
+        f"{label}: sealed Mgas/s": report.mgas_per_s_sealed,
+        **Durations.of(builds_ms).figures(f"{label}: flashblock build"),
+        **latency_of(report).figures(f"{label}: preconfirmation"),
+    }
+
+
+def measure_one_group(command: Path, options: argparse.Namespace) -> Figures:
     with Cluster(1, command) as cluster:
         target = LoadTarget.of(decode_endpoints(cluster.stdout))
-        report, cost_ms = send_swaps(target, mgas_per_s, seconds, cluster.cpu_seconds)
-        hops_ms = cluster.hops_ms(seconds + 2)
+        steady = measure_steady_load(cluster, target, "one group", options)
+        report, cost_ms = send_swaps(target, options.mgas, options.seconds, cluster.cpu_seconds)
+        hops_ms = cluster.hops_ms(options.seconds + 2)
     print(f"  one group: {describe(report)}; {format_breakdown(cost_ms, 'ms per swap')}", file=sys.stderr)
     if hops_ms:
         print(f"  hops, p50: {format_breakdown(hops_ms, 'ms', 0)}", file=sys.stderr)
     return {
+        **steady,
         "one group: sealed Mgas/s": report.mgas_per_s_sealed,
-        **{f"one group: {rank} ms": report.preconfirmed_ms.get(rank, math.inf) for rank in LATENCY_LIMITS_MS},
+        **latency_of(report).figures("one group: preconfirmation"),
         **cost_figures(cost_ms),
     }
 
 
-def measure_five_groups(command: Path, rates: list[float], seconds: float, overload_s: float) -> Figures:
+def measure_five_groups(command: Path, rates: list[float], options: argparse.Namespace) -> Figures:
+    seconds = options.seconds
+    overload_s = options.overload_seconds
     highest = sealed = 0.0
     with Cluster(5, command) as cluster:
         target = LoadTarget.of(decode_endpoints(cluster.stdout))
+        steady = measure_steady_load(cluster, target, "five groups", options)
         for rate in rates:
             report, cost_ms = send_swaps(target, rate, seconds, cluster.cpu_seconds)
             print(f"  five groups: {describe(report)}; {format_breakdown(cost_ms, 'ms per swap')}", file=sys.stderr)
@@ -111,6 +155,7 @@ def measure_five_groups(command: Path, rates: list[float], seconds: float, overl
         epoch = current_epoch(cluster)
         gap_s = asyncio.run(gap_after_kill(target, highest or rates[0], seconds, cluster.leader_pid))
         return {
+            **steady,
             "five groups: highest sustained Mgas/s": sealed,
             "five groups: longest gap at a kill, ms": 1000 * gap_s,
             "five groups: failovers at that kill": current_epoch(cluster) - epoch,
@@ -159,19 +204,20 @@ async def gap_after_kill(target: LoadTarget, mgas_per_s: float, seconds: float, 
     return max(later - earlier for earlier, later in itertools.pairwise([*arrivals, time.monotonic()]))
 
 
-def measure_anvil(anvil: str, mgas_per_s: float, seconds: float) -> Figures:
+def measure_anvil(options: argparse.Namespace) -> Figures:
     (port,) = free_ports(1)
-    options = f"--port {port} --block-time 0.2 --gas-limit {ANVIL_BLOCK_GAS} --silent".split()
+    words = f"--port {port} --block-time 0.2 --gas-limit {ANVIL_BLOCK_GAS} --silent".split()
     account = AccountEntry("0x" + TEST_ACCOUNTS[0].address.hex(), TEST_ACCOUNTS[0].private_key.hex())
     target = LoadTarget(f"http://127.0.0.1:{port}", [], ANVIL_CHAIN_ID, [account], has_free_ether=True)
-    process = subprocess.Popen([anvil, *options], start_new_session=True)
+    process = subprocess.Popen([options.anvil, *words], start_new_session=True)
 
     def cpu_seconds() -> Counter[str]:  # npm's anvil is a script that starts the binary
         children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
         return Counter(anvil=sum(cpu_s(int(pid)) for pid in (process.pid, *children)))
 
     try:
-        report, cost_ms = send_swaps(target, mgas_per_s, seconds, cpu_seconds)
+        warm_up(target, options.steady_mgas)
+        report, cost_ms = send_swaps(target, options.mgas, options.seconds, cpu_seconds)
     finally:
         os.killpg(process.pid, signal.SIGKILL)
         process.wait()
@@ -200,10 +246,22 @@ def main() -> None:
     )
     parser.add_argument(
         "--rates",
-        default="8,12,16,20,24,32,40",
+        default="8,12,16,20,24,32,40,48",
         help="comma-separated Mgas/s to offer five groups; empty to skip (default: %(default)s)",
     )
-    parser.add_argument("--seconds", type=float, default=15, help="duration of each load (default: %(default)s)")
+    parser.add_argument("--seconds", type=float, default=15, help="duration of those loads (default: %(default)s)")
+    parser.add_argument(
+        "--steady-mgas", type=float, default=16, help="Mgas/s of the steady load (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--steady-seconds",
+        type=float,
+        default=64,
+        help="duration of the steady load; a p99 of builds needs 60, and 0 skips it (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--settle-seconds", type=float, default=STARTUP_SETTLE_S, help="wait after each start (default: %(default)s)"
+    )
     parser.add_argument("--overload-seconds", type=float, default=0, help="duration of the overload (default: none)")
     parser.add_argument("--turns", type=int, default=1, help="measurements per release (default: %(default)s)")
     options = parser.parse_args()
@@ -213,11 +271,11 @@ def main() -> None:
     for turn in range(1, options.turns + 1):
         for name, command in releases.items():
             print(f"{name}, turn {turn}", file=sys.stderr)
-            results[name].append(measure_one_group(command, options.mgas, options.seconds))
+            results[name].append(measure_one_group(command, options))
             if rates:
-                results[name].append(measure_five_groups(command, rates, options.seconds, options.overload_seconds))
+                results[name].append(measure_five_groups(command, rates, options))
         if options.anvil:
-            results["anvil"].append(measure_anvil(options.anvil, options.mgas, options.seconds))
+            results["anvil"].append(measure_anvil(options))
     print_table(results)
 
 

@@ -4,10 +4,15 @@ import os
 import statistics
 import threading
 import time
+from collections.abc import Mapping, Sequence
 
+from flashblocks.chaos.clients.load import quantiles
 from flashblocks.execution.primitives.secp256k1 import recover, sign
 
 Figures = dict[str, float]
+
+P99_SAMPLES_MIN = 300
+"""With fewer samples, the p99 is the maximum or one of the next two values."""
 
 
 class CpuSpeedProbe:
@@ -51,15 +56,28 @@ def cpu_s(pid: int) -> float:
 
 def print_rows(rows: dict[str, Figures], subjects: list[str]) -> None:
     """Print a table with a column for each subject."""
-    print(" " * 48 + "".join(f"{subject:>14}" for subject in subjects))
+    width = max(map(len, rows), default=0)
+    print(" " * width + "".join(f"{subject:>14}" for subject in subjects))
     for label, row in rows.items():
-        print(f"{label:48}" + "".join(f"{row[each]:14.1f}" if each in row else " " * 14 for each in subjects))
+        cells = (f"{row[each]:.1f}".removesuffix(".0") if each in row else "" for each in subjects)
+        print(f"{label:{width}}" + "".join(f"{cell:>14}" for cell in cells))
 
 
-def quantiles(values: list[float]) -> dict[str, float]:
-    """Return p50, p90, p99 and the maximum of `values`."""
-    if not values:
-        return {}
-    ordered = sorted(values)
-    points = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "max": 1.0}
-    return {name: round(ordered[min(len(ordered) - 1, int(point * len(ordered)))], 1) for name, point in points.items()}
+class Durations:
+    """The p50, p99 and maximum of some durations in milliseconds. The p99 is left out if there are too few."""
+
+    def __init__(self, samples: int, quantiles_ms: Mapping[str, float]) -> None:
+        ranks = ("p50", "p99", "max") if samples >= P99_SAMPLES_MIN else ("p50", "max")
+        self.samples = samples
+        self.ms = {rank: quantiles_ms[rank] for rank in ranks if rank in quantiles_ms}
+
+    @classmethod
+    def of(cls, values_ms: Sequence[float]) -> "Durations":
+        return cls(len(values_ms), quantiles(values_ms))
+
+    def figures(self, label: str) -> Figures:
+        """Return the rows for `print_rows`."""
+        return {f"{label}, {rank}, ms": ms for rank, ms in self.ms.items()} | {f"{label}, samples": self.samples}
+
+    def __str__(self) -> str:
+        return "".join(f"{rank} {ms:.0f} ms, " for rank, ms in self.ms.items()) + f"{self.samples} samples"

@@ -23,7 +23,7 @@ from pathlib import Path
 
 from aiohttp import web
 from cluster_cost import FLASHBLOCKS, Cluster
-from helpers import quantiles
+from helpers import Durations
 from resource_growth import Sample, format_growth, take_sample
 from websockets.asyncio.client import connect
 from websockets.exceptions import WebSocketException
@@ -195,7 +195,7 @@ class LongRun:
         print(f"Growth is in MB {unit}, during the second half.")
         print(format_growth(self._samples, self._end))
         for name, values in zip(("first", "second"), self._latencies_ms, strict=True):
-            print(f"{name} half: {len(values)} payments, in ms: {quantiles(values)}")
+            print(f"{name} half, send to receipt: {Durations.of(values)}")
         minutes = (time.monotonic() - self._started_at) / 60
         print(f"{minutes:.1f} minutes, {self._transfers} transfers, {epochs} new epochs")
         print(f"the collector received {self._collector.requests} requests")

@@ -6,6 +6,7 @@ The server runs in this process on one core. The subscribers are raw sockets in 
 records arrival times. Latency runs from just before the upstream publishes until the last byte reaches a subscriber;
 for the proxy that includes the upstream link, ordering and JSON encoding. The three variants alternate. `bare send`
 does one `send` of the finished message per socket, which is the kernel's cost in any language.
+The subscribers of one flashblock are slow together, so a p99 needs 300 flashblocks, however many subscribers there are.
 """
 
 import argparse
@@ -15,7 +16,6 @@ import json
 import resource
 import select
 import socket
-import statistics
 import struct
 import subprocess
 import sys
@@ -23,12 +23,14 @@ import time
 from typing import ClassVar
 
 import structlog
+from helpers import P99_SAMPLES_MIN
 from websockets.asyncio.server import broadcast, serve
 
 from flashblocks.actors.links.websocket.connections import text_message
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.settings import Settings
+from flashblocks.chaos.checking.evaluation import percentile
 from flashblocks.wire.flashblock import (
     Flashblock,
     FlashblockBase,
@@ -42,6 +44,7 @@ from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.frames import build_frame
 from flashblocks.wire.keccak import keccak256
 
+WARM_UP_ROUNDS = 11  # not counted, because the socket buffers are still growing
 transfer_bytes = 110
 indices_per_block = 11
 handshake = (
@@ -141,14 +144,15 @@ class SubscriberProcess:
 
 
 async def publish_at_interval(rounds: int, interval_s: float, publish) -> tuple[list[int], float]:
-    """Publish at a fixed interval; return each publication's start time and this process's CPU seconds."""
+    """Publish at a fixed interval; return each publication's start time, and the CPU seconds after the warm-up."""
     began_at = []
-    cpu = time.process_time()
+    used_s = []
     for number in range(rounds):
+        used_s.append(time.process_time())
         began_at.append(time.monotonic_ns())
         publish(number)
         await asyncio.sleep(interval_s)
-    return began_at, time.process_time() - cpu
+    return began_at, time.process_time() - used_s[WARM_UP_ROUNDS]
 
 
 async def run_proxy(frames, options) -> tuple[list[float], float]:
@@ -232,22 +236,24 @@ async def run_bare(frames, options) -> tuple[list[float], float]:
 
 
 def delays_ms(began_at: list[int], times: list[list[int]]) -> list[float]:
-    return [(at - began) / 1e6 for began, received in zip(began_at, times, strict=True) for at in received]
+    rounds = list(zip(began_at, times, strict=True))[WARM_UP_ROUNDS:]
+    return [(at - began) / 1e6 for began, received in rounds for at in received]
 
 
 def summary(delays: list[float], cpu_s: float, rounds: int, subscribers: int) -> dict[str, float]:
-    cuts = statistics.quantiles(delays, n=100)
+    delays = sorted(delays)
     return {
-        "p50_ms": round(cuts[49], 2),
-        "p99_ms": round(cuts[98], 2),
-        "max_ms": round(max(delays), 2),
+        "flashblocks": rounds,
+        "p50_ms": round(percentile(delays, 50), 3),
+        **({"p99_ms": round(percentile(delays, 99), 3)} if rounds >= P99_SAMPLES_MIN else {}),
+        "max_ms": round(max(delays), 3),
         "cpu_us_per_message": round(1e6 * cpu_s / rounds / subscribers, 2),
     }
 
 
 async def main(options) -> None:
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(40))
-    frames = make_frames(options.rounds, options.kilobytes)
+    frames = make_frames(WARM_UP_ROUNDS + options.rounds, options.kilobytes)
     size = len(encode_json(decode_body(frames[1].body)))
     order = [("proxy", run_proxy), ("websockets.broadcast", run_reference), ("bare send", run_bare)]
     results: dict[str, list] = {name: [[], 0.0, 0] for name, _ in order}
@@ -256,13 +262,14 @@ async def main(options) -> None:
             delays, cpu_s = await run(frames, options)
             results[name][0] += delays
             results[name][1] += cpu_s
-            results[name][2] += len(frames)
+            results[name][2] += options.rounds
     report = {name: summary(*values, options.subscribers) for name, values in results.items()}
-    ratio = report["proxy"]["p99_ms"] / report["websockets.broadcast"]["p99_ms"]
+    tail = "p99" if "p99_ms" in report["proxy"] else "max"
+    ratio = report["proxy"][f"{tail}_ms"] / report["websockets.broadcast"][f"{tail}_ms"]
     report |= {"subscribers": options.subscribers, "json_bytes": size, "format": options.format}
     floor = report["proxy"]["cpu_us_per_message"] / report["bare send"]["cpu_us_per_message"]
-    report |= {"p99_of_broadcast": round(ratio, 2), "cpu_of_bare_send": round(floor, 2)}
-    report |= {"within_50_ms": report["proxy"]["p99_ms"] <= 50}
+    report |= {f"{tail}_of_broadcast": round(ratio, 2), "cpu_of_bare_send": round(floor, 2)}
+    report |= {"within_50_ms": report["proxy"][f"{tail}_ms"] <= 50}
     print(json.dumps(report, indent=2))
 
 
@@ -282,7 +289,9 @@ if __name__ == "__main__":
             default=20,
             help="size of each flashblock's JSON, in kilobytes (default: %(default)s)",
         )
-        parser.add_argument("--rounds", type=int, default=33, help="flashblocks per measurement (default: %(default)s)")
+        parser.add_argument(
+            "--rounds", type=int, default=150, help="flashblocks per measurement (default: %(default)s)"
+        )
         parser.add_argument("--turns", type=int, default=2, help="measurements per server (default: %(default)s)")
         parser.add_argument(
             "--interval-ms",

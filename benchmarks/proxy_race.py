@@ -17,7 +17,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from helpers import cpu_s
-from proxy_fanout import SubscriberProcess, make_frames
+from proxy_fanout import WARM_UP_ROUNDS, SubscriberProcess, make_frames
 from websockets.asyncio.server import broadcast, serve
 
 from flashblocks.actors.component.open_files import raise_open_files_limit
@@ -28,7 +28,6 @@ from tests.support.ports import free_ports
 PROXY_COMMAND = [str(Path(sys.executable).with_name("flashblocks")), "run", "websocket-proxy"]
 INTERVAL_S = 0.2
 START_S_MAX = 30.0
-WARM_UP_ROUNDS = 11  # not counted, because the socket buffers are still growing
 
 
 async def measure_once(command: list[str], subscribers: int, texts: list[bytes]) -> float:

@@ -5,7 +5,8 @@
 A cluster is started and put under load for each block time (2 s blocks of flashblocks, and 200 ms blocks). The time
 covers the client's whole call, including its look-ups of nonce, fees and gas. Scripts send one transaction at a time
 and print when they have each receipt. For tools such as `cast`, a proxy records the first request and the last receipt.
-Without Node.js only web3.py is measured. `cast` and `forge` are taken from PATH.
+Without Node.js only web3.py is measured. `cast` and `forge` are taken from PATH. Each client's first transaction is
+a warm-up, and is not measured. A p99 needs `--count 300`.
 """
 
 from __future__ import annotations
@@ -15,7 +16,6 @@ import asyncio
 import json
 import os
 import shutil
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -26,7 +26,9 @@ from pathlib import Path
 
 import aiohttp
 from aiohttp import web
+from cluster_cost import STARTUP_SETTLE_S
 from eth_account import Account
+from helpers import Durations, Figures, print_rows
 
 FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
 ROOT = Path(__file__).parents[1]
@@ -97,9 +99,9 @@ def clients(url: str, key: str, count: int) -> dict[str, tuple[list[str], int]]:
     return found
 
 
-async def measure(endpoints: dict[str, object], project: Path, count: int, only: set[str]) -> dict[str, str]:
-    """Return the formatted p50 and p99 wait of each client."""
-    found = {}
+async def measure(endpoints: dict[str, object], project: Path, count: int, only: set[str]) -> Figures:
+    """Return the figures of each client's waits."""
+    found: Figures = {}
     url = endpoints["rpc"]["http"]  # type: ignore[index]
     proxy = TimingProxy(url)
     app = web.Application(client_max_size=2**24)
@@ -118,16 +120,15 @@ async def measure(endpoints: dict[str, object], project: Path, count: int, only:
     }
     async with aiohttp.ClientSession() as session, session.post(url, json=rich) as answer:
         assert "error" not in await answer.json()
-    for name, (command, times) in clients(address, key, count).items():
+    for name, (command, times) in clients(address, key, count + 1).items():
         if only and name.split()[0] not in only:
             continue
         took = []
         for _ in range(times or 1):
             took += await waits_ms(proxy, command, project, tool=times > 0)
-        took = sorted(took[1:])  # drop the first sample, which ran with cold caches
-        p99 = took[min(len(took) - 1, len(took) * 99 // 100)]
-        found[name] = f"{statistics.median(took):.0f} / {p99:.0f} ms"
-        print(f"  {name:<14} {found[name]}, of {len(took)}", file=sys.stderr, flush=True)
+        waits = Durations.of(took[1:])
+        found |= waits.figures(name)
+        print(f"  {name:<14} {waits}", file=sys.stderr, flush=True)
     await runner.cleanup()
     return found
 
@@ -145,15 +146,20 @@ def main() -> None:
         "--block-times", default="2,0.2", help="comma-separated block times, in seconds (default: %(default)s)"
     )
     parser.add_argument("--dev", action="store_true", help="measure development chains, which seal blocks on demand")
+    parser.add_argument(
+        "--settle-seconds", type=float, default=STARTUP_SETTLE_S, help="wait after each start (default: %(default)s)"
+    )
     options = parser.parse_args()
     kinds = options.block_times.split(",")
-    found = [on_cluster(block_time, options) for block_time in kinds]
-    print(f"{'p50 / p99':<14}" + "".join(f"{f'blocks of {kind} s':>20}" for kind in kinds))
-    for name in found[0]:
-        print(f"{name:<14}" + "".join(f"{each[name]:>20}" for each in found))
+    subjects = [f"{kind} s blocks" for kind in kinds]
+    rows: dict[str, Figures] = {}
+    for kind, subject in zip(kinds, subjects, strict=True):
+        for label, value in on_cluster(kind, options).items():
+            rows.setdefault(label, {})[subject] = value
+    print_rows(rows, subjects)
 
 
-def on_cluster(block_time: str, options: argparse.Namespace) -> dict[str, str]:
+def on_cluster(block_time: str, options: argparse.Namespace) -> Figures:
     """Start a cluster with the given block time and measure all clients on it."""
     only = set(filter(None, options.only.split(",")))
     # short, because Ray's socket paths have a length limit
@@ -165,6 +171,7 @@ def on_cluster(block_time: str, options: argparse.Namespace) -> dict[str, str]:
         print(f"blocks of {block_time} s", file=sys.stderr, flush=True)
         try:
             endpoints = json.loads(subprocess.run(up, env=environment, check=True, stdout=subprocess.PIPE).stdout)
+            time.sleep(options.settle_seconds)
             load = [FLASHBLOCKS, "load", "--name", NAME, "--tps", str(options.tps), "--duration", "3600"]
             with subprocess.Popen(load, env=environment, stdout=subprocess.DEVNULL) as others:
                 time.sleep(WARM_UP_S)

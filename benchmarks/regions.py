@@ -113,6 +113,7 @@ async def measure(deployment: Deployment, kills: int) -> dict[str, float]:
     watching.cancel()
     await cluster.close()
     return {
+        "kills": kills,
         "silence, p50, ms": statistics.median(silences_ms),
         "silence, longest, ms": max(silences_ms),
         **{f"{step}, p50, ms": round(statistics.median(each)) for step, each in steps_ms.items()},

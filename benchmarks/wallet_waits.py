@@ -5,6 +5,7 @@
 Each new wallet asks for its nonce and an estimate, sends a transfer, and polls for the receipt. A row also has the
 stream's longest silence, and the calls per wallet from the rpc-node and the ingresses to their peers.
 `--only "no fault" --loops 2` counts those on a machine that is short of CPU time. All rows take six minutes.
+One more row without a fault comes first, as a warm-up that is not printed.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from busy_machine import busy_loops
-from cluster_cost import FLASHBLOCKS, NAME, Cluster
+from cluster_cost import FLASHBLOCKS, NAME, STARTUP_SETTLE_S, Cluster
 from eth_account import Account
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -137,11 +138,15 @@ def main() -> None:
     parser.add_argument("--dev", action="store_true", help="use a development chain")
     parser.add_argument("--loops", type=int, default=0, help="busy loops beside the cluster (default: none)")
     parser.add_argument("--command", type=Path, default=FLASHBLOCKS, help="the flashblocks command of another release")
+    parser.add_argument(
+        "--settle-seconds", type=float, default=STARTUP_SETTLE_S, help="wait after the start (default: %(default)s)"
+    )
     options = parser.parse_args()
     rows = [row for row in ROWS if any(text in row for text in options.only)]
     rows = [row for row in rows if options.ingresses > 1 or "ingress-1" not in row]
     per_row = round(options.tps * (BEFORE_FAULT_S + options.fault_seconds))
-    funds = {Account.from_key(key_of(each)).address: {"balance": hex(10**20)} for each in range(per_row * len(rows))}
+    warm_up = range(per_row * len(rows), per_row * (len(rows) + 1))
+    funds = {Account.from_key(key_of(each)).address: {"balance": hex(10**20)} for each in range(warm_up.stop)}
     with ExitStack() as stack:
         alloc = Path(stack.enter_context(tempfile.TemporaryDirectory()), "alloc.json")
         alloc.write_text(json.dumps(funds))
@@ -149,6 +154,9 @@ def main() -> None:
         cluster = stack.enter_context(Cluster(options.groups, options.command, words + ["--dev"] * options.dev))
         os.environ["FLASHBLOCKS_RUN_ROOT"] = cluster.run_root
         chain = stack.enter_context(connect(NAME))
+        time.sleep(options.settle_seconds)
+        asyncio.run(measure(chain, NO_FAULT, warm_up, options))
+        print(f"{per_row} wallets in each row")
         print(f"{'seconds to the receipt':26}   p50   max silence errors  calls to peers per wallet")
         for position, row in enumerate(rows):
             chain.wait_until_healthy()

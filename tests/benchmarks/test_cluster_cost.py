@@ -26,7 +26,7 @@ def test_rates_after_a_failed_one_are_tried(cluster_cost: ModuleType, capsys: py
     def load(tps: int, *_: object) -> dict[str, Any]:
         sealed = tps if latencies[tps] else 0
         counts = {"due": tps, "sent": tps, "sealed": sealed, "refused": 0, "tps_sealed": sealed}
-        return {**counts, "preconfirmed_ms": latencies[tps]}
+        return {**counts, "preconfirmed": sealed, "preconfirmed_ms": latencies[tps]}
 
     cluster = SimpleNamespace(load=load, epoch=lambda: 1, cpu_seconds=Counter, memory_mb=Counter)
     cluster_cost.highest_rate(cluster, SimpleNamespace(reset=lambda: None, recovery_s=lambda: 1e-4), [*latencies], 1)

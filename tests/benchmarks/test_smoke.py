@@ -1,5 +1,6 @@
 """Every benchmark starts, and those of `make bench` complete a short run."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -13,12 +14,12 @@ SHORT_RUN_ARGUMENTS = {
     "cluster_cost": "--groups 1 --tps 5 --seconds 3 --rates 5 --memory-minutes 0.1",
     "commit_cost": "--kilobytes 140 --seconds 2 --kills 1",
     "fork": "--delay-ms 1 --groups 1",
-    "full_blocks": "--mgas 2 --rates 1 --seconds 2",
+    "full_blocks": "--mgas 2 --rates 1 --seconds 2 --steady-mgas 1 --steady-seconds 2 --settle-seconds 0",
     "idle": "--block-times 0.2 --groups 1 --seconds 3",
     "long_run": "--blocks 100 --tps 5",
     "overload": "--only calls,sends,throttle,cpu --hashes 2000 --burst-s 1 --burst-sends 100 --tps 5 --seconds 1",
-    "receipts": "--groups 1 --tps 1 --count 2 --only web3.py --block-times 0.2",
-    "wallet_waits": "--groups 1 --tps 2 --fault-seconds 1 --only ingress-0",
+    "receipts": "--groups 1 --tps 1 --count 2 --only web3.py --block-times 0.2 --settle-seconds 0",
+    "wallet_waits": "--groups 1 --tps 2 --fault-seconds 1 --only ingress-0 --settle-seconds 0",
     "execution": "--only flashblocks",
     "execution_client": "--accounts 100 --transactions 2 --blocks 2",
     "failover_race": "--op-node ./none-here",  # exits with a notice if the upstream binaries are missing
@@ -29,6 +30,16 @@ SHORT_RUN_ARGUMENTS = {
     "sizing": "--seconds 1 --loads transfer:1",
     "tracing_cost": "",
 }
+DURATIONS = {
+    "commit_cost": ("plain relay", "added delay", "failover pause"),
+    "full_blocks": [
+        f"{groups} at 1 Mgas/s: {what}"
+        for groups in ("one group", "five groups")
+        for what in ("flashblock build", "preconfirmation")
+    ],
+    "receipts": ("web3.py",),
+}
+"""Rows that a benchmark's table must have. A short run has too few samples for their p99."""
 HELPER_MODULES = ("helpers", "execution_workloads", "resource_growth", "swap_blocks")
 NEED_ROOT = ("regions",)
 
@@ -41,6 +52,11 @@ def test_benchmark_runs_to_completion(name: str, words: str) -> None:
     done = subprocess.run(command, capture_output=True, text=True, timeout=RUN_S_MAX, check=False)
     assert done.returncode == 0, done.stderr[-3000:]
     assert done.stdout.strip()
+    for label in DURATIONS.get(name, ()):
+        rows = dict(re.findall(rf"^{re.escape(label)}, (p\d+|max|samples)\D+([\d.]+)", done.stdout, re.MULTILINE))
+        assert list(rows) == ["p50", "max", "samples"], done.stdout
+        assert float(rows["p50"]) <= float(rows["max"])
+        assert int(rows["samples"]) > 0
 
 
 @pytest.mark.release
