@@ -117,7 +117,7 @@ class TransactionForwarder:
         """Forward a transaction from the client at `client_ip`, and return once it is accepted.
 
         Asks the ingresses in turn, and all pools at once if every ingress is down or silent. A rejection is the answer
-        only once no other ingress may still accept the transaction.
+        only once no other ingress may still accept the transaction, but that of the first waits for no silent one.
 
         Raises:
             RpcError: If it is rejected or nothing responds.
@@ -138,6 +138,7 @@ class TransactionForwarder:
         self, request: HedgedRequest[None], transaction: Transaction, client_ip: str
     ) -> None:
         ingresses = self._ingresses.clients
+        first = self._ingresses.group.by_priority(self._links)[0]
         bypass_at = self._now()
         give_up_at = bypass_at + SILENT_INGRESS_S_MAX
         send = partial(self._forward_to_ingress, transaction, client_ip)
@@ -169,7 +170,8 @@ class TransactionForwarder:
                 continue
             undecided = [each for each in ingresses if each.is_silent or each not in request.errors]
             may_accept = request.pending if rejections() else undecided
-            if not may_accept or (self._now() >= give_up_at and all(each.is_silent for each in may_accept)):
+            has_waited = self._now() >= give_up_at or isinstance(request.errors.get(first), RpcRejected)
+            if not may_accept or (has_waited and all(each.is_silent for each in may_accept)):
                 if rejections():
                     is_unknown = any(isinstance(each, _LinkLost) for each in request.errors.values())
                     raise _to_rpc_error(
