@@ -104,6 +104,7 @@ class ExecutionClient:
             intake.receive, secret, dropped=lambda: live.pool.drop_reasons
         )
         live.pool.on_dropped = port.notify_dropped
+        live.on_direct_send = port.notify_direct_send
         engine = EngineApi(live, self.source, self.backfill)
         self.sync = engine.sync
         public = {
@@ -242,6 +243,7 @@ class ExecutionClient:
             "index": followed[-1].last_index if followed else None,
             "following": followed[-1].number if followed else None,
             "pool": len(self.live.pool),
+            "links_accepted": self.forwarding.links_accepted,
             "era": self.live.era,
             "dev_chain": self.live.is_dev_chain,
             "last_warning": last_warning(self.live.log),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -25,6 +26,7 @@ RESPONSE_S_MAX = 3.0
 # long, because the link detects a dead pool; a slow pool gets no duplicate work and delays no other
 LINK_RESPONSE_S_MAX = 15.0
 FIRST_LINK_S_MAX = 2.0  # a pool that has not accepted a link by then may be a third party's
+DIRECT_SENDERS_MAX = 10_000
 
 
 class PoolTarget:
@@ -53,10 +55,17 @@ class PoolTarget:
         self._now = platform.monotonic
         self.url = url
         self.responded = False  # whether the last batch got a response
+        self.direct_nonces = OrderedDict[bytes, int]()
+        """The highest nonce of each of the latest senders that have used the pool's own port."""
         self._on_change = on_change
         self._expects_link_until = self._now() + FIRST_LINK_S_MAX
         self._link = platform.forwarding_client(
-            url, self._on_link_change, secret=secret, on_dropped=on_unincludable, on_building=on_building
+            url,
+            self._on_link_change,
+            secret=secret,
+            on_dropped=on_unincludable,
+            on_building=on_building,
+            on_direct_send=self._on_direct_send,
         )
         self.rpc = platform.rpc_client(url, timeout_s=RESPONSE_S_MAX)
         self._admin = platform.rpc_client(url, timeout_s=RESPONSE_S_MAX, jwt_secret=secret)
@@ -109,6 +118,11 @@ class PoolTarget:
                 return await self._admin.call(method, *params)
         except TimeoutError:
             raise RpcNoResponse("no response") from None
+
+    def _on_direct_send(self, sender: bytes, nonce: int) -> None:
+        self.direct_nonces[sender] = max(nonce, self.direct_nonces.pop(sender, nonce))
+        if len(self.direct_nonces) > DIRECT_SENDERS_MAX:
+            self.direct_nonces.popitem(last=False)
 
     def _on_link_change(self, up: bool) -> None:
         self.responded = self.responded and up

@@ -9,13 +9,7 @@ from functools import partial
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.jsonrpc.hedging import HEDGE_AFTER_S, HedgedRequest, Peer, WaitListener
-from flashblocks.actors.links.jsonrpc.nonce_queries import (
-    POOL_QUERY_S_MAX,
-    DevChainPosition,
-    NonceAnswer,
-    first_free_nonce,
-    query_pool,
-)
+from flashblocks.actors.links.jsonrpc.nonce_queries import DevChainPosition, NonceAnswer, first_free_nonce, query_pool
 from flashblocks.actors.rpc_node.ingresses import Ingresses
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.validation import decode_for_pool
@@ -93,40 +87,49 @@ class PoolLookup:
         """Return the answers of all these ingresses, or else those of all pools, or else all that arrive in time.
 
         An ingress has forwarded its transactions to a pool, and other nodes bypass it while it is silent, so the pools
-        can answer in its place. But the only copy may be in any of them, so one that is missing is waited for.
+        can answer in its place. But the only copy may be in any of them, so one that is missing is waited for. So
+        is an ingress that has not linked to a pool since that pool's restart, which has lost the copies.
         """
         position = self._position()
         pools = self._peers.watched()
-        ask = partial(self._query_peer, sender, nonce, position)
+        ask = partial(self._query_peer, sender, nonce, position, are_ingresses_down=False)
+
+        def have_answered(peers: Collection[Peer], links_min: int = 0) -> bool:
+            answers = request.results
+            return bool(peers) and all(peer in answers and answers[peer].links >= links_min for peer in peers)
 
         def is_complete() -> bool:
-            return any(peers and all(peer in request.results for peer in peers) for peers in (ingresses, pools))
+            awaited = (each for each in self._ingresses if each not in request.errors)
+            links_min = sum(not each.is_silent_for(NONCE_S_MAX) for each in awaited)
+            return have_answered(ingresses) or have_answered(pools, links_min)
 
         with HedgedRequest[NonceAnswer]("nonce", on_wait) as request:
             request.ask(ingresses, ask)
             await request.wait(lambda: request.is_exhausted)
             if is_complete():
                 return request.results
+            ask = partial(ask, are_ingresses_down=all(peer in request.errors for peer in ingresses))
             request.ask(pools, ask)
             if any(peer.is_silent for peer in ingresses):
                 await request.wait(lambda: is_complete() or request.is_exhausted, HEDGE_AFTER_S)
             if not is_complete():
                 request.ask((*ingresses, *pools), ask, even_silent=True)
-                have_failed = all(peer in request.errors for peer in ingresses)
-                timeout_s = POOL_QUERY_S_MAX if have_failed else None
-                await request.wait(lambda: is_complete() or not request.pending, timeout_s)
+                await request.wait(lambda: is_complete() or not request.pending)
             return request.results
 
     async def _query_peer(
-        self, sender: bytes, nonce: int, position: DevChainPosition | None, peer: Peer
+        self, sender: bytes, nonce: int, position: DevChainPosition | None, peer: Peer, *, are_ingresses_down: bool
     ) -> NonceAnswer:
         if not peer.is_silent:
             self._overdue.discard(peer)
+        if are_ingresses_down:
+            return await query_pool(self._peers.client(peer.url), sender, position)
         overdue_s_max = OVERDUE_INGRESS_S_MAX if peer in self._ingresses else OVERDUE_POOL_S_MAX
         timeout_s = overdue_s_max if peer in self._overdue else NONCE_S_MAX
         try:
             if peer not in self._ingresses:
-                return await query_pool(self._peers.client(peer.url), sender, position, timeout_s=timeout_s)
+                client = self._peers.client(peer.url)
+                return await query_pool(client, sender, position, counts_links=True, timeout_s=timeout_s)
             era = () if position is None else (quantity(position.era),)
             call = self._ingresses[peer].call
             result = await call("ingress_nextNonce", data(sender), quantity(nonce), *era, timeout_s=timeout_s)

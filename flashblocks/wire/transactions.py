@@ -25,6 +25,7 @@ ADDRESS_BYTES = 20
 CODE_ACCEPTED = 0
 NOTIFICATION_NUMBER = 0
 CODE_ACTIVE_BUILDER = 1
+CODE_DIRECT_SEND = 2
 UNKNOWN_ERA = -1
 EARLIER_ERA_MESSAGE = "busy: the chain is being rewound; try again"
 """The rejection of a transaction from before a rewind that has dropped all transactions."""
@@ -48,8 +49,10 @@ class ForwardResult(msgspec.Struct, frozen=True, array_like=True):
     """The result for one sequence number: `code` is CODE_ACCEPTED or a JSON-RPC error code with `message`.
 
     A result with the number NOTIFICATION_NUMBER is unsolicited. With CODE_ACTIVE_BUILDER it announces that the receiver
-    builds the next block. With any other code it reports that the receiver dropped the previously accepted transaction
-    `hash`; such reports are replayed to later connections.
+    builds the next block. With CODE_DIRECT_SEND, it has accepted a transaction at its own port: `hash` is the sender's
+    address, and `message` the nonce in hex. With any other code it reports that the receiver dropped the previously
+    accepted transaction `hash`; such reports are replayed to later connections. Releases up to 0.6.0 take a direct send
+    for the drop of an unknown transaction, and ignore it.
     """
 
     number: int

@@ -25,12 +25,13 @@ from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.actors.links.websocket.pings import Pings
 from flashblocks.actors.links.websocket.versions import SUBPROTOCOL_HEADER, UPGRADE_REQUIRED, RejectionLog
 from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
-from flashblocks.wire.hexadecimal import WireError
+from flashblocks.wire.hexadecimal import WireError, quantity, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.jwt import REVOKED_MESSAGE, TokenError, TokenRenewal, authenticate, bearer_header, check_token
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.transactions import (
     CODE_ACTIVE_BUILDER,
+    CODE_DIRECT_SEND,
     MESSAGE_BYTES_MAX,
     NOTIFICATION_NUMBER,
     PATH,
@@ -106,6 +107,7 @@ class ForwardingClient:
         on_dropped: Called with (hash, reason) when the receiver drops a transaction that it had accepted, even if that
             happened while the link was down.
         on_building: Called when the receiver reports that it is building the next block.
+        on_direct_send: Called with (sender, nonce) when the receiver has accepted a transaction at its own port.
         chain: The sender's chain. A receiver of another chain refuses the link.
     """
 
@@ -117,6 +119,7 @@ class ForwardingClient:
         secret: Secret | None = None,
         on_dropped: Callable[[bytes, str], None] = lambda tx_hash, reason: None,
         on_building: Callable[[], None] = lambda: None,
+        on_direct_send: Callable[[bytes, int], None] = lambda sender, nonce: None,
         chain: ChainIdentity = UNKNOWN_CHAIN,
     ) -> None:
         self.url = url
@@ -124,6 +127,7 @@ class ForwardingClient:
         self._on_change = on_change
         self._on_dropped = on_dropped
         self._on_building = on_building
+        self._on_direct_send = on_direct_send
         self._secret = secret
         self._renewal = TokenRenewal(secret)
         self._numbers = itertools.count(1)
@@ -241,6 +245,8 @@ class ForwardingClient:
             if outcome.number == NOTIFICATION_NUMBER:
                 if outcome.code == CODE_ACTIVE_BUILDER:
                     self._on_building()
+                elif outcome.code == CODE_DIRECT_SEND:
+                    self._on_direct_send(outcome.hash, to_int(outcome.message))
                 else:
                     self._on_dropped(outcome.hash, outcome.message)
                 continue
@@ -286,6 +292,8 @@ class ForwardingEndpoint:
     ) -> None:
         self.pings = Pings()
         """The links that have a valid JWT."""
+        self.links_accepted = 0
+        """Since the start, including those that have ended."""
         self._on_batch = on_batch
         self._secret = secret
         self._dropped = dropped
@@ -301,11 +309,17 @@ class ForwardingEndpoint:
         for outcome_writer in self._links:
             outcome_writer.add((ForwardResult(NOTIFICATION_NUMBER, CODE_ACTIVE_BUILDER),))
 
+    def notify_direct_send(self, sender: bytes, nonce: int) -> None:
+        """Notify all connected clients that this node has a transaction which did not come through them."""
+        for outcome_writer in self._links:
+            outcome_writer.add_notices((ForwardResult(NOTIFICATION_NUMBER, CODE_DIRECT_SEND, quantity(nonce), sender),))
+
     async def serve(self, websocket: web.WebSocketResponse, request: web.Request) -> None:
         """Receive transactions until the client disconnects."""
         authorization = authenticate(self._secret, request.headers.get("Authorization"), time.time())
         outcome_writer = _OutcomeWriter(websocket)
         self._links[outcome_writer] = None
+        self.links_accepted += 1
         outcome_writer.add_dropped(self._dropped())
         writer = asyncio.create_task(outcome_writer.write())
         if authorization is not None:
@@ -377,15 +391,15 @@ class _OutcomeWriter:
         self._ready.extend(outcomes)
         self._has_outcomes.set()
 
+    def add_notices(self, notices: Sequence[ForwardResult]) -> None:
+        """Queue unsolicited results, unless the peer has stopped reading."""
+        if notices and len(self._ready) <= IN_FLIGHT_MAX:
+            self.add(notices)
+
     def add_dropped(self, dropped: Mapping[bytes, str]) -> None:
-        """Queue notices of dropped transactions, unless the peer has stopped reading."""
-        if dropped and len(self._ready) <= IN_FLIGHT_MAX:
-            self.add(
-                [
-                    ForwardResult(NOTIFICATION_NUMBER, SERVER_ERROR, reason, tx_hash)
-                    for tx_hash, reason in dropped.items()
-                ]
-            )
+        self.add_notices(
+            [ForwardResult(NOTIFICATION_NUMBER, SERVER_ERROR, reason, tx_hash) for tx_hash, reason in dropped.items()]
+        )
 
     async def write(self) -> None:
         while True:

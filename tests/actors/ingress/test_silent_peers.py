@@ -244,6 +244,18 @@ async def test_refusal_says_that_a_silent_ingress_may_have_the_transaction(world
 
 
 @on_virtual_clock
+async def test_refusal_of_the_first_ingress_waits_out_no_silent_one(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path)
+    refuse_sends(edge.ingresses[0], "busy")
+    delay_admission(edge.ingresses[0], 0.2)
+    edge.ingresses[1].pause()
+    started_at = now()
+    with pytest.raises(RpcRejected, match=f"busy; {MAYBE_SENT}"):
+        await edge.send()
+    assert now() - started_at < 0.2 + DETECTION_S
+
+
+@on_virtual_clock
 async def test_known_transaction_is_an_error_only_at_the_usual_ingress(world: World, tmp_path: Path) -> None:
     edge = await Edge.start(world, tmp_path)
     for ingress in edge.ingresses:
@@ -412,6 +424,18 @@ async def test_nonce_is_the_highest_answer_although_it_is_the_last(world: World,
         pool.kill()
     await edge.send(to=edge.ingresses[1])
     delay_method(edge.ingresses[1], "ingress_nextNonce", 2.0)
+    assert await edge.pending_nonce(edge.nodes[0]) == 1
+
+
+@pytest.mark.parametrize("is_ingress_down", [False, True])
+@on_virtual_clock
+async def test_nonce_of_a_pool_counts_although_its_list_is_late(world, tmp_path, is_ingress_down: bool) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    await edge.send(to=edge.builder)
+    await asyncio.sleep(BUILDER_SILENCE_S_MAX + 0.1)  # the ingress then asks every pool
+    delay_method(edge.builder, "txpool_contentFrom", 5.0)
+    if is_ingress_down:
+        edge.ingresses[0].kill()
     assert await edge.pending_nonce(edge.nodes[0]) == 1
 
 

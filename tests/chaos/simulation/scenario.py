@@ -216,14 +216,15 @@ class DefaultScenario(Scenario):
             for _ in range(entries):
                 slot.process.spawn(slot.component.raft.propose(Claim(0, slot.host), 1.0))
 
-    def send(self, account=TEST_ACCOUNTS[-1], nonce=None, **fields):
-        """Give the ingress a transaction, and return its hash."""
+    def send(self, account=TEST_ACCOUNTS[-1], nonce=None, through=INGRESS, **fields):
+        """Give the ingress, or an execution client, a transaction, and return its hash."""
         nonce = next(self._nonces[account.address]) if nonce is None else nonce
         fields = {"to": account.address, "max_fee_per_gas": 10**10, "max_priority_fee_per_gas": 10**6} | fields
         raw = sign_transaction(account.private_key, chain_id=DEFAULT_CHAIN_ID, nonce=nonce, **fields)
-        ingress = self.network.slots[INGRESS]
+        slot = self.network.slots[through]
+        server = slot.component.server if through == INGRESS else slot.component.client.rpc_server
         with self.clock.as_running_loop():
-            ingress.process.spawn(ingress.component.server.call("eth_sendRawTransaction", [data(raw)]))
+            slot.process.spawn(server.call("eth_sendRawTransaction", [data(raw)]))
         return data(keccak256(raw))
 
     def is_streamed(self, tx_hash):

@@ -2,8 +2,12 @@
 
 import pytest
 
-from flashblocks.chaos.simulation.schedule import INGRESS
-from tests.chaos.simulation.scenario import DefaultScenario, Scenario
+from flashblocks.chaos.simulation.schedule import INGRESS, RPC_NODES
+from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.wire.hexadecimal import data, to_int
+from tests.chaos.simulation.scenario import DefaultScenario, Scenario, require
+
+SENDER, BYSTANDER = TEST_ACCOUNTS[-2], TEST_ACCOUNTS[-3]
 
 
 @pytest.mark.extended
@@ -35,3 +39,62 @@ def test_a_former_leaders_builder_that_restarts_within_its_block_delays_no_trans
             s.wait(0.05)
             assert step < 10 or s.is_streamed(sent[step - 10]), step
         assert s.leader != group
+
+
+def start_rpc_node(s: DefaultScenario) -> None:
+    """Start an rpc-node, and return just after a flashblock, so that the next one is far off."""
+    node = s.network.slots[RPC_NODES[0]]
+    node.is_kept_down = False
+    with s.clock.as_running_loop():
+        node.start()
+    s.wait(2.0)
+    s.next_flashblock()
+
+
+def ask_for_nonce(s: DefaultScenario, address: bytes) -> list[int]:
+    """Return a list that gets the rpc-node's `pending` nonce."""
+    node = s.network.slots[RPC_NODES[0]]
+    answers = []
+
+    async def ask() -> None:
+        answers.append(to_int(await node.component.server.call("eth_getTransactionCount", [data(address), "pending"])))
+
+    with s.clock.as_running_loop():
+        node.process.spawn(ask())
+    return answers
+
+
+@pytest.mark.extended
+def test_only_the_nonce_of_a_sender_at_its_own_port_waits_for_a_silent_builder():
+    with DefaultScenario() as s:
+        start_rpc_node(s)
+        group = s.leader
+        sent = s.send(SENDER, through=f"{group}/builder")
+        s.wait(0.02)
+        s.act("pause", group, component="builder")
+        own, other = (ask_for_nonce(s, each.address) for each in (SENDER, BYSTANDER))
+        s.wait(0.8)
+        require(not s.is_streamed(sent), "only the builder has the transaction")
+        s.act("wake", group, component="builder")
+        assert other == [0]
+        assert s.until(lambda: own, 1.0) == [1]
+
+
+@pytest.mark.extended
+def test_nonce_waits_for_a_silent_ingress_that_has_not_refilled_a_restarted_builder():
+    with DefaultScenario() as s:
+        start_rpc_node(s)
+        group, ingress = s.leader, s.network.slots[INGRESS]
+        sent = s.send(SENDER)
+        s.wait(0.05)
+        with s.clock.as_running_loop():
+            ingress.pause()
+        for action in "kill", "start":
+            s.act(action, group, component="builder")
+        s.wait(0.5)
+        answers = ask_for_nonce(s, SENDER.address)
+        s.wait(1.5)
+        require(not s.is_streamed(sent), "only the ingress has the transaction")
+        with s.clock.as_running_loop():
+            ingress.wake()
+        assert s.until(lambda: answers, 2.0) == [1]
