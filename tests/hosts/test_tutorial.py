@@ -52,9 +52,10 @@ class Reader:
     def run_through(self, text: str) -> str:
         """Run the commands up to the next one that contains *text*, and return that one's output."""
         while True:
-            line = self.remaining.pop(0)
+            # The workers' installation takes as long as this machine needs for six of them.
+            line = re.sub(r"--wait \d+", f"--wait {INSTALL_S_MAX:.0f}", self.remaining.pop(0))
             started = time.monotonic()
-            done = self.host.run(*self._in_shell(line), timeout_s=INSTALL_S_MAX)
+            done = self.host.run(*self._in_shell(line), timeout_s=2 * INSTALL_S_MAX)
             print(f"$ {line}  ({time.monotonic() - started:.0f} s)\n{done.stdout}{done.stderr}")
             if text in line:
                 return done.stdout
