@@ -109,7 +109,8 @@ def format_soak_result(soak_result: SoakResult) -> str:
     result = soak_result.result
     lines = [
         f"{result.verdict.upper()}: {result.fault_count} faults in {soak_result.minutes} minutes (seed {result.seed}): "
-        f"{result.flashblocks} flashblocks, {result.blocks} blocks, on cluster {format_cluster(result)}",
+        f"{result.flashblocks} flashblocks, {result.blocks} blocks, "
+        f"on cluster {format_cluster(result.cluster, result.hosts)}",
         *format_findings(result),
         *format_pauses(result),
         f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}",

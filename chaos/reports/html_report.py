@@ -126,7 +126,7 @@ def _drill_section(
     if header is not None and (title := header.title or (drill.title if drill is not None else "")):
         parts.append(f'<p class="sub">Fault: {escape(title)}. Expected stream behaviour: {header.expect}.</p>')
     if result.cluster:
-        parts.append(f'<p class="sub">Cluster: {escape(format_cluster(result))}.</p>')
+        parts.append(f'<p class="sub">Cluster: {escape(format_cluster(result.cluster, result.hosts))}.</p>')
     parts.append(_violation_list(result))
     if result.verdict == "fail":
         parts.append(_broken_preconfirmations(history))

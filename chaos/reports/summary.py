@@ -80,7 +80,7 @@ def results_table(results: Sequence[DrillResult]) -> str:
     if intervals := sorted({result.interval_ms for result in results if result.interval_ms}):
         normally = " or ".join(map(format_ms, intervals))
         lines.append(f"silence: the time without a flashblock at subscribers, normally {normally} ms")
-    if clusters := list(dict.fromkeys(format_cluster(result) for result in results if result.cluster)):
+    if clusters := list(dict.fromkeys(format_cluster(each.cluster, each.hosts) for each in results if each.cluster)):
         lines.append(f"cluster: {', '.join(clusters)}")
     if slow := [result.drill for result in results if result.within_bound is False]:
         lines.append(f"above the bound for an idle machine (not part of the verdict): {', '.join(slow)}")
@@ -219,15 +219,15 @@ def format_run(run: FaultRun, count: int, failovers: Sequence[FailoverTraced], i
     )
 
 
-def format_cluster(result: DrillResult) -> str:
-    """Format the cluster's name, and its hosts if it has several."""
-    return f"{result.cluster} (hosts {', '.join(result.hosts)})" if result.hosts else result.cluster
+def format_cluster(name: str, hosts: Sequence[str]) -> str:
+    """Format a cluster's name, and its hosts if it has several."""
+    return f"{name} (hosts {', '.join(hosts)})" if hosts else name
 
 
 def format_verdict(result: DrillResult) -> str:
     """Format a report's first line."""
     faults = "1 fault" if result.fault_count == 1 else f"{result.fault_count} faults"
-    cluster = f", on cluster {format_cluster(result)}" if result.cluster else ""
+    cluster = f", on cluster {format_cluster(result.cluster, result.hosts)}" if result.cluster else ""
     seed = f" (seed {result.seed})" if result.seed else ""
     return f"{result.verdict.upper()}: {faults}, {result.flashblocks} flashblocks{seed}{cluster}"
 

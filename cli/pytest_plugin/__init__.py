@@ -29,6 +29,7 @@ STOP_S_MAX = 40.0
 _COMMAND = (str(Path(sys.executable).with_name("flashblocks")),)
 _CLUSTER_OPTION = "--flashblocks-cluster"
 _CLEANUP_PLUGIN = "flashblocks-cleanup"
+_EVIDENCE_PLUGIN = "flashblocks-evidence"
 
 
 def __getattr__(name: str) -> Any:
@@ -56,7 +57,7 @@ def pytest_configure(config: pytest.Config) -> None:
     from flashblocks.cli.pytest_plugin.evidence import EvidencePlugin
 
     config.pluginmanager.register(CleanupPlugin(config), _CLEANUP_PLUGIN)
-    config.pluginmanager.register(EvidencePlugin(config), "flashblocks-evidence")
+    config.pluginmanager.register(EvidencePlugin(config), _EVIDENCE_PLUGIN)
     if (name := config.getoption(_CLUSTER_OPTION)) is not None:
         from flashblocks.actors.cluster.ownership import ATTACHED_VARIABLE
 
@@ -82,10 +83,11 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
 def _name_attached_cluster(terminalreporter: pytest.TerminalReporter, name: str) -> None:
     from flashblocks.actors.cluster.endpoints import read_endpoints
     from flashblocks.actors.cluster.run_directory import running_clusters
+    from flashblocks.chaos.reports.summary import format_cluster
 
     if (directory := running_clusters().get(name)) and (endpoints := read_endpoints(directory.endpoints)):
-        hosts = ", ".join(host.address for host in endpoints.hosts if host.instances)
-        terminalreporter.write_line(f"flashblocks: used the running cluster {name}" + (hosts and f" (hosts {hosts})"))
+        hosts = [host.address for host in endpoints.hosts if host.instances]
+        terminalreporter.write_line(f"flashblocks: used the running cluster {format_cluster(name, hosts)}")
 
 
 @pytest.fixture(scope="session")
@@ -142,9 +144,7 @@ def _start_chain(config: pytest.Config) -> Iterator[Chain]:
 @pytest.fixture
 def flashblocks_clean(flashblocks: Chain, pytestconfig: pytest.Config) -> Iterator[Chain]:
     """The session's chain, rewound after the test to its state before the test, once it has recovered from faults."""
-    cleanup = pytestconfig.pluginmanager.get_plugin(_CLEANUP_PLUGIN)
-    assert cleanup is not None
-    cleanup.wait_for_recovery(flashblocks)
+    _wait_for_recovery(pytestconfig, flashblocks)
     try:
         snapshot = _call_after_restart(flashblocks, "evm_snapshot")
     except RuntimeError as error:
@@ -155,14 +155,32 @@ def flashblocks_clean(flashblocks: Chain, pytestconfig: pytest.Config) -> Iterat
         )
         raise
     yield flashblocks
+    _wait_for_recovery(pytestconfig, flashblocks)
+    if not _restore(flashblocks, snapshot):
+        _warn(
+            pytestconfig,
+            "flashblocks_clean cannot rewind the chain, so later tests will see this test's changes. anvil_reset, "
+            "or evm_revert to an earlier snapshot, has discarded the fixture's; use the fixture flashblocks",
+        )
+
+
+def _wait_for_recovery(config: pytest.Config, chain: Chain) -> None:
+    """Wait for a healthy cluster, or else warn. A suite may have left a group unhealthy on purpose."""
+    from flashblocks.chaos.target import DrillError
+
+    cleanup = config.pluginmanager.get_plugin(_CLEANUP_PLUGIN)
+    assert cleanup is not None
     try:
-        cleanup.wait_for_recovery(flashblocks)
-    finally:
-        if not _restore(flashblocks, snapshot):
-            raise RuntimeError(
-                "flashblocks_clean cannot rewind the chain, so later tests will see this test's changes. anvil_reset, "
-                "or evm_revert to an earlier snapshot, has discarded the fixture's; use the fixture flashblocks"
-            )
+        cleanup.wait_for_recovery(chain)
+    except DrillError as error:
+        _warn(config, f"flashblocks_clean continues without a healthy cluster: {error}")
+
+
+def _warn(config: pytest.Config, text: str) -> None:
+    """Print a warning for the running test in pytest's summary."""
+    evidence = config.pluginmanager.get_plugin(_EVIDENCE_PLUGIN)
+    assert evidence is not None
+    evidence.on_warning(text)
 
 
 def _restore(chain: Chain, snapshot: str) -> bool:

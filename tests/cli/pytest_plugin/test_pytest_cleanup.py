@@ -130,6 +130,31 @@ def test_first(flashblocks_clean):
 def test_rewound():
     assert calls == ["evm_snapshot", "evm_revert"]
 """
+NOT_CLEAN = """
+import pytest
+
+from flashblocks.chaos.observers import OBSERVERS
+from flashblocks.chaos.target import DrillError
+from tests.chaos.scripted_cluster import NotedFault, scripted_chain
+from tests.support.endpoints import write_endpoints
+
+
+def stay_unhealthy():
+    raise DrillError("not healthy after 60 s")
+
+
+@pytest.fixture(scope="session")
+def flashblocks(tmp_path_factory):
+    path = write_endpoints(tmp_path_factory.mktemp("chain") / "endpoints.json")
+    with pytest.MonkeyPatch.context() as patch, scripted_chain(path, patch, OBSERVERS) as chain:
+        chain.call = lambda method, *_: method == "evm_snapshot"
+        chain.wait_until_healthy = stay_unhealthy
+        yield chain
+
+
+def test_first(flashblocks_clean):
+    flashblocks_clean.inject(NotedFault())
+"""
 KILLED = """
 import multiprocessing, pathlib, time
 
@@ -165,12 +190,21 @@ def test_clean_chain_of_an_earlier_release_with_a_fault_from_another_connection(
 
 
 @pytest.mark.extended
+def test_chain_that_cannot_be_cleaned_causes_warnings_and_no_failure(tmp_path):
+    (tmp_path / "test_app.py").write_text(NOT_CLEAN)
+    failed, output = failures(tmp_path)
+    assert not failed and "1 passed" in output, output
+    assert re.findall(r"^warning: flashblocks_clean (\w+)", output, re.MULTILINE) == ["continues", "cannot"], output
+
+
+@pytest.mark.extended
 @pytest.mark.cluster
 @pytest.mark.timeout(400)
 def test_no_test_changes_the_next_on_the_clean_chain(tmp_path):
     shutil.copy(Path(__file__).with_name("clean_chain_suite.py"), tmp_path / "test_app.py")
     failed, output = failures(tmp_path)
-    assert failed == ["test_reset"] and "9 passed, 1 xfailed" in output and "cannot rewind the chain" in output, output
+    assert not failed and "9 passed, 1 xfailed" in output, output
+    assert re.search(r"test_reset _+\nwarning: flashblocks_clean cannot rewind the chain", output), output
 
 
 @pytest.mark.extended
