@@ -252,6 +252,8 @@ class ControlLoop:
             case actions.CancelStopSequencerAction():
                 if self._stop_task is not None:
                     self._stop_task.cancel()
+            case actions.RestartSequencerAction(block_hash):
+                self.tasks.spawn(self._op_node.restart(block_hash), "restart sequencer")
             case actions.PushBlockAction():
                 self.tasks.spawn(self._push_block(action), "push block")
             case actions.BackfillOpNodeAction():

@@ -171,6 +171,12 @@ class OpNodeClient:
         self._log.info("sequencer stopped", hash=head)
         return True
 
+    async def restart(self, block_hash: bytes) -> None:
+        """Stop the sequencer, and start it on that block."""
+        self._log.warning("the sequencer has not begun an overdue block; restarting it", parent=data(block_hash))
+        if await self.stop():
+            await self.start(block_hash)
+
     async def active(self) -> bool | None:
         """Return whether the op-node is sequencing, or None if it does not respond."""
         try:

@@ -133,6 +133,9 @@ class UpstreamOpNode:
         self._safe: L2BlockRef | None = None
         self._finalized: L2BlockRef | None = None
         self._sealed_hash = b""
+        self._uninserted: Envelope | None = None
+        """The sealed payload, until the sequencer itself has inserted it. Upstream calls that its async gossiper."""
+        self._has_next_action = True
         self._payload_id: bytes | None = None
         self._must_reset = True
         self._is_active = self._is_overridden = self._is_recovering = False
@@ -230,7 +233,9 @@ class UpstreamOpNode:
             raise RpcError(SERVER_ERROR, "no prestate, cannot determine if sequencer start is safe")
         if block_hash != data(self.head.hash):
             raise RpcError(SERVER_ERROR, f"block hash does not match: head {data(self.head.hash)}")
-        self._is_active = True
+        if self._uninserted is not None and self._uninserted.payload.block_hash != self.head.hash:
+            self._uninserted = None
+        self._is_active = self._has_next_action = True
         self._payload_id = None
         self._next_action_at = math.inf  # until the next event
 
@@ -260,9 +265,10 @@ class UpstreamOpNode:
                 await self._derive()
                 await self._import_queue()
                 await self._fill_gap()
-                if self._is_active and self._now() >= self._next_action_at:
-                    await (self._start_build() if self._payload_id is None else self._seal(self._payload_id))
+                if self._is_active and self._has_next_action and self._now() >= self._next_action_at:
+                    await self._sequence()
             except (*ENGINE_ERRORS, *RPC_ERRORS):
+                self._has_next_action = True
                 self._next_action_at = self._now() + BACKOFF_S
             await asyncio.sleep(LOOP_S)
 
@@ -315,6 +321,7 @@ class UpstreamOpNode:
         self.head = head
         self._payload_id = None
         self._has_import_failed = False
+        self._has_next_action = True
         self._next_action_at = head.timestamp
         self._gap_check_at = self._now() + 2 * self._config.block_time_s
 
@@ -398,6 +405,14 @@ class UpstreamOpNode:
 
     # Sequencing
 
+    async def _sequence(self) -> None:
+        if self._uninserted is not None:
+            await self._insert_sealed(self._uninserted)
+        elif self._payload_id is None:
+            await self._start_build()
+        else:
+            await self._seal(self._payload_id)
+
     async def _start_build(self) -> None:
         head = self._known_head
         if not self._is_canonical(head.l1_origin):
@@ -431,7 +446,18 @@ class UpstreamOpNode:
             for peer in self._peers:
                 self._tasks.spawn(_gossip(peer, envelope))
         self._reach_fault_point(BEFORE_INSERT)
-        await self._insert(envelope)
+        await self._insert_sealed(envelope)
+
+    async def _insert_sealed(self, envelope: Envelope) -> None:
+        """Insert the sequencer's own block. Only a head that advances schedules the next build."""
+        self._uninserted, before = envelope, self._known_head
+        try:
+            await self._insert(envelope)
+        except EngineRejected as error:
+            self._uninserted = None if error.invalid else envelope
+            raise
+        self._uninserted = None
+        self._has_next_action = self._known_head.number > before.number
 
     async def _commit(self, conductor: RpcClient, envelope: Envelope) -> None:
         commit = partial(conductor.call, "conductor_commitUnsafePayload", envelope.to_json())

@@ -134,6 +134,12 @@ class CancelStopSequencerAction(BaseAction, frozen=True):
     """Cancel the pending request to stop the sequencer."""
 
 
+class RestartSequencerAction(BaseAction, frozen=True):
+    """Stop the op-node's sequencer, and start it on top of this block. The next status shows the result."""
+
+    block_hash: bytes
+
+
 class PushBlockAction(BaseAction, frozen=True):
     """Push a sealed block to the op-node.
 
@@ -306,6 +312,7 @@ Action = (
     | StartSequencerAction
     | StopSequencerAction
     | CancelStopSequencerAction
+    | RestartSequencerAction
     | PushBlockAction
     | BackfillOpNodeAction
     | RewindOpNodeAction

@@ -35,6 +35,7 @@ from flashblocks.conductor.faults import Fault, FaultTracker
 from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.health import ROLLUP_BOOST_HEALTHY, HealthLimits, Readiness
 from flashblocks.conductor.health_poller import STEADY_TICK_S, TICK_DELAY_S, TICK_S, HealthPoller
+from flashblocks.conductor.idle_sequencer import IdleSequencer
 from flashblocks.conductor.observations import Observations, find_faults
 from flashblocks.conductor.op_node_sync import OpNodeSync, SyncPhase, SyncResult
 from flashblocks.conductor.operations import OperationRunner, TransferQueue, ranked_successors
@@ -95,6 +96,7 @@ class ConductorCore:
         self._sync = OpNodeSync(self.context, self.control)
         self.sealer = Sealer(self.context, self._upstream_health, self.router, self._sync, cadence_s[1])
         self._operations = OperationRunner(self.context, self.control, self._sync, self.sealer)
+        self._idle_sequencer = IdleSequencer(self.context, cadence_s[1])
         self.follows_reorgs = follows_reorgs
         self._reorgs = ReorgRecovery(self.context, enabled=follows_reorgs)
         self._orphaned_origins = OrphanedOriginRecovery(self.context)
@@ -195,7 +197,8 @@ class ConductorCore:
                 self._on_rollup_boost_health(event, now)
             case events.FlashblockSubmittedEvent(frame):
                 return self.sealer.on_flashblock(frame)
-            case events.CommitRequestedEvent():
+            case events.CommitRequestedEvent(payload=payload):
+                self._idle_sequencer.on_submitted(payload.block_hash)
                 self.sealer.on_commit_requested(event)
             case events.StartBuildResultEvent() | events.GetPayloadResultEvent() | events.ValidatePayloadResultEvent():
                 self.sealer.on_engine_result(event)
@@ -412,6 +415,8 @@ class ConductorCore:
             self._reorgs.on_op_node_status(status, self.epoch)
             if self.control.in_progress is None and event.request.operation_count == self.control.operation_count:
                 self.control.on_active(status.active)
+                is_controlled = self.sealer.epoch is not None and not (self.control.paused or self.control.stopped)
+                self._idle_sequencer.on_op_node_status(status, may_restart=is_controlled)
         # Adopting needs this node's committed claim, which proves that its replicated state is up to date.
         # Under an override, the op-node may still be sequencing on blocks that this process lost when it restarted.
         may_adopt = self._reorgs.adopting or self.context.raft_status.overridden or not self.control.active

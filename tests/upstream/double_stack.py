@@ -43,6 +43,14 @@ class CheckedConductor(conductor.Conductor):
         await super().start()
 
 
+class StandIn:
+    def __init__(self, server):
+        self.start = server.start
+
+    async def run(self):
+        await asyncio.Event().wait()
+
+
 def create_client(rpc_client, owner, url, **options):
     client = rpc_client(url, **options)
     client.remote_address = "" if url.startswith(f"http://{owner}/") else REMOTE_ADDRESS
@@ -54,11 +62,14 @@ async def pass_on(group, method, params, send):
 
 
 class DoubleStack(Stack):
+    is_infinitely_fast = True
+
     def __init__(self, world, directory, options):
         super().__init__(world.platform, directory, options)
         self.intercept = pass_on
         """Makes each single call of a conductor, so that a test can delay it."""
         self._world = world
+        self._stand_ins = {}
         self._l1 = ReorganisingL1(int(world.time()), L1_BLOCK_TIME_S)
         self.create_chain(int(world.time()), self._l1.first_block.id)
         for name in (f"{owner}/{each}" for owner in (*self.groups, VERIFIER) for each in COMPONENTS):
@@ -83,6 +94,13 @@ class DoubleStack(Stack):
     def hang(self, name):
         self._world.network.slots[name].process.pause()
 
+    def wake(self, name):
+        self._world.network.slots[name].process.wake()
+
+    async def serve(self, name, methods):
+        self._stand_ins[name] = methods
+        await self.start(name)
+
     async def l1_hash(self, number):
         return self._l1.block(number).hash
 
@@ -105,6 +123,8 @@ class DoubleStack(Stack):
         platform = create_platform(network, process, [self.now() - self._world.clock.now])
         owner, _, component = name.partition("/")
         match component:
+            case _ if name in self._stand_ins:
+                return StandIn(platform.rpc_server("", PORTS["rpc"], self._stand_ins[name]))
             case "conductor":
                 settings = conductor.Settings(**self.conductor_settings(owner))
                 log = structlog.get_logger().bind(conductor=owner)

@@ -13,6 +13,7 @@ from pathlib import Path
 from flashblocks.actors.external.gossip import SEQUENCER, gossip_flags
 from flashblocks.actors.external.programs import KNOWN_PROGRAMS, expand_placeholders
 from flashblocks.actors.links.platform import REAL_PLATFORM
+from flashblocks.chaos.simulation.kernel import NULL_LOGGER
 from flashblocks.execution.block.genesis import DEFAULT_CHAIN_ID
 from flashblocks.execution.primitives.secp256k1 import public_key
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -169,6 +170,11 @@ class RealStack(Stack):
             "op-rbuilder",
         ):  # the first execution of a debug build exceeds the engine's timeouts
             await self.client(name).call("eth_call", {"to": DEPOSITOR}, "latest", timeout_s=60)
+
+    async def serve(self, name, methods):
+        server = self.platform.rpc_server(HOST, self.port(name), methods, name=name, log=NULL_LOGGER)
+        await server.start()
+        self.cleanup.push_async_callback(server.close)
 
     async def kill(self, name):
         process = self._processes.pop(name)

@@ -75,7 +75,13 @@ class Options(UpstreamPrograms, frozen=True):
 
 
 class Stack:
-    """Subclasses provide `address`, `start`, `kill`, and access to L1. A process is named like `a/op-node`."""
+    """Subclasses provide `address`, `start`, `kill`, and access to L1. A process is named like `a/op-node`.
+
+    Their `serve` puts RPC methods of a test in the place of a process.
+    """
+
+    is_infinitely_fast = False
+    """Whether work takes no time. Only then may a test assert in which block a transaction is, or who leads."""
 
     def __init__(self, platform, directory, options):
         self.platform = platform
@@ -86,6 +92,7 @@ class Stack:
         self.flashblocks = {}
         """When each flashblock was first seen, by (epoch, number, index, transaction hashes)."""
         self.rewinds = {}  # by epoch
+        self.users = USERS
         self.user_transactions = set()
         self._origins = {}  # by block number
         self._ends = {}  # how many transactions the block had after the latest flashblock with this (number, index)
@@ -337,10 +344,10 @@ class Stack:
                         await self.call(f"{group}/rollup-boost", "eth_sendRawTransaction", raw)
 
         async with asyncio.TaskGroup() as tasks:
-            for account in cycle(USERS):
+            for account in cycle(self.users):
                 for group in self.groups:
                     tasks.create_task(send(group, account))
-                await asyncio.sleep(BLOCK_TIME_S / len(USERS))
+                await asyncio.sleep(BLOCK_TIME_S / len(self.users))
 
     async def send_to_builders(self, nonce):
         """Send a transaction that no execution client knows, and return its hash."""

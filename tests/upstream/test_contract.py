@@ -1,6 +1,7 @@
 """What the conductor relies on in upstream's programs. The doubles must behave as the real programs do."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 from msgspec.structs import replace
@@ -152,6 +153,46 @@ async def test_op_node_retries_a_failed_import_only_when_it_gets_another_block(s
     await asyncio.sleep(2 * L1_BLOCK_TIME_S)
     assert (await stack.head("a"))["number"] == number
     await stack.call(OP_NODE, "admin_postUnsafePayload", last.to_json())
+    await stack.wait_for_head("a", number + 1)
+
+
+@on_stacks(groups="a")
+async def test_op_node_needs_a_second_start_if_its_own_insertion_failed_and_the_block_was_posted(stack):
+    submitted = []
+
+    async def leads():
+        return not is_stopping  # a leader's op-node would not stop before it has inserted the block
+
+    async def commit(envelope):
+        submitted.append(envelope)
+        if len(submitted) == number:
+            await stack.kill(BOOST)
+
+    async def has_sealed():
+        return len(submitted) == number
+
+    async def start():
+        await stack.call(OP_NODE, "admin_startSequencer", (await stack.head("a"))["hash"])
+        with suppress(RpcRejected):  # the block need not exist to wake the op-node
+            await stack.call(OP_NODE, "optimism_outputAtBlock", quantity(number))
+        return True
+
+    is_stopping, number = False, 3
+    await stack.serve("a/conductor", {"conductor_leader": leads, "conductor_commitUnsafePayload": commit})
+    await stack.until(start, "the sequencer starts")
+    await stack.until(has_sealed, "the third block is sealed")
+    await stack.wait_for_head(VERIFIER, number)
+    is_stopping = True
+    await stack.call(OP_NODE, "admin_stopSequencer")
+    is_stopping = False
+    await stack.start(BOOST)
+    await stack.call(OP_NODE, "admin_postUnsafePayload", submitted[-1])
+    await stack.wait_for_head("a", number)
+    await start()
+    await asyncio.sleep(3 * L1_BLOCK_TIME_S)
+    assert await stack.call(OP_NODE, "admin_sequencerActive") and (await stack.head("a"))["number"] == number
+    await stack.call(OP_NODE, "admin_stopSequencer")
+    await start()
     await stack.wait_for_head("a", number + 1)
 
 

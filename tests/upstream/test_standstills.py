@@ -1,12 +1,14 @@
 """The chain recovers from what stops upstream's programs, or `problems` names a cure that works."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.replicated_state import state_machine
 from flashblocks.wire.hexadecimal import quantity, to_int
+from tests.upstream.double_stack import pass_on
 from tests.upstream.operations import assert_recovers, lose_power, wait_for_blocks, wait_for_problem
 from tests.upstream.runner import DOUBLES, REAL, on_stacks
 from tests.upstream.stack import SPARE_ACCOUNT, VERIFIER, transfer
@@ -57,6 +59,54 @@ async def test_blocks_that_exist_nowhere_can_be_discarded(stack, monkeypatch):
     advice = await wait_for_problem(stack, "a", r"rewind the chain to block (\d+)", 20)
     await stack.call("a/conductor", "conductor_rewind", quantity(int(advice[1])), None, "test")
     await assert_recovers(stack)
+
+
+async def let_the_next_insertion_time_out(stack, group):
+    """Hang the group's client for longer than rollup-boost waits, once the op-node has submitted its next block."""
+    client = f"{group}/client"
+
+    async def intercept(owner, method, params, send):
+        response = await send()
+        if owner == group and method.startswith("engine_newPayload"):
+            stack.hang(client)
+            validated.set()
+        return response
+
+    validated = asyncio.Event()
+    stack.intercept = intercept
+    await validated.wait()
+    stack.intercept = pass_on
+    await asyncio.sleep(1.1)
+    stack.wake(client)
+
+
+@on_stacks(DOUBLES, groups="a")
+async def test_sequencer_goes_on_after_it_was_pushed_the_block_that_it_failed_to_insert(stack):
+    await stack.start_conductors()
+    began = stack.now()
+    await let_the_next_insertion_time_out(stack, "a")
+    await assert_recovers(stack)
+    assert stack.longest_gap_s(began) < 4 and not stack.rewinds
+
+
+@on_stacks(DOUBLES, groups="ab")
+async def test_sequencer_that_failed_to_insert_its_block_goes_on_when_leadership_returns(stack):
+    leader = await stack.start_conductors()
+    (follower,) = set(stack.groups) - {leader}
+    await stack.kill(f"{follower}/op-node")
+    began = stack.now()
+    timeout = asyncio.create_task(let_the_next_insertion_time_out(stack, leader))
+    await stack.until(partial(has_no_open_block, stack, leader), "the block is committed")
+    await stack.call(f"{leader}/conductor", "conductor_transferLeaderToServer", follower, "")
+    await timeout
+    assert await stack.wait_until_steady([leader]) == leader
+    assert stack.longest_gap_s(began) < 5
+    await stack.start(f"{follower}/op-node")
+    await assert_recovers(stack)
+
+
+async def has_no_open_block(stack, group):
+    return (await stack.status(group))["index"] is None
 
 
 @on_stacks(client="op-reth", groups="ab", follows_source=True)
