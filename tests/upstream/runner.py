@@ -10,6 +10,7 @@ import shutil
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 from tests.support.virtual_clock import World
 from tests.upstream.boost_stack import BoostStack
@@ -23,6 +24,10 @@ REAL_BOOST = "real-rollup-boost"
 REAL_MARKS = pytest.mark.release, pytest.mark.cluster, pytest.mark.timeout(1200)
 MARKS = {DOUBLES: (), REAL: REAL_MARKS, REAL_BOOST: REAL_MARKS}
 BUILDERS = {"op-geth": "built-in", "op-reth": "op-rbuilder"}
+
+
+def usual_options(client):
+    return Options(client=client, builder=BUILDERS[client], has_req_resp=client == "op-geth")
 
 
 async def run_on(stack, test):
@@ -53,8 +58,7 @@ def on_stacks(*kinds, **options):
 
     def decorate(test):
         def run(kind, client, tmp_path, **arguments):
-            usual = {"client": client, "builder": BUILDERS[client], "has_req_resp": client == "op-geth"}
-            chosen = Options(**usual | options)
+            chosen = replace(usual_options(client), **options)
             run_test = run_on_doubles if kind == DOUBLES else partial(run_on_real_programs, kind=kind)
             run_test(partial(test, **arguments), tmp_path, chosen)
 

@@ -1,4 +1,8 @@
-"""Blocks that exceed the limits of size and time of upstream's rollup-boost and op-node."""
+"""Blocks that exceed the limits of size and time of upstream's rollup-boost and op-node.
+
+Which block a transaction gets into, and whether the leader stays, depends on the machine's speed. The tests assert that
+only on the doubles. At any speed, every transaction is sealed, nothing published is lost, and the chain recovers.
+"""
 
 import asyncio
 from functools import partial
@@ -12,14 +16,21 @@ from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.chaos.simulation.upstream_client import forkchoice
 from flashblocks.conductor import sealing_strategies
 from flashblocks.conductor.block_size import ROLLUP_BOOST_BODY_BYTES_MAX, fits
-from flashblocks.wire.hexadecimal import data, to_bytes
-from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.hexadecimal import to_bytes
 from tests.upstream import stack as stack_module
+from tests.upstream.large_blocks import (
+    OTHER_USERS,
+    hashes_of,
+    large,
+    next_block,
+    send,
+    wait_for_receipts,
+    wait_until_published,
+)
 from tests.upstream.operations import assert_recovers, wait_for_problem
 from tests.upstream.runner import DOUBLES, REAL_BOOST, on_stacks
-from tests.upstream.stack import BLOCK_TIME_S, SPARE_ACCOUNT, USERS, VERIFIER, transfer
+from tests.upstream.stack import BLOCK_TIME_S, SPARE_ACCOUNT, VERIFIER, transfer
 
-SENDERS = USERS[2:]
 SLOW = transfer(SPARE_ACCOUNT, 0, 7)
 LONG_TIMEOUTS = ("--l2-timeout=30000", "--builder-timeout=30000")
 """A debug build needs seconds to parse a large block."""
@@ -30,29 +41,8 @@ EXTENDED, RELEASE = pytest.mark.extended, pytest.mark.release
 @pytest.fixture(autouse=True)
 def large_flashblocks(monkeypatch):
     """Keep the senders apart from the users, and lift our builder's limit, which op-rbuilder does not have."""
-    monkeypatch.setattr(stack_module, "USERS", USERS[:2])
+    monkeypatch.setattr(stack_module, "USERS", OTHER_USERS)
     monkeypatch.setattr(candidates, "BlockLimits", partial(candidates.BlockLimits, flashblock_bytes=7 << 20))
-
-
-def large(number, first=0):
-    """Return transactions of 128 KB. 20 fit into a request of op-node, 40 into one of rollup-boost, 46 into a block."""
-    places = (divmod(each, len(SENDERS)) for each in range(first, first + number))
-    return [transfer(SENDERS[sender], nonce, 128_000) for nonce, sender in places]
-
-
-def hashes_of(transactions):
-    return {data(keccak256(to_bytes(raw))) for raw in transactions}
-
-
-async def send(stack, names, transactions):
-    await asyncio.gather(*(stack.call(name, "eth_sendRawTransaction", raw) for name in names for raw in transactions))
-
-
-async def next_block(stack):
-    """Wait until a block is sealed, and return the number of the one that begins."""
-    leader = await stack.leader()
-    await stack.wait_for_head(leader, number := (await stack.head(leader))["number"] + 1)
-    return number + 1
 
 
 async def read_blocks(stack, first, number):
@@ -64,22 +54,8 @@ def counts_in(blocks, hashes):
     return [len(hashes.intersection(block["transactions"])) for block in blocks]
 
 
-async def wait_until_published(stack, transactions, number):
-    hashes = hashes_of(transactions)
-
-    async def is_published():
-        return len(hashes.intersection(each for *_, published in stack.flashblocks for each in published)) >= number
-
-    await stack.until(is_published, f"{number} transactions are published")
-
-
 async def wait_until_sealed(stack, transactions):
-    async def are_sealed():
-        receipts = [await stack.call("a/client", "eth_getTransactionReceipt", each) for each in hashes]
-        return all(receipts)
-
-    hashes = hashes_of(transactions)
-    await stack.until(are_sealed, "the transactions are sealed")
+    await wait_for_receipts(stack, transactions, "a")
     await stack.assert_nothing_lost()
     assert not stack.rewinds
 
@@ -95,12 +71,14 @@ async def test_block_that_rollup_boost_cannot_carry_is_sealed_in_part_and_one_th
     leader = await stack.start_conductors()
     first = await next_block(stack)
     epoch = (await stack.status(leader))["epoch"]
-    await send(stack, [f"{leader}/builder"], transactions := large(44))
+    await send(stack, stack.names_of("builder"), transactions := large(44))
     await stack.wait_for_head(leader, first)
-    await send(stack, [f"{leader}/builder"], more := large(14, 44))
-    assert counts_in(await read_blocks(stack, first, 2), hashes_of(transactions + more)) == [20, 38]
+    await send(stack, stack.names_of("builder"), more := large(14, 44))
+    await wait_for_receipts(stack, transactions + more)
     await assert_recovers_without_a_rewind(stack)
-    assert (await stack.status(leader))["epoch"] == epoch
+    if stack.is_infinitely_fast:
+        assert counts_in(await read_blocks(stack, first, 2), hashes_of(transactions + more)) == [20, 38]
+        assert (await stack.status(leader))["epoch"] == epoch
 
 
 @RELEASE
@@ -111,17 +89,20 @@ async def test_chain_stays_on_time_and_serves_users_while_large_transactions_kee
     leader = await stack.start_conductors()
     first = await next_block(stack)
     epoch = (await stack.status(leader))["epoch"]
-    sent = large(48)
-    await send(stack, [f"{leader}/{receiver}"], sent)
+    sent, late_s = large(48), []
+    await send(stack, stack.names_of(receiver), sent)
     for number in range(first, first + 4):
         await stack.wait_for_head(leader, number)
-        assert stack.now() - (await stack.head(leader))["timestamp"] < BLOCK_TIME_S / 2
-        await send(stack, [f"{leader}/{receiver}"], more := large(20, len(sent)))
+        late_s.append(stack.now() - (await stack.head(leader))["timestamp"])
+        await send(stack, stack.names_of(receiver), more := large(20, len(sent)))
         sent += more
-    blocks = await read_blocks(stack, first, 4)
-    assert all(counts_in(blocks, hashes_of(sent))) and all(counts_in(blocks, stack.user_transactions))
+    await wait_for_receipts(stack, sent)
     await assert_recovers_without_a_rewind(stack)
-    assert (await stack.status(leader))["epoch"] == epoch
+    if stack.is_infinitely_fast:
+        blocks = await read_blocks(stack, first, 4)
+        assert all(counts_in(blocks, hashes_of(sent))) and all(counts_in(blocks, stack.user_transactions))
+        assert max(late_s) < BLOCK_TIME_S / 2
+        assert (await stack.status(leader))["epoch"] == epoch
 
 
 @RELEASE
@@ -144,13 +125,15 @@ async def test_failover_inside_a_large_block_loses_nothing(stack, number, publis
     """More than 20 are published only as the block ends. It may then reach the other op-nodes only by a reset."""
     leader = await stack.start_conductors()
     first = await next_block(stack)
-    await send(stack, [f"{group}/{receiver}" for group in stack.groups], transactions := large(number))
+    await send(stack, stack.names_of(receiver), transactions := large(number))
     await wait_until_published(stack, transactions, published)
     await stack.kill(f"{leader}/conductor")
-    assert sum(counts_in(await read_blocks(stack, first, 4), hashes_of(transactions))) == number
+    await wait_for_receipts(stack, transactions)
     await stack.start(f"{leader}/conductor")
     await assert_recovers_without_a_rewind(stack)
-    assert published > 20 or not any(map(stack.resets_requested, stack.groups))
+    if stack.is_infinitely_fast:
+        assert sum(counts_in(await read_blocks(stack, first, 4), hashes_of(transactions))) == number
+        assert published > 20 or not any(map(stack.resets_requested, stack.groups))
 
 
 @RELEASE
@@ -161,9 +144,11 @@ async def test_follower_that_missed_the_gossip_of_a_large_block_catches_up(stack
     first = await next_block(stack)
     await stack.kill(f"{follower}/op-node")
     await send(stack, [f"{leader}/builder"], transactions := large(24))
-    assert counts_in(await read_blocks(stack, first, 1), hashes_of(transactions)) == [24]
+    await wait_for_receipts(stack, transactions)
     await stack.start(f"{follower}/op-node")
     await assert_recovers_without_a_rewind(stack)
+    if stack.is_infinitely_fast:
+        assert counts_in(await read_blocks(stack, first, 1), hashes_of(transactions)) == [24]
 
 
 @EXTENDED
