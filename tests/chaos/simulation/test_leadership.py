@@ -6,12 +6,14 @@ from contextlib import closing
 
 import pytest
 
+from flashblocks.actors.conductor.peers import POLL_INTERVAL_S
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cli import Selection, run_seed
 from flashblocks.chaos.simulation.cluster import SHAPES, SimulatedCluster, SimulationOptions, simulate
 from flashblocks.chaos.simulation.components import RAFT_PORT
 from flashblocks.chaos.simulation.schedule import FaultPlan
 from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
+from flashblocks.conductor.health import Readiness
 from tests.chaos.simulation.scenario import NEVER, Scenario, require
 
 pytestmark = pytest.mark.extended
@@ -93,7 +95,42 @@ def test_leader_hands_over_again_to_a_peer_that_has_recovered():
 
 @pytest.mark.release
 def test_stuck_leader_of_two_groups_hands_over_when_its_op_node_dies():
-    assert run_seed(97_000_456, Selection()).rules == ()
+    with Scenario(2) as s:
+        leader, (peer,) = s.leader, s.followers
+        s.act("kill", peer, component="op-node")
+        s.act("pause", leader, component="rollup-boost")
+        s.wait(4.0)
+        require(s.leader == leader and s.longest_silence(s.clock.now - 3.0) == 3.0, "the stuck leader stays")
+        s.act("kill", leader, component="op-node")
+        s.act("start", peer, component="op-node")
+        control, number = s.conductor(peer).control.core.control, s.head(peer)
+        require(s.until(lambda: control.health.readiness is not Readiness.UNABLE, 5.0), "the peer has recovered")
+        assert s.until(lambda: s.leader == peer and s.head(peer) > number, POLL_INTERVAL_S + 0.5)
+
+
+@pytest.mark.release
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="a peer that has yet to report counts as a successor")
+def test_restarted_conductor_does_not_hand_leadership_back_before_its_first_report():
+    """Its op-node has lost its only peer, so its own group is not healthy either."""
+    with Scenario(2) as s:
+        leader, (peer,) = s.leader, s.followers
+        methods = s.conductor(leader).server.methods
+        report = methods["flashblocks_readiness"]
+
+        async def report_late():
+            await asyncio.sleep(0.2)
+            return await report()
+
+        methods["flashblocks_readiness"] = report_late
+        term = s.conductor(leader).raft.term
+        s.act("kill", peer)
+        s.act("kill", leader, component="op-node")
+        s.wait(0.1)
+        s.act("start", peer)
+        transfers = s.record_calls(s.conductor(peer).raft, "transfer_leadership")
+        require(s.until(lambda: s.conductor(peer).raft.term > term, 2.0), "the leader gives way")
+        s.wait(1.0)
+        assert transfers == []
 
 
 def test_leadership_does_not_spin_after_the_leader_loses_its_disk_on_an_invalid_block():
