@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable, Collection, Container
-from typing import NamedTuple
+from functools import partial
+from typing import Any, NamedTuple
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
@@ -44,21 +45,24 @@ async def query_pool(
 ) -> NonceAnswer:
     """Ask an execution client for the sender's `pending` nonce, and optionally for those in its pool.
 
-    The list has a request of its own, so that the nonce counts even if the list fails or is late.
+    The list and the count of links have requests of their own, so that the nonce counts even if they fail or are late,
+    or if the client refuses batches.
     """
-    if not lists_pooled:
-        return await _query_nonce(client, sender, position, counts_links, timeout_s)
-    listing = asyncio.create_task(_list_pooled(client, sender, timeout_s))
+    ask = partial(_query_object, client, timeout_s)
+    listing = asyncio.create_task(ask("txpool_contentFrom", data(sender))) if lists_pooled else None
+    counting = asyncio.create_task(ask("flashblocks_status")) if counts_links else None
     try:
-        return (await _query_nonce(client, sender, position, counts_links, timeout_s))._replace(pooled=await listing)
+        nonce = await _query_nonce(client, sender, position, timeout_s)
+        content, status = [{} if each is None else await each for each in (listing, counting)]
     finally:
-        listing.cancel()
+        for task in filter(None, (listing, counting)):
+            task.cancel()
+    pooled = {each for listed in content.values() if isinstance(listed, dict) for each in listed}
+    return NonceAnswer(nonce, pooled, status.get("links_accepted", math.inf))
 
 
-async def _query_nonce(
-    client: RpcClient, sender: bytes, position: DevChainPosition | None, counts_links: bool, timeout_s: float
-) -> NonceAnswer:
-    calls: dict[str, tuple[str, ...]] = {"flashblocks_status": ()} if counts_links or position is not None else {}
+async def _query_nonce(client: RpcClient, sender: bytes, position: DevChainPosition | None, timeout_s: float) -> int:
+    calls: dict[str, tuple[str, ...]] = {} if position is None else {"flashblocks_status": ()}
     calls["eth_getTransactionCount"] = data(sender), "pending"
     responses = await call_batch(client, list(calls.items()), timeout_s)
     results = {method: each and each[0] for method, each in zip(calls, responses, strict=True)}
@@ -67,17 +71,16 @@ async def _query_nonce(
         is_committed = position.is_committed(status.get("number", -1), to_bytes(status.get("hash")))
         if not is_committed or is_earlier_era(status.get("era", -1), position.era):
             raise WireError(f"{client.url} is not known to have followed the last rewind")
-    links = status.get("links_accepted", math.inf) if isinstance(status, dict) else math.inf
-    return NonceAnswer(to_int(results["eth_getTransactionCount"]), links=links)
+    return to_int(results["eth_getTransactionCount"])
 
 
-async def _list_pooled(client: RpcClient, sender: bytes, timeout_s: float) -> set[str]:
+async def _query_object(client: RpcClient, timeout_s: float, method: str, *params: str) -> dict[str, Any]:
+    """Return the result of a call, or an empty object if that fails."""
     try:
-        content = await client.call("txpool_contentFrom", data(sender), timeout_s=timeout_s)
+        result = await client.call(method, *params, timeout_s=timeout_s)
     except (RpcNoResponse, RpcRejected):
-        return set()
-    lists = content.values() if isinstance(content, dict) else ()
-    return {nonce for listed in lists if isinstance(listed, dict) for nonce in listed}
+        return {}
+    return result if isinstance(result, dict) else {}
 
 
 def first_free_nonce(answers: Collection[NonceAnswer], from_nonce: int) -> int:

@@ -439,6 +439,15 @@ async def test_nonce_of_a_pool_counts_although_its_list_is_late(world, tmp_path,
     assert await edge.pending_nonce(edge.nodes[0]) == 1
 
 
+@on_virtual_clock
+async def test_pool_that_refuses_batches_answers_for_a_silent_ingress(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    await edge.send(to=edge.builder)
+    edge.builder.component.server.accepts_batches = False  # as upstream's rollup-boost does
+    edge.ingresses[0].pause()
+    assert await edge.pending_nonce(edge.nodes[0]) == 1
+
+
 # Cost
 
 
