@@ -116,6 +116,7 @@ class ControlLoop:
         self._commits: dict[int, asyncio.Future[str | None]] = {}  # the error, by token
         self._operator_requests: dict[int, asyncio.Future[actions.CompleteOperatorRequestAction]] = {}  # by token
         self._stop_task: asyncio.Task[None] | None = None
+        self._restart_task: asyncio.Task[None] | None = None
         self._engine_move_task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._ticker: asyncio.TimerHandle | None = None  # set while `run_ticker` runs
@@ -175,6 +176,12 @@ class ControlLoop:
     def unhealthy_for_s(self) -> float:
         """How long the group has been unhealthy for its current reason."""
         return 0.0 if self._health.healthy else self._now() - self._health_changed_at
+
+    @property
+    def is_operating(self) -> bool:
+        """Whether a control operation or a restart of the sequencer is in progress."""
+        is_restarting = self._restart_task is not None and not self._restart_task.done()
+        return is_restarting or self.core.control.in_progress is not None
 
     def _record_state(self) -> None:
         control = self.core.control
@@ -253,7 +260,7 @@ class ControlLoop:
                 if self._stop_task is not None:
                     self._stop_task.cancel()
             case actions.RestartSequencerAction(block_hash):
-                self.tasks.spawn(self._op_node.restart(block_hash), "restart sequencer")
+                self._restart_task = self.tasks.spawn(self._op_node.restart(block_hash), "restart sequencer")
             case actions.PushBlockAction():
                 self.tasks.spawn(self._push_block(action), "push block")
             case actions.BackfillOpNodeAction():

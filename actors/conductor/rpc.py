@@ -141,7 +141,7 @@ class ConductorRpc:
         await self._switches.update(paused=True)
         now = asyncio.get_running_loop().time
         deadline = now() + PAUSE_S_MAX
-        while self._control.core.control.in_progress is not None:
+        while self._control.is_operating:
             if now() > deadline:
                 raise RpcError(SERVER_ERROR, "pause timed out")
             await asyncio.sleep(0.01)

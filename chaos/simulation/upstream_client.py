@@ -53,6 +53,8 @@ class UpstreamPrograms(msgspec.Struct, frozen=True, kw_only=True):
     """How long an op-node's reset takes. A real one's grows with the chain, up to a sequencing window."""
     has_req_resp: bool = True
     """Whether op-node fetches missing blocks from its peers. Since v1.16.13, it leaves that to its execution client."""
+    safe_lag_max: int = 0
+    """op-node's `--sequencer.max-safe-lag`, as it works in v1.19.1."""
     slow_transaction: str = ""
     """A raw transaction that takes the client `slow_s` seconds when it is forced or imported. Others take no time."""
     slow_s: float = 0.0

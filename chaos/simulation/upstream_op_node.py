@@ -123,6 +123,7 @@ class UpstreamOpNode:
         self._follows_source = programs.follows_source
         self._has_req_resp = programs.has_req_resp
         self._reset_s = programs.reset_s
+        self._safe_lag_max = programs.safe_lag_max
         self._engine = EngineClient(platform.rpc_client(addresses.engine_url))
         url = addresses.conductor_url
         self._conductor = None if url is None else platform.rpc_client(url, timeout_s=COMMIT_S_MAX)
@@ -136,6 +137,9 @@ class UpstreamOpNode:
         self._uninserted: Envelope | None = None
         """The sealed payload, until the sequencer itself has inserted it. Upstream calls that its async gossiper."""
         self._has_next_action = True
+        self._is_stalled = False
+        self._starts = 0
+        """A start makes the sequencer discard the result of the engine call that is in progress."""
         self._payload_id: bytes | None = None
         self._must_reset = True
         self._is_active = self._is_overridden = self._is_recovering = False
@@ -236,6 +240,8 @@ class UpstreamOpNode:
         if self._uninserted is not None and self._uninserted.payload.block_hash != self.head.hash:
             self._uninserted = None
         self._is_active = self._has_next_action = True
+        self._is_stalled = False
+        self._starts += 1
         self._payload_id = None
         self._next_action_at = math.inf  # until the next event
 
@@ -265,7 +271,8 @@ class UpstreamOpNode:
                 await self._derive()
                 await self._import_queue()
                 await self._fill_gap()
-                if self._is_active and self._has_next_action and self._now() >= self._next_action_at:
+                is_due = self._has_next_action and self._now() >= self._next_action_at
+                if self._is_active and is_due and not self._is_stalled:
                     await self._sequence()
             except (*ENGINE_ERRORS, *RPC_ERRORS):
                 self._has_next_action = True
@@ -324,6 +331,11 @@ class UpstreamOpNode:
         self._has_next_action = True
         self._next_action_at = head.timestamp
         self._gap_check_at = self._now() + 2 * self._config.block_time_s
+        self._check_safe_lag()
+
+    def _check_safe_lag(self) -> None:
+        safe_number = self._config.genesis_number if self._safe is None else self._safe.number
+        self._is_stalled = 0 < self._safe_lag_max <= self._known_head.number - safe_number
 
     async def _insert(self, envelope: Envelope) -> None:
         async with self._importing:
@@ -346,6 +358,7 @@ class UpstreamOpNode:
                 await self._insert(envelope)
             await self._engine.set_head(ForkchoiceState(self._known_head.hash, block.hash, ZERO_HASH))
             self._safe = block
+            self._check_safe_lag()
 
     async def _import_queue(self) -> None:
         """Import what extends the head, whatever its L1 origin. Other blocks up to the next height are dropped."""
@@ -423,20 +436,28 @@ class UpstreamOpNode:
         origin = select_origin(self._config, self._l1, head, self._now(), synced_number=confirmed)
         attributes = next_attributes(self._config, self._l1, head, origin)
         attributes = replace(attributes, no_tx_pool=attributes.no_tx_pool or self._is_recovering)
+        starts = self._starts
         try:
-            self._payload_id = await self._engine.start_build(forkchoice(head.hash), attributes)
+            payload_id = await self._engine.start_build(forkchoice(head.hash), attributes)
         except EngineRejected as error:
             self._next_action_at = self._now() + (SYNCING_BACKOFF_S if error.syncing else BACKOFF_S)
-        else:
+            return
+        if starts == self._starts:
+            self._payload_id = payload_id
             self._next_action_at = attributes.timestamp - SEALING_S
+        else:
+            self._next_action_at = self._now() + self._config.block_time_s
 
     async def _seal(self, payload_id: bytes) -> None:
         version = self._config.payload_version(self._config.next_time_ms(self._known_head) // 1000)
+        starts = self._starts
         try:
             envelope = await self._engine.get_payload(payload_id, version=version)
         except ENGINE_ERRORS:
             self._payload_id = None
             self._next_action_at = self._now() + self._config.block_time_s
+            return
+        if starts != self._starts:
             return
         self._reach_fault_point(BEFORE_SEAL)
         if self._conductor is not None and not self._is_overridden:

@@ -198,7 +198,7 @@ class ConductorCore:
             case events.FlashblockSubmittedEvent(frame):
                 return self.sealer.on_flashblock(frame)
             case events.CommitRequestedEvent(payload=payload):
-                self._idle_sequencer.on_submitted(payload.block_hash)
+                self._idle_sequencer.on_submitted(payload.block_hash, payload.parent_hash)
                 self.sealer.on_commit_requested(event)
             case events.StartBuildResultEvent() | events.GetPayloadResultEvent() | events.ValidatePayloadResultEvent():
                 self.sealer.on_engine_result(event)
@@ -429,6 +429,7 @@ class ConductorCore:
             case events.StopSequencerResultEvent():
                 self._operations.on_stop_result(event, op_node_up=self.observed.op_node_up)
             case events.PushBlockResultEvent(request, ok):
+                self._idle_sequencer.on_pushed(request.block.block_hash)
                 if ok and not request.offered and not self._sync.pushes_are_queued:
                     self.observed.on_block_imported(now, request.block.number)
                 self._on_sync_result(self._sync.on_push_result(event))

@@ -6,12 +6,13 @@ from functools import partial
 import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.chaos.simulation import upstream_op_node
 from flashblocks.replicated_state import state_machine
 from flashblocks.wire.hexadecimal import quantity, to_int
 from tests.upstream.double_stack import pass_on
 from tests.upstream.operations import assert_recovers, lose_power, wait_for_blocks, wait_for_problem
 from tests.upstream.runner import DOUBLES, REAL, on_stacks
-from tests.upstream.stack import SPARE_ACCOUNT, VERIFIER, transfer
+from tests.upstream.stack import BLOCK_TIME_S, SPARE_ACCOUNT, VERIFIER, transfer
 
 pytestmark = pytest.mark.extended
 
@@ -107,6 +108,46 @@ async def test_sequencer_that_failed_to_insert_its_block_goes_on_when_leadership
 
 async def has_no_open_block(stack, group):
     return (await stack.status(group))["index"] is None
+
+
+@on_stacks(DOUBLES, client="op-geth", groups="a")
+async def test_restart_of_the_sequencer_does_not_undo_a_stop_after_a_pause(stack):
+    async def delay_stop(owner, method, params, send):
+        if method == "admin_stopSequencer":
+            is_restarting.set()
+            await asyncio.sleep(0.3)
+        return await send()
+
+    is_restarting = asyncio.Event()
+    await stack.start_conductors()
+    await let_the_next_insertion_time_out(stack, "a")
+    stack.intercept = delay_stop
+    await asyncio.wait_for(is_restarting.wait(), 5)
+    await stack.call("a/conductor", "conductor_pause")
+    await stack.call("a/op-node", "admin_stopSequencer")
+    await asyncio.sleep(1)
+    assert not await stack.call("a/op-node", "admin_sequencerActive")
+
+
+@pytest.mark.parametrize(("import_s", "blocks_min"), [(0.02, 12), (0.7, 7)])
+@on_stacks(DOUBLES, client="op-geth", groups="a")
+async def test_blocks_go_on_while_every_build_waits_for_a_hung_builder(stack, monkeypatch, import_s, blocks_min):
+    await stack.start_conductors()
+    first = (await stack.head("a"))["number"]
+    monkeypatch.setattr(upstream_op_node, "IMPORT_S", import_s)
+    stack.hang("a/builder")
+    await asyncio.sleep(15 * BLOCK_TIME_S)
+    assert (await stack.head("a"))["number"] - first >= blocks_min
+
+
+@on_stacks(DOUBLES, client="op-reth", groups="a", safe_lag_max=4)
+async def test_sequencer_stays_stalled_at_its_max_safe_lag_until_a_block_is_safe(stack):
+    await stack.start("a/conductor")
+    await stack.wait_for_head("a", 4)
+    await asyncio.sleep(4 * BLOCK_TIME_S)
+    assert (await stack.head("a"))["number"] == 4
+    stack.send_to_l1(await stack.payload("a", 1))
+    await stack.wait_for_head("a", 5)
 
 
 @on_stacks(client="op-reth", groups="ab", follows_source=True)
