@@ -129,6 +129,7 @@ async def test_op_node_makes_a_block_beyond_a_gap_its_head_even_on_another_branc
     await stack.wait_for_head("a", 2)
     number = await stop_sequencer(stack)
     last = await stack.payload("a", number)
+    await stack.kill(OP_NODE)  # its next forkchoice update would take the other branch from the verifier's only peer
     block = await build(stack, last.payload.parent_hash, sibling_attributes(last))
     for _ in range(2):
         await EngineClient(stack.client(BOOST)).new_payload(block)
