@@ -155,7 +155,7 @@ class PeerReports:
 
     def is_outdated(self, node: str) -> bool:
         """Return whether what is known of a peer predates this leadership, and so the fault that may have caused it."""
-        return self._queried_at.get(node, math.inf) < self._elected_at
+        return self._queried_at.get(node, -math.inf) < self._elected_at
 
     def ranked_successors(self, voters: Iterable[Voter], discarded_above: float) -> list[Successor]:
         """Return all other connected voters, best successor first."""

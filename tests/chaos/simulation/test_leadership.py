@@ -109,7 +109,6 @@ def test_stuck_leader_of_two_groups_hands_over_when_its_op_node_dies():
 
 
 @pytest.mark.release
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="a peer that has yet to report counts as a successor")
 def test_restarted_conductor_does_not_hand_leadership_back_before_its_first_report():
     """Its op-node has lost its only peer, so its own group is not healthy either."""
     with Scenario(2) as s:
