@@ -182,7 +182,7 @@ async def test_op_node_needs_a_second_start_if_its_own_insertion_failed_and_the_
     await stack.serve("a/conductor", {"conductor_leader": leads, "conductor_commitUnsafePayload": commit})
     await stack.until(start, "the sequencer starts")
     await stack.until(has_sealed, "the third block is sealed")
-    await stack.wait_for_head(VERIFIER, number)
+    await asyncio.sleep(1)
     is_stopping = True
     await stack.call(OP_NODE, "admin_stopSequencer")
     is_stopping = False
