@@ -33,7 +33,10 @@ async def send(stack, names, transactions):
 
         await stack.until(is_accepted, f"{name} accepts a transaction")
 
-    await asyncio.gather(*(send_one(name, raw) for name in names for raw in transactions))
+    # rollup-boost forwards a transaction to its builder only once, and does not report a timeout.
+    builders = [name.replace("rollup-boost", "builder") for name in names if name.endswith("rollup-boost")]
+    for receivers in (names, builders):
+        await asyncio.gather(*(send_one(name, raw) for name in receivers for raw in transactions))
 
 
 async def next_block(stack):
