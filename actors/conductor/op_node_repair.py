@@ -240,26 +240,42 @@ class OpNodeRepair:
             await self._move_head(block_hash)
         if await self._is_head(block_hash):  # op-geth and op-reth keep their head if the target is its ancestor
             return
-        with contextlib.suppress(RpcRejected):  # the client may lack the debug API
-            await self._execution.call("debug_setHead", quantity(number), timeout_s=STALL_S_MAX)
-        if await self._is_head(block_hash):  # op-reth accepts the call and does nothing
-            return
         # Both clients do move to a block on another branch, so the target is made such a block.
         block = await read_block(number)
-        if block is None or block.payload.block_hash != block_hash:
-            raise WireError(f"block {number} cannot be read; add debug to the client's --http.api")
-        if not block.payload.transactions:  # only the genesis block lacks L1 attributes, and it has no sibling
+        is_genesis = block is not None and block.payload.block_hash == block_hash and not block.payload.transactions
+        try:
+            sibling = await self._build_sibling(number, block_hash, block)
+        except CALL_ERRORS:
+            if await self._delete_blocks_after(number, block_hash):
+                return
+            if not is_genesis:
+                raise
             await self._switch_to(await self._first_new_block(number + 1, read_block))
             return
-        attributes = sibling_attributes(block)
-        parent = ForkchoiceState(block.payload.parent_hash, ZERO_HASH, ZERO_HASH)
-        payload_id = await self._engine.start_build(parent, attributes)
-        sibling = await self._engine.get_payload(
-            payload_id, version=self._op_node.payload_version(attributes.timestamp)
-        )
         await self._switch_to(sibling)
         await self._move_head(block_hash)
         await self._lower_safe_head(number, block_hash)
+
+    async def _build_sibling(self, number: int, block_hash: bytes, block: Envelope | None) -> Envelope:
+        """Return another block with the same parent. Raises one of `CALL_ERRORS`, as without that parent's state."""
+        if block is None or block.payload.block_hash != block_hash:
+            raise WireError(f"block {number} cannot be read; add debug to the client's --http.api")
+        if not block.payload.transactions:  # only the genesis block lacks L1 attributes
+            raise WireError("the genesis block has no sibling")
+        attributes = sibling_attributes(block)
+        parent = ForkchoiceState(block.payload.parent_hash, ZERO_HASH, ZERO_HASH)
+        payload_id = await self._engine.start_build(parent, attributes)
+        return await self._engine.get_payload(payload_id, version=self._op_node.payload_version(attributes.timestamp))
+
+    async def _delete_blocks_after(self, number: int, block_hash: bytes) -> bool:
+        """Call `debug_setHead`, and return whether that made the block the head. op-reth accepts it and does nothing.
+
+        This is the last resort. If a forkchoice update of the op-node coincides with it, op-geth makes a deleted block
+        its head. Its next reorg then fails without releasing a lock, and it hangs until it is restarted.
+        """
+        with contextlib.suppress(RpcRejected):  # the client may lack the debug API
+            await self._execution.call("debug_setHead", quantity(number), timeout_s=STALL_S_MAX)
+        return await self._is_head(block_hash)
 
     async def _lower_safe_head(self, number: int, block_hash: bytes) -> None:
         """Make the head the safe block if a later one has that label, which op-geth keeps in a reorg.

@@ -34,6 +34,8 @@ ZERO_HASH: Final = bytes(32)
 HASH_CHARACTERS: Final = len("0x") + 64
 REMOVAL_S: Final = 0.015
 """How long op-reth takes to remove reorganised blocks from its disk, where it has all but the newest."""
+DELETION_S: Final = 0.01
+"""How long op-geth's `debug_setHead` takes. A forkchoice update to a block that it is deleting corrupts the client."""
 RESOLVE_S: Final = 0.001
 BUILD_S_MAX: Final = 12.0
 """How long op-reth keeps a build for a block that is already due."""
@@ -110,6 +112,7 @@ class _EnginePort:
         self._resolving: set[str] = set()
         self._imported: dict[bytes, int] = {}  # the numbers of the blocks of every branch
         self._deleted: set[bytes] = set()  # by op-geth's `debug_setHead`
+        self._is_deleting = self._is_corrupt = False
         self._safe_hash = ZERO_HASH
 
     def install(self) -> None:
@@ -171,6 +174,9 @@ class _EnginePort:
     async def _forkchoice_updated(self, state: Any, attributes: Any = None) -> Any:
         """Build on an ancestor of the head if asked to, but never make it the head."""
         wanted = to_bytes(state["headBlockHash"])
+        self._is_corrupt |= self._is_deleting and wanted in self._deleted
+        if self._is_corrupt:  # the real one answers until its second reorg
+            await asyncio.Event().wait()
         if self._is_deleted(wanted):
             return {"payloadStatus": {"status": SYNCING}, "payloadId": None}
         if (safe_hash := to_bytes(state["safeBlockHash"])) != ZERO_HASH:
@@ -211,6 +217,9 @@ class _EnginePort:
         if block_hash is None or block_hash == chain.head.hash:
             raise RpcError(SERVER_ERROR, "not allowed to rewind to a future block")
         self._deleted |= {each for each, height in self._imported.items() if height > to_int(number)}
+        self._is_deleting = True
+        await asyncio.sleep(DELETION_S)
+        self._is_deleting = False
         await self._move_head(block_hash)
 
 

@@ -1,16 +1,18 @@
 """The op-nodes derive another branch from L1 while a conductor makes Engine API calls of its own."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
 from flashblocks.actors.conductor.op_node_repair import sibling_attributes
-from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
-from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
-from flashblocks.chaos.simulation.upstream_client import FORKCHOICE, NEW_PAYLOAD, forkchoice
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineRejected
+from flashblocks.chaos.simulation.upstream_client import DELETION_S, FORKCHOICE, NEW_PAYLOAD, forkchoice
 from flashblocks.conductor.reorgs import FORCED_REORG_REASON
-from flashblocks.wire.hexadecimal import data, quantity
-from tests.upstream.operations import wait_for_blocks, wait_for_problem
+from flashblocks.wire.engine import INVALID_PAYLOAD_ATTRIBUTES
+from flashblocks.wire.hexadecimal import data, quantity, to_bytes
+from tests.upstream.operations import assert_recovers, wait_for_blocks, wait_for_problem
 from tests.upstream.runner import DOUBLES, on_stacks
 from tests.upstream.stack import L1_BLOCK_TIME_S
 
@@ -151,6 +153,28 @@ async def test_op_nodes_blocks_are_adopted_while_its_client_is_on_another_branch
     await assert_adopted(stack, blocks)
 
 
+@pytest.mark.extended
+@on_stacks(DOUBLES, client="op-geth", groups="a")
+async def test_op_geth_survives_a_forkchoice_update_that_coincides_with_a_rewind(stack):
+    async def repeat_the_op_nodes_update():
+        await asyncio.sleep(DELETION_S / 2)
+        with suppress(EngineRejected):
+            await EngineClient(stack.client("a/rollup-boost")).set_head(forkchoice(to_bytes(head["hash"])))
+
+    async def intercept(group, method, params, send):
+        if method == "debug_setHead" or starts_a_build(method, params):
+            stack.run_in_background(repeat_the_op_nodes_update())
+        return await send()
+
+    await start_chain(stack)
+    head = await stack.head("a")
+    stack.intercept = intercept
+    await rewind(stack, 1)
+    await stack.set_recover_mode(False)
+    await wait_for_blocks(stack, 2)
+    await assert_recovers(stack)
+
+
 async def derive_during_a_rewind(stack, is_awaited):
     await start_chain(stack)
     leader = await stack.leader()
@@ -164,7 +188,7 @@ async def derive_during_a_rewind(stack, is_awaited):
 @pytest.mark.release
 @on_stacks(DOUBLES, groups="a")
 async def test_client_is_not_rewound_again_once_the_discarded_block_is_derived(stack):
-    await derive_during_a_rewind(stack, lambda method, params: method == "debug_setHead")
+    await derive_during_a_rewind(stack, starts_a_build)
     await asyncio.sleep(2 * L1_BLOCK_TIME_S)
     for _ in range(10):
         await assert_clients_are_with_their_op_nodes(stack)
@@ -181,6 +205,8 @@ async def test_derived_block_that_op_geth_has_deleted_is_adopted_after_a_restart
     blocks = [await stack.payload("a", (await stack.head("a"))["number"])]
 
     async def die_before_the_reset(group, method, params, send):
+        if starts_a_build(method, params) and not stack.resets_requested("a"):  # so that only debug_setHead is left
+            raise RpcRejected(INVALID_PAYLOAD_ATTRIBUTES, "missing trie node")
         if method != "debug_setHead":
             return await send()
         await derive(stack, group, blocks)

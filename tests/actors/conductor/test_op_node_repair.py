@@ -134,8 +134,11 @@ async def test_backfill_stops_at_block_no_peer_has() -> None:
     assert await head_after_backfill(FakeOpNode(2, 2), 9, 5) == 5
 
 
-async def test_rewinds_upstream_op_node_through_its_engine() -> None:
+async def test_rewinds_upstream_op_node_with_set_head_if_no_sibling_can_be_built() -> None:
+    async def read_nothing(number: int) -> None:
+        return None
+
     op_node = FakeOpNode(9, 9)
     async with repair_for(op_node) as repair:
-        assert await repair.rewind(7, hash_of(7), read_block=None) is RewindOutcome.DONE
+        assert await repair.rewind(7, hash_of(7), read_nothing) is RewindOutcome.DONE
     assert (op_node.head, op_node.engine_head) == (7, 7)
