@@ -27,6 +27,7 @@ import sys
 import tempfile
 from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -35,13 +36,20 @@ from tests.upstream.large_blocks import OTHER_USERS, TRANSACTION_BYTES, large, n
 from tests.upstream.operations import bootstrap_op_conductor, kill_leaders
 from tests.upstream.real_stack import RealStack, private_network, required_programs
 from tests.upstream.runner import usual_options
-from tests.upstream.stack import RPC_ERRORS, Options
+from tests.upstream.stack import RPC_ERRORS, WAIT_S_MAX, Options
 
 TUNED = "--raft.heartbeat-timeout={0}ms --raft.lease-timeout={0}ms"
 """The lease is the longest that op-conductor accepts. A shorter one is less stable, and shortens no election."""
 LOG_POLL_S = 0.01
 Table = dict[str, dict[str, float]]
 """The figures of each conductor."""
+
+
+class Burst(NamedTuple):
+    has_recovered: bool
+    gap_ms: int
+    broken: int
+    promised: int
 
 
 async def wake_started_sequencer(stack: RealStack, group: str, starts: list[str]) -> None:
@@ -88,20 +96,22 @@ async def measure_kills(options: Options, programs: dict[str, str], flags: str |
     }
 
 
-async def measure_burst(stack: RealStack, flags: str | None, megabytes: int) -> tuple[int, int, int]:
-    """Send one burst. Return the longest gap in ms until the chain is steady again, and the broken and all promises."""
+async def measure_burst(stack: RealStack, flags: str | None, megabytes: int) -> Burst:
+    """Send one burst, and watch the stream until the verifier has it and the chain is steady again."""
     stack.users = OTHER_USERS
     transactions = large(round(megabytes * 1e6 / TRANSACTION_BYTES))
     async with steady_stack(stack, flags):
         await next_block(stack)
         began = stack.now()
         await send(stack, stack.names_of("builder"), transactions)
-        await wait_for_receipts(stack, transactions)
-        await stack.wait_until_steady()
+        has_recovered = False
+        with contextlib.suppress(AssertionError):
+            await wait_for_receipts(stack, transactions)
+            has_recovered = bool(await stack.wait_until_steady())
         gap_ms = round(1000 * stack.longest_gap_s(began))
         promised, broken = await stack.broken_preconfirmations()
     print(f"  a gap of {gap_ms} ms; {len(broken)} of {len(promised)} preconfirmations broken", file=sys.stderr)
-    return gap_ms, len(broken), len(promised)
+    return Burst(has_recovered, gap_ms, len(broken), len(promised))
 
 
 def race_kills(options: Options, programs: dict[str, str], kills: int, heartbeat_ms: int) -> Table:
@@ -118,7 +128,7 @@ def race_kills(options: Options, programs: dict[str, str], kills: int, heartbeat
 
 
 def race_bursts(options: Options, programs: dict[str, str], megabytes: int, turns: int) -> Table:
-    results: dict[str, list[tuple[int, int, int]]] = {"op-conductor": [], "ours": []}
+    results: dict[str, list[Burst]] = {"op-conductor": [], "ours": []}
     for _ in range(turns):
         for name, flags in {"op-conductor": "", "ours": None}.items():
             print(f"{name}: a burst of {megabytes} MB …", file=sys.stderr)
@@ -128,10 +138,11 @@ def race_bursts(options: Options, programs: dict[str, str], megabytes: int, turn
     return {name: summarize_bursts(each) for name, each in results.items()}
 
 
-def summarize_bursts(results: list[tuple[int, int, int]]) -> dict[str, float]:
-    gaps_ms, broken, promised = zip(*results, strict=True)
+def summarize_bursts(results: list[Burst]) -> dict[str, float]:
+    recovered, gaps_ms, broken, promised = zip(*results, strict=True)
     return {
         "bursts": len(gaps_ms),
+        f"of them with a wait above {WAIT_S_MAX:g} s": recovered.count(False),
         "longest gap in the stream, p50, ms": statistics.median(gaps_ms),
         "longest gap in the stream, worst, ms": max(gaps_ms),
         "preconfirmed transactions": sum(promised),
