@@ -237,7 +237,7 @@ class OpNodeRepair:
         """Make an ancestor of the execution client's head its head. Raises one of `CALL_ERRORS` if that fails."""
         await self._engine.set_head(ForkchoiceState(block_hash, ZERO_HASH, ZERO_HASH))
         if await self.execution_hash_at(number) != block_hash:  # it is on another branch, such as the target's sibling
-            await self._move_head(block_hash)
+            await self._move_head(number, block_hash)
         if await self._is_head(block_hash):  # op-geth and op-reth keep their head if the target is its ancestor
             return
         # Both clients do move to a block on another branch, so the target is made such a block.
@@ -253,7 +253,7 @@ class OpNodeRepair:
             await self._switch_to(await self._first_new_block(number + 1, read_block))
             return
         await self._switch_to(sibling)
-        await self._move_head(block_hash)
+        await self._move_head(number, block_hash)
         await self._lower_safe_head(number, block_hash)
 
     async def _build_sibling(self, number: int, block_hash: bytes, block: Envelope | None) -> Envelope:
@@ -298,17 +298,18 @@ class OpNodeRepair:
 
     async def _switch_to(self, block: Envelope) -> None:
         await self._engine.new_payload(block)
-        await self._move_head(block.payload.block_hash)
+        await self._move_head(block.payload.block_number, block.payload.block_hash)
 
-    async def _move_head(self, block_hash: bytes) -> None:
-        """Make a block on another branch the head. Raises one of `CALL_ERRORS` if that fails.
+    async def _move_head(self, number: int, block_hash: bytes) -> None:
+        """Move the client to the branch of a block. Raises one of `CALL_ERRORS` if that fails.
 
         op-reth takes a block for canonical until it has removed it from its disk. Meanwhile it responds with VALID, and
-        does not move.
+        does not move. The block becomes the head, unless the op-node names a descendant at the same time. No further
+        update would change that.
         """
         for attempt in range(MOVE_ATTEMPTS_MAX):
             await self._engine.set_head(ForkchoiceState(block_hash, ZERO_HASH, ZERO_HASH))
-            if await self._is_head(block_hash):
+            if await self.execution_hash_at(number) == block_hash:
                 return
             await asyncio.sleep(MOVE_RETRY_S * (attempt + 1))
         raise WireError(f"it accepts {data(block_hash)} as its head, but does not move")

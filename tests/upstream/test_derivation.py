@@ -8,13 +8,14 @@ import pytest
 from flashblocks.actors.conductor.op_node_repair import sibling_attributes
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineRejected
-from flashblocks.chaos.simulation.upstream_client import DELETION_S, FORKCHOICE, NEW_PAYLOAD, forkchoice
+from flashblocks.chaos.simulation.upstream_client import DELETION_S, FORKCHOICE, NEW_PAYLOAD, REMOVAL_S, forkchoice
 from flashblocks.conductor.reorgs import FORCED_REORG_REASON
 from flashblocks.wire.engine import INVALID_PAYLOAD_ATTRIBUTES
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes
+from tests.upstream.double_stack import pass_on
 from tests.upstream.operations import assert_recovers, wait_for_blocks, wait_for_problem
 from tests.upstream.runner import DOUBLES, on_stacks
-from tests.upstream.stack import L1_BLOCK_TIME_S
+from tests.upstream.stack import BLOCK_TIME_S, L1_BLOCK_TIME_S
 
 WITHOUT_DEBUG = ("eth", "miner")
 FOLLOWS_REORGS = {"reorg_recovery_enabled": True}
@@ -173,6 +174,26 @@ async def test_op_geth_survives_a_forkchoice_update_that_coincides_with_a_rewind
     await stack.set_recover_mode(False)
     await wait_for_blocks(stack, 2)
     await assert_recovers(stack)
+
+
+@pytest.mark.extended
+@on_stacks(DOUBLES, groups="a")
+async def test_rewind_is_not_delayed_if_the_op_node_moves_its_client_back_from_the_sibling(stack):
+    async def intercept(group, method, params, send):
+        latest = await stack.block("a", "latest")
+        if method == FORKCHOICE and latest["hash"] not in (head["hash"], head["parentHash"]):
+            stack.intercept = pass_on
+            await asyncio.sleep(2 * REMOVAL_S)
+            await EngineClient(stack.client("a/rollup-boost")).set_head(forkchoice(to_bytes(head["hash"])))
+        return await send()
+
+    await start_chain(stack)
+    head, began = await stack.block("a", "latest"), stack.now()
+    stack.intercept = intercept
+    await rewind(stack, 1)
+    await stack.set_recover_mode(False)
+    await assert_recovers(stack)
+    assert stack.intercept is pass_on and stack.longest_gap_s(began) < L1_BLOCK_TIME_S + 2 * BLOCK_TIME_S
 
 
 async def derive_during_a_rewind(stack, is_awaited):
