@@ -69,9 +69,9 @@ class Outbox:
 
     # Senders and operators
 
-    def validate(self, transaction: Transaction) -> Rejection | None:
+    def validate(self, transaction: Transaction, *, was_accepted: bool = False) -> Rejection | None:
         """Return why a valid transaction cannot be enqueued now, as a txpool error, or None if it can."""
-        return self._unincludable.get(transaction.hash) or self.table.validate(transaction)
+        return self._unincludable.get(transaction.hash) or self.table.validate(transaction, was_accepted=was_accepted)
 
     def enqueue(
         self, now: float, transaction: Transaction, *, replied: bool = False, is_bid: bool = False
@@ -231,12 +231,12 @@ class Outbox:
     def on_reorg(self, now: float, number: int) -> list[Action]:
         """Enqueue again the transactions of the sealed blocks after `number`, which are no longer canonical.
 
-        A pool restores them only if it had imported those blocks. Those that exceed the limits are left to the pools.
+        A pool restores them only if it had imported those blocks. They may exceed the outbox's limits.
         """
         actions: list[Action] = []
         for transaction in self.sealed.pop_after(number):
             is_nonce_free = self.table.get_by_nonce(transaction.sender, transaction.nonce) is None
-            if is_nonce_free and self.validate(transaction) is None:
+            if is_nonce_free and self.validate(transaction, was_accepted=True) is None:
                 actions += self.enqueue(now, transaction, replied=True)
         return actions + self.flush(now)
 

@@ -191,8 +191,11 @@ class TransactionTable:
 
     # Adding and removing
 
-    def validate(self, transaction: Transaction) -> Rejection | None:
-        """Return why the replacement rules or the limits forbid adding the transaction, or None if they allow it."""
+    def validate(self, transaction: Transaction, *, was_accepted: bool = False) -> Rejection | None:
+        """Return why the replacement rules or the limits forbid adding the transaction, or None if they allow it.
+
+        No limit applies to one that `was_accepted` before: its sender's later transactions would wait for it for good.
+        """
         if transaction.hash in self._entries:
             return ALREADY_KNOWN
         replaced = self.get_by_nonce(transaction.sender, transaction.nonce)
@@ -206,7 +209,9 @@ class TransactionTable:
             if not can_replace(transaction, replaced.transaction):
                 return REPLACEMENT_UNDERPRICED
             size_bytes -= len(replaced.transaction.raw)
-        elif usage.transactions >= self._limits.per_sender_max:
+        if was_accepted:
+            return None
+        if replaced is None and usage.transactions >= self._limits.per_sender_max:
             return account_limit(f"{usage.transactions} transactions of this sender are queued, the maximum")
         if size_bytes > (size_bytes_max := self._limits.size_bytes_per_sender_max):
             return account_limit(f"{size_bytes} bytes queued for this sender, limit {size_bytes_max}")

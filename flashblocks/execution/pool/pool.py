@@ -151,13 +151,13 @@ class TransactionPool:
         state = self._state()
         cost = self.head.cost(tx)
         replaced = self._queues.get(tx.sender, NO_QUEUE).get(tx.nonce)
-        self._check_sender(tx, cost, replaced, state.account(tx.sender))
+        displaced = self._check_sender(tx, cost, replaced, state.account(tx.sender))
         authorities = authorities_of(tx)
         if any(len(self._unincluded(authority, state)) > 1 for authority in authorities):
             raise InvalidTransaction("authority already reserved")
-        self._evict_for(tx, replaced, state)
-        if replaced is not None:
-            self._remove(replaced)
+        self._evict_for(tx, displaced, state)
+        for pooled in displaced:
+            self._remove(pooled)
         self._insert(PooledTransaction(tx, cost, now, self._next_arrival_index, authorities))
         self._next_arrival_index += 1
         self.operator_dropped.discard(tx.hash)
@@ -339,24 +339,36 @@ class TransactionPool:
 
     def _check_sender(
         self, tx: Transaction, cost: int, replaced: PooledTransaction | None, account: Account | None
-    ) -> None:
-        """Raise InvalidTransaction unless the account and the limits per sender allow one more transaction."""
+    ) -> list[PooledTransaction]:
+        """Return the sender's transactions that `tx` displaces: the replaced one, or at a limit the last ones.
+
+        Those wait for `tx`, as after a reorg, so they must not keep it out.
+
+        Raises:
+            InvalidTransaction: Unless the account and the limits per sender allow `tx`.
+        """
         limits = self.limits
         nonce, balance = (account.nonce, account.balance) if account else (0, 0)
         queue = self._queues.get(tx.sender, NO_QUEUE)
         count = len(queue)
         queued_cost = queue.cost
         size_bytes = queue.size_bytes + len(tx.raw)
-        if (
-            count >= limits.transactions_per_sender_max
-            or size_bytes > limits.size_bytes_per_sender_max
-            or queued_cost + cost > balance
-            or replaced is not None
-        ):  # the totals may include too much, but counting on every call would be slow
+        displaced = [] if replaced is None else [replaced]
+
+        def exceeds_limits() -> bool:
+            return count >= limits.transactions_per_sender_max or size_bytes > limits.size_bytes_per_sender_max
+
+        # The totals may include too much, but counting on every call would be slow.
+        if exceeds_limits() or queued_cost + cost > balance or replaced is not None:
             others = [pooled for pooled in queue.from_nonce(nonce) if pooled is not replaced]
+            others.sort(key=lambda pooled: pooled.tx.nonce)
             count = len(others)
-            queued_cost = sum(pooled.cost for pooled in others)
             size_bytes = sum(len(pooled.tx.raw) for pooled in others) + len(tx.raw)
+            while replaced is None and exceeds_limits() and others and others[-1].tx.nonce > tx.nonce:
+                displaced.append(others.pop())
+                count -= 1
+                size_bytes -= len(displaced[-1].tx.raw)
+            queued_cost = sum(pooled.cost for pooled in others)
         validate_sender(tx, account, cost, queued_cost)
         if replaced is not None and not self._outbids(tx, replaced.tx):
             raise InvalidTransaction("replacement transaction underpriced")
@@ -364,7 +376,7 @@ class TransactionPool:
             text = f"{size_bytes} bytes pooled for this sender, limit {limits.size_bytes_per_sender_max}"
             raise InvalidTransaction(f"account limit exceeded: {text}")
         if replaced is not None:
-            return
+            return displaced
         # Any call can drain a delegated account's balance, so only its next few nonces may rely on it.
         is_delegated = (account is not None and account.code.delegate is not None) or tx.sender in self._authorities
         if is_delegated and tx.nonce >= nonce + limits.transactions_per_delegated_sender_max:
@@ -373,6 +385,7 @@ class TransactionPool:
             raise InvalidTransaction("gapped-nonce tx from delegated accounts")
         if count >= limits.transactions_per_sender_max:
             raise InvalidTransaction(f"account limit exceeded: {count} transactions pooled for this sender")
+        return displaced
 
     def _insert(self, pooled: PooledTransaction) -> None:
         tx = pooled.tx
@@ -442,11 +455,11 @@ class TransactionPool:
             self._remove(pooled)
         return [pooled.tx for pooled in stale]
 
-    def _evict_for(self, tx: Transaction, replaced: PooledTransaction | None, state: WorldState) -> None:
+    def _evict_for(self, tx: Transaction, displaced: list[PooledTransaction], state: WorldState) -> None:
         """Evict the cheapest transactions until `tx` fits. If `tx` is the cheapest, evict none and reject it."""
         limits = self.limits
-        count = len(self._by_hash) + (0 if replaced else 1) - limits.transactions_max
-        size = self._size_bytes + len(tx.raw) - (len(replaced.tx.raw) if replaced else 0) - limits.size_bytes_max
+        count = len(self._by_hash) + 1 - len(displaced) - limits.transactions_max
+        size = self._size_bytes + len(tx.raw) - sum(len(pooled.tx.raw) for pooled in displaced) - limits.size_bytes_max
         if count <= 0 and size <= 0:
             return
         preconfirmed = self._preconfirmed_usage(state)

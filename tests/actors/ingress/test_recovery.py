@@ -119,9 +119,26 @@ async def test_preconfirmed_transactions_are_resent_only_once_their_flashblock_i
     assert harness.pooled() == [[0, 1, 2], [0, 1, 2]]
 
 
+@pytest.mark.parametrize("limit", [{"per_sender_max": 2}, {"size_bytes_per_sender_max": 250}, {"transactions_max": 2}])
 @on_virtual_clock
-async def test_transactions_that_an_rpc_node_has_accepted_are_journaled_whatever_the_rate_limit(world, tmp_path):
-    harness = await IngressHarness.start(world, tmp_path, per_sender_rate=1, per_sender_burst=1)
+async def test_rewound_transactions_return_although_their_successors_fill_the_queue(world, tmp_path, limit):
+    harness = await IngressHarness.start(world, tmp_path, **limit)
+    await harness.send(0, 1)
+    await harness.seal(0, 1)
+    await harness.send(2, 3)
+    await harness.empty_pools()
+    await harness.rewind(0)
+    assert await harness.queued() == [0, 1, 2, 3]
+    await harness.empty_pools()
+    await harness.restart()
+    assert await harness.queued() == [0, 1, 2, 3]
+    assert harness.pooled() == [[0, 1, 2, 3]] * 2
+
+
+@pytest.mark.parametrize("limit", [{"per_sender_rate": 1, "per_sender_burst": 1}, {"per_sender_max": 1}])
+@on_virtual_clock
+async def test_transactions_that_an_rpc_node_has_accepted_are_journaled_whatever_the_limits(world, tmp_path, limit):
+    harness = await IngressHarness.start(world, tmp_path, **limit)
     assert await harness.forward(0, 1, is_accepted=True) == ["", ""]
     await harness.restart()
     assert await harness.queued() == [0, 1]

@@ -428,6 +428,29 @@ def test_limits_transactions_per_sender() -> None:
     pool.add(signed(0, 1, tip=2 * GWEI, cap=200 * GWEI), 0.0)
 
 
+@pytest.mark.parametrize(
+    "limit",
+    [
+        {"transactions_per_sender_max": 2},
+        {"size_bytes_per_sender_max": 250},
+        {"transactions_per_sender_max": 2, "transactions_max": 2},
+    ],
+)
+def test_transactions_behind_a_gap_give_way_to_the_ones_that_fill_it(limit) -> None:
+    pool = build_pool(**limit)
+    sent = [signed(nonce=nonce) for nonce in range(4)]
+    for tx in (sent[3], sent[2]):
+        pool.add(tx, 0.0)
+    with pytest.raises(InvalidTransaction, match="insufficient funds"):
+        pool.add(signed(nonce=0, value=10**6 * ETHER), 0.0)
+    assert pool.queue(address(0)) == sent[2:]
+    pool.add(sent[0], 0.0)
+    assert pool.queue(address(0)) == [sent[0], sent[2]]
+    assert pool.reinject(sent[1:], 0.0) == [sent[1]]
+    assert list(best(pool)) == sent[:2]
+    pool.check_invariants()
+
+
 def test_new_head_drops_included_transactions_and_reorg_reinjects_them() -> None:
     pool = build_pool()
     sent = [signed(0, nonce) for nonce in range(3)]
