@@ -31,6 +31,7 @@ from flashblocks.conductor.publishing import (
 )
 from flashblocks.replicated_state.commands import (
     Accepted,
+    BlockSealed,
     ChainRewound,
     EpochClaimed,
     FlashblockAppended,
@@ -62,6 +63,7 @@ class FlashblockRouter:
         self._context = context
         self._replaying = True
         self._recent_commits = RecentCommits()
+        self._highest_head = 0
         self._pipelined_epoch: int | None = None
         """The epoch of this node's uncommitted claim, if flashblocks may already be proposed behind it."""
 
@@ -84,10 +86,12 @@ class FlashblockRouter:
 
     def on_state_change(self, change: StateChange, replayed: bool) -> None:
         """Publish a state change if this node leads, and forward it to rollup-boost."""
+        state = self._context.raft_status.replicated_state
+        sealed_number = change.number if isinstance(change, BlockSealed) else 0  # the state can be past a rewind
+        self._highest_head = max(self._highest_head, state.head_number, sealed_number)
         if replayed:
             self._replaying = True
             return
-        state = self._context.raft_status.replicated_state
         if self._replaying or isinstance(change, SnapshotRestored):
             self._replaying = False
             self.send_full_state()
@@ -113,8 +117,12 @@ class FlashblockRouter:
 
     def _announce_rewinds(self, rewinds: Sequence[RewindFrame]) -> None:
         """Announce rewinds. Every node does so, in case the leader dies before its subscribers are notified."""
-        for frame in rewinds:
+        for frame in self._with_highest_head(rewinds):
             self._context.emit(AnnounceRewindAction(frame))
+
+    def _with_highest_head(self, rewinds: Sequence[RewindFrame]) -> list[RewindFrame]:
+        """Add what the replicated state lacks, which must be the same in every release."""
+        return [msgspec.structs.replace(each, highest_head=self._highest_head) for each in rewinds]
 
     def _on_epoch_claimed(self, change: EpochClaimed | ChainRewound) -> None:
         raft_status = self._context.raft_status
@@ -191,7 +199,7 @@ class FlashblockRouter:
             flashblocks = frames_from(state, *start)
         else:
             flashblocks = open_block_frames(state) if self.publisher.epoch is not None else []
-        return [*rewinds, *flashblocks, _head_frame(state)]
+        return [*self._with_highest_head(rewinds), *flashblocks, _head_frame(state)]
 
     def send_full_state(self) -> None:
         """Send rollup-boost the rewinds, the leadership status and the open block's committed flashblocks."""

@@ -117,6 +117,8 @@ class RewindFrame(msgspec.Struct, frozen=True, array_like=True):
 
     Every conductor sends the frame when it applies the rewind, and again to peers that connect later. Receivers apply
     at most one rewind per epoch.
+
+    `highest_head` is the highest block that the conductor has seen sealed on any branch, or 0 if that is unknown.
     """
 
     epoch: int
@@ -124,6 +126,7 @@ class RewindFrame(msgspec.Struct, frozen=True, array_like=True):
     block_hash: bytes
     era: int
     reason: str
+    highest_head: int = 0
 
 
 CONNECTION_LOST = "connection lost"
@@ -174,7 +177,7 @@ FRAME_TYPES: dict[str, type[Frame]] = {
     "gap": AnnounceGapFrame,
 }
 FRAME_TAGS = {kind: name for name, kind in FRAME_TYPES.items()}
-OPTIONAL_FIELD_COUNTS: dict[type[Frame], int] = {FlashblockFrame: 2, CommittedFrame: 2, HealthFrame: 1}
+OPTIONAL_FIELD_COUNTS: dict[type[Frame], int] = {FlashblockFrame: 2, CommittedFrame: 2, RewindFrame: 1, HealthFrame: 1}
 """Number of optional trailing fields per frame type. They are omitted from the encoding when unset."""
 
 

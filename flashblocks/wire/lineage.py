@@ -68,14 +68,14 @@ class LineageTracker:
         self._restart_detector = RestartDetector(HEAD_SILENCE_S)
         self._head_at: float | None = None
         self._client_heads: dict[str, int] = {}  # since `_head_at`
-        self._highest_discarded = 0
+        self._highest_head = max((each.highest_head for each in self.lineage.rewinds), default=0)
 
     def on_rewind(self, now: float, rewind: RewindFrame) -> bool:
         """Record a rewind, and return whether the component's data is known to predate it."""
         head = self.lineage.head
         is_missed = self._advance(now, rewind) and (head is None or head.epoch < rewind.epoch)
-        if is_missed and head is not None:  # the block after it may have been sealed without an announcement
-            self._highest_discarded = max(self._highest_discarded, head.number + 1)
+        seen = head.number if is_missed and head is not None else 0  # releases up to 0.6.0 send no `highest_head`
+        self._highest_head = max(self._highest_head, rewind.highest_head, seen)
         return is_missed and self.is_dated
 
     def on_head(self, now: float, head: SealedFrame) -> bool:
@@ -111,6 +111,7 @@ class LineageTracker:
             return True
         if self._head_at is None:
             self._head_at = now
-        has_grown = number > max(self._client_heads.get(client, number), self._highest_discarded)
+        highest_discarded = self._highest_head + 1  # a client may have sealed that block without a commit
+        has_grown = number > max(self._client_heads.get(client, number), highest_discarded)
         self._client_heads[client] = number
         return has_grown and now - self._head_at > HEAD_SILENCE_S

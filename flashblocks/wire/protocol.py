@@ -1,7 +1,8 @@
 """The protocol version, which covers everything that our processes send each other: Raft messages and frames.
 
 A release that changes either raises `PROTOCOL.highest` and keeps speaking the previous version, so that adjacent
-releases can run in one cluster. It may use what is new only where the negotiated version allows it.
+releases can run in one cluster. It may use what is new only where the negotiated version allows it. A field
+with a default may be appended to a frame without that, because every release ignores it.
 
 From version 2 on, receivers ignore fields that a later release appends to a flashblock's body. rollup-boost removes
 such fields while any Raft member speaks version 1, and every server removes them for a subscriber of version 1. Before

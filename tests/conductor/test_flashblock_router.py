@@ -70,6 +70,10 @@ def full_state(harness, *, leading=False):
     return [*state.rewinds, LeadershipFrame(state.epoch, leading), *map(CommittedFrame, open_block_frames(state))]
 
 
+def announced(rewinds, highest_head=3):
+    return [replace(each, highest_head=highest_head) for each in rewinds]
+
+
 def next_frame(harness, epoch=0):
     parent_hash = harness.chain.state_machine.state.head_hash
     built = flashblock(4, 2, parent_hash)
@@ -100,7 +104,7 @@ def test_node_that_has_caught_up_announces_every_rewind_and_the_head(harness, by
     if not by_snapshot:
         assert harness.dispatch(StateChangedEvent(BlockSealed(5, OTHER, *state.head, False), True)) == []
     harness.dispatch(StateChangedEvent(change, False))
-    assert sent(harness, TO_SUBSCRIBERS) == [*state.rewinds, SealedFrame(*state.head, 5)]
+    assert sent(harness, TO_SUBSCRIBERS) == [*announced(state.rewinds), SealedFrame(*state.head, 5)]
     assert sent(harness, SendToRollupBoostAction)[:5] == full_state(harness)
 
 
@@ -111,7 +115,7 @@ def test_follower_announces_seals_and_rewinds_to_subscribers_and_rollup_boost(ha
     assert sent(harness, TO_SUBSCRIBERS) == sent(harness, SendToRollupBoostAction) == [SealedFrame(*head, 5)]
     commit(harness, Rewind(6, OTHER, *head, "why"))
     rewind = RewindFrame(6, *head, 3, "why")
-    assert sent(harness, TO_SUBSCRIBERS) == [rewind]
+    assert sent(harness, TO_SUBSCRIBERS) == announced([rewind], 4)
     assert sent(harness, SendToRollupBoostAction) == [rewind, LeadershipFrame(6, False)]
 
 
@@ -165,10 +169,22 @@ def test_new_subscriber_gets_every_rewind_then_its_flashblocks_then_the_head(har
     state = harness.chain.state_machine.state
     head = SealedFrame(*state.head, 5)
     restore = RewindFrame(2, 0, bytes(32), 0, "restored")
-    assert initial_frames(state, None, restore) == [restore, *state.rewinds, head]
-    assert initial_frames(state, (3, 1)) == [*state.rewinds, *frames_from(state, 3, 1), head]
+    rewinds = announced(state.rewinds)
+    assert initial_frames(state, None, restore) == [*announced([restore]), *rewinds, head]
+    assert initial_frames(state, (3, 1)) == [*rewinds, *frames_from(state, 3, 1), head]
     harness.become_leader()
-    assert initial_frames(state, None) == [*state.rewinds, *open_block_frames(state), head]
+    assert initial_frames(state, None) == [*rewinds, *open_block_frames(state), head]
+
+
+def test_rewind_names_the_highest_discarded_block_even_if_the_state_is_ahead_of_its_changes(harness):
+    machine = harness.chain.state_machine
+    target = machine.head
+    harness.chain.seal()
+    sealed = BlockSealed(5, OTHER, *machine.head, False)
+    _, (rewound,) = machine.apply(Rewind(6, OTHER, *target, "why"))
+    for change in (sealed, rewound):
+        harness.dispatch(StateChangedEvent(change, False))
+    assert sent(harness, AnnounceRewindAction) == [RewindFrame(6, *target, 3, "why", highest_head=4)]
 
 
 def test_rollup_boost_gets_every_rewind_if_the_state_is_ahead_of_its_changes(harness):

@@ -2,10 +2,11 @@
 
 from functools import reduce
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flashblocks.wire.frames import RewindFrame, SealedFrame
+from flashblocks.wire.frames import RewindFrame, SealedFrame, decode_frame, encode_frame
 from flashblocks.wire.lineage import HEAD_SILENCE_S, Lineage, LineageTracker
 from flashblocks.wire.payload_id import era_for_rewind_count, is_earlier_era
 
@@ -50,5 +51,16 @@ def test_client_that_still_imports_discarded_blocks_is_not_trusted() -> None:
     tracker = LineageTracker(Lineage())
     tracker.on_head(0.0, SealedFrame(13, bytes(32), 2))
     tracker.on_rewind(0.0, RewindFrame(3, 8, bytes(32), 1, "a test"))
+    trusted = [number for number in (11, 12, 13, 14, 15) if tracker.trusts_client(HEAD_SILENCE_S + 1, "a", number)]
+    assert trusted == [15]
+
+
+@pytest.mark.parametrize("is_stored", [False, True], ids=["replayed", "stored"])
+def test_node_that_missed_the_discarded_blocks_trusts_no_client_that_imports_them(is_stored) -> None:
+    rewind = decode_frame(encode_frame(RewindFrame(3, 8, bytes(32), 1, "a test", highest_head=13)))
+    tracker = LineageTracker(Lineage(3, 1, (rewind,)) if is_stored else Lineage())
+    if not is_stored:
+        tracker.on_rewind(0.0, rewind)
+    tracker.on_head(0.0, SealedFrame(8, bytes(32), 3))
     trusted = [number for number in (11, 12, 13, 14, 15) if tracker.trusts_client(HEAD_SILENCE_S + 1, "a", number)]
     assert trusted == [15]

@@ -37,7 +37,7 @@ async def test_rewind_needs_a_leader_a_reason_and_a_target_that_keeps_the_derive
             await call(group, "conductor_rewind", hex(number), None, reason)
     epoch = int(await rewind(leader, 1), 16)
     await asyncio.sleep(0.01)
-    assert rewinds == [RewindFrame(epoch, 1, derived, 1, "why")]
+    assert rewinds == [RewindFrame(epoch, 1, derived, 1, "why", highest_head=1)]
 
 
 @on_virtual_clock

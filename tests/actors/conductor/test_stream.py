@@ -35,7 +35,7 @@ async def test_every_conductor_announces_heads_and_rewinds_but_only_the_leader_p
         await asyncio.sleep(0.2)
         for group, frames in received.items():
             assert SealedFrame(*state.head, state.epoch) in frames
-            assert RewindFrame(state.epoch + 1, *state.head, 1, "why") in frames
+            assert RewindFrame(state.epoch + 1, *state.head, 1, "why", state.head_number) in frames
             published = {frame.key for frame in frames if isinstance(frame, FlashblockFrame)}
             assert ((number, 1) in published) is (group is leader)
 

@@ -28,11 +28,13 @@ from flashblocks.chaos.simulation.wallets import (
     Wallets,
 )
 from flashblocks.conductor import transfers, watchdog
+from flashblocks.conductor.flashblock_router import FlashblockRouter
 from flashblocks.conductor.override import OverrideState
 from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.replicated_state.commands import Rewind
 from flashblocks.rpc_node.pending import PendingStateMachine
 from flashblocks.wire.hexadecimal import data, quantity
+from flashblocks.wire.lineage import HEAD_SILENCE_S
 
 pytestmark = pytest.mark.extended
 
@@ -214,6 +216,20 @@ def test_catches_an_ingress_that_forgets_the_sealed_transactions(monkeypatch):
     assert VANISHED_TRANSACTION in rewind_what_only_the_ingress_has("restart, rewind")
 
 
+@pytest.mark.release
+def test_accepted_transactions_survive_a_rewind_while_their_senders_are_at_their_limits():
+    scenario = Scenario(calldata_bytes=120_000)
+    target = scenario.until_sealed(3)
+    boosts = [f"{group}/rollup-boost" for group in scenario.cluster.groups]
+    scenario.act("kill", *boosts)
+    ((_, _, sender),) = scenario.outbox.sealed.newest(1)
+    scenario.until(lambda: scenario.outbox.table._usage.get(sender).size_bytes > 2_000_000)
+    scenario.cluster.execution.drain()  # a wallet would resend what it finds missing
+    scenario.rewind(target)
+    scenario.act("start", *boosts)
+    assert scenario.finish() <= {STALLED}
+
+
 def test_transactions_that_bypassed_the_ingress_survive_a_rewind():
     scenario = scenario_with_pools_that_take_nothing_back()
     scenario.until(lambda: scenario.clock.now > 2)
@@ -315,6 +331,34 @@ def test_restarted_rpc_node_stays_at_the_target_until_the_chain_grows(is_down_du
 def test_catches_an_rpc_node_that_keeps_its_discarded_blocks(monkeypatch):
     monkeypatch.setattr(PendingStateMachine, "_apply", lambda machine, rewind: [])
     assert DISCARDED_BLOCK in restart_an_rpc_node_while_the_clients_lag(True)[1]
+
+
+def restart_the_edge_while_a_client_imports_discarded_blocks():
+    scenario = Scenario(**SLOW_RESETS)
+    scenario.until(lambda: scenario.clock.now > 13)
+    lagging, target = scenario.followers[0], scenario.state.head_number - 3
+    chain = scenario.cluster.execution.chains()[f"{lagging}/fallback-el"]
+    discarded = [chain.canonical_hash(target + depth) for depth in (1, 3)]
+    edge = ["rpc-0", *faults.PROXIES]
+    scenario.act("kill", *edge, f"{lagging}/conductor")
+    scenario.rewind(target)
+    scenario.act("kill", *(f"{group}/op-node" for group in scenario.cluster.groups))
+    scenario.act("start", *edge)
+    for block_hash in discarded:
+        chain.set_head(block_hash)
+        scenario.wait(HEAD_SILENCE_S + 2)
+    head = scenario.head_of("rpc-0").number
+    scenario.cluster.close()
+    return head - target
+
+
+def test_restarted_rpc_node_does_not_follow_a_client_that_imports_discarded_blocks():
+    assert restart_the_edge_while_a_client_imports_discarded_blocks() == 0
+
+
+def test_catches_a_rewind_that_does_not_say_how_far_the_discarded_blocks_reach(monkeypatch):
+    monkeypatch.setattr(FlashblockRouter, "_with_highest_head", lambda router, rewinds: rewinds)
+    assert restart_the_edge_while_a_client_imports_discarded_blocks() == 3
 
 
 def test_rpc_node_that_has_lost_its_lineage_file_and_missed_a_rewind_holds_its_responses():
