@@ -154,8 +154,11 @@ class PeerReports:
             self.unqueried.add(self.standalone_node)
 
     def is_outdated(self, node: str) -> bool:
-        """Return whether what is known of a peer predates this leadership, and so the fault that may have caused it."""
-        return self._queried_at.get(node, -math.inf) < self._elected_at
+        """Return whether what is known of a peer predates this leadership, and so the fault that may have caused it.
+
+        A voter without a URL is never queried, so there is no report to wait for.
+        """
+        return self._queried_at.get(node, -math.inf if node in self.unqueried else math.inf) < self._elected_at
 
     def ranked_successors(self, voters: Iterable[Voter], discarded_above: float) -> list[Successor]:
         """Return all other connected voters, best successor first."""

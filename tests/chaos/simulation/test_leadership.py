@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 
 from flashblocks.actors.conductor.peers import POLL_INTERVAL_S
+from flashblocks.chaos.simulation import components
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cli import Selection, run_seed
 from flashblocks.chaos.simulation.cluster import SHAPES, SimulatedCluster, SimulationOptions, simulate
@@ -106,6 +107,15 @@ def test_stuck_leader_of_two_groups_hands_over_when_its_op_node_dies():
         control, number = s.conductor(peer).control.core.control, s.head(peer)
         require(s.until(lambda: control.health.readiness is not Readiness.UNABLE, 5.0), "the peer has recovered")
         assert s.until(lambda: s.leader == peer and s.head(peer) > number, POLL_INTERVAL_S + 0.5)
+
+
+def test_leader_hands_over_to_a_voter_whose_url_it_lacks(monkeypatch):
+    settings = components.ConductorSettings
+    monkeypatch.setattr(components, "ConductorSettings", lambda **fields: settings(**fields | {"peer_urls": {}}))
+    with Scenario() as s:
+        has_new_leader = s.has_new_leader()
+        s.act("kill", s.leader, component="op-node")
+        assert s.until(has_new_leader, 0.5)
 
 
 @pytest.mark.release
