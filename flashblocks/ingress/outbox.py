@@ -76,7 +76,7 @@ class Outbox:
     def enqueue(
         self, now: float, transaction: Transaction, *, replied: bool = False, is_bid: bool = False
     ) -> list[Action]:
-        """Enqueue a transaction for the next `flush`, evicting others if the outbox is full.
+        """Enqueue a transaction for the next `flush`, evicting others for a new one if the outbox is full.
 
         Args:
             now: The arrival time.
@@ -89,7 +89,7 @@ class Outbox:
             entry.replaces = old.transaction
             self._remove(old, "replaced")  # reported once the replacement is accepted
         actions: list[Action] = []
-        while (evicted := self.table.eviction_victim(transaction)) is not None:
+        for evicted in () if replied else self.table.eviction_victims(transaction):
             actions += self._drop(evicted, POOL_FULL, "crowded out", EVICTED_DETAIL)
         self.table.add(entry)
         self.drop_reasons.pop(transaction.hash, None)
@@ -279,7 +279,7 @@ class Outbox:
         for entry in list(takewhile(lambda each: each.arrived_at <= old, self.table)):
             if entry.arrived_at <= now - self._lifetime_s and not waits_for_overload(entry.transaction):
                 actions.append(self._remove(entry, "expired", f"not included within {self._lifetime_s:.0f} s"))
-            elif entry.included_in is None and entry.forwarded_at <= resend_until:
+            elif entry.forwarded_at <= resend_until and self._is_worth_resending(entry):
                 entry.forwarded_at = now
                 self._queue_for(entry, self.queues.targets)
         return actions + self._broadcast_overdue(now)
@@ -328,6 +328,9 @@ class Outbox:
     def _unincluded(self, hashes: Iterable[bytes]) -> Iterator[OutboxEntry]:
         return (entry for entry in map(self.table.get_unincluded, hashes) if entry is not None)
 
+    def _is_worth_resending(self, entry: OutboxEntry) -> bool:
+        return entry.included_in is None and not self.table.is_beyond_sender_limit(entry.transaction)
+
     def _queue_for(self, entry: OutboxEntry, targets: Iterable[str]) -> None:
         if entry.included_in is None:
             self.queues.add(entry.transaction, targets)
@@ -336,7 +339,7 @@ class Outbox:
         self._queue_for(entry, (target for target in self.queues.targets if target not in entry.pool_results))
 
     def _forward_all_to(self, now: float, target: str) -> list[Action]:
-        self.queues.refill(target, (entry.transaction for entry in self.table if entry.included_in is None))
+        self.queues.refill(target, (entry.transaction for entry in self.table if self._is_worth_resending(entry)))
         return self.flush(now)
 
     def _broadcast_overdue(self, now: float) -> list[Action]:

@@ -219,14 +219,28 @@ class TransactionTable:
             return POOL_FULL
         return None
 
-    def eviction_victim(self, transaction: Transaction) -> OutboxEntry | None:
-        """Return the entry to evict before adding `transaction`: the heaviest sender's last unincluded one; or None."""
-        if not self._is_full_for(transaction) or not self._usage.should_evict_for(transaction):
-            return None
-        sender = self._usage.heaviest_sender()
-        assert sender is not None
-        queue = self._by_sender[sender]
-        return queue[max(nonce for nonce, entry in queue.items() if entry.included_in is None)]
+    def eviction_victims(self, transaction: Transaction) -> Iterator[OutboxEntry]:
+        """Yield the heaviest sender's last unincluded entry until `transaction` fits. The caller removes each.
+
+        A table that a rewind has overfilled keeps its size, so that one send does not evict the whole excess.
+        """
+        count_max = max(self._limits.transactions_max, self.unincluded_count)
+        size_bytes_max = max(self._limits.size_bytes_max, self._size_bytes) - len(transaction.raw)
+        while self.unincluded_count >= count_max or self._size_bytes > size_bytes_max:
+            if not self._usage.should_evict_for(transaction):
+                return
+            sender = self._usage.heaviest_sender()
+            assert sender is not None
+            queue = self._by_sender[sender]
+            yield queue[max(nonce for nonce, entry in queue.items() if entry.included_in is None)]
+
+    def is_beyond_sender_limit(self, transaction: Transaction) -> bool:
+        """Return whether a whole share of its sender's transactions waits before this one, as after a rewind."""
+        limit = self._limits.per_sender_max
+        if self._usage.get(transaction.sender).transactions <= limit:
+            return False
+        earlier = self.get_by_nonce(transaction.sender, transaction.nonce - limit)
+        return earlier is not None and earlier.included_in is None
 
     def add(self, entry: OutboxEntry) -> None:
         """Add an unincluded entry whose nonce is free."""

@@ -85,6 +85,7 @@ class LineageTracker:
         is_older = head.epoch < (self.lineage.rewind_epoch if known is None else known.epoch)
         if is_older and self._restart_detector.observe(head.epoch, (head.number, 0), now):
             self.lineage = self.lineage.restarted_in(head.epoch)
+            self._highest_head = 0
         return self._advance(now, head)
 
     def _advance(self, now: float, frame: RewindFrame | SealedFrame) -> bool:

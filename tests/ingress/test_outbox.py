@@ -611,6 +611,31 @@ def test_rewound_transaction_outlasts_pools_that_still_have_its_block() -> None:
     assert actions == [LookUpReceiptAction(tx_hash)]
 
 
+def rewind_20_transactions(outbox: Outbox) -> tuple[list[bytes], list[Action]]:
+    rewound = [transaction(0, nonce) for nonce in range(20)]
+    for each in rewound:
+        outbox.restore_sealed(7, each)
+    return [each.hash for each in rewound], outbox.on_rewind(0.0, 6, clear=False)
+
+
+def test_send_to_an_overfilled_outbox_evicts_only_what_it_needs() -> None:
+    outbox = Outbox(TARGETS, OutboxLimits(transactions_max=8))
+    hashes, _ = rewind_20_transactions(outbox)
+    new = transaction(1, 0)
+    assert (len(outbox.table), outbox.validate(new)) == (20, None)
+    assert [action.hash for action in outbox.enqueue(1.0, new)] == hashes[-1:]
+
+
+def test_only_the_transactions_that_a_pool_has_room_for_are_resent() -> None:
+    outbox = Outbox(TARGETS, OutboxLimits(per_sender_max=4), batch_interval_s=0.0)
+    hashes, actions = rewind_20_transactions(outbox)
+    assert accept_all(outbox, 0.0, actions)["el-0"] == set(hashes)
+    assert accept_all(outbox, 5.0, outbox.tick(RESEND_AFTER_S + 1))["el-0"] == set(hashes[:4])
+    outbox.on_included(7, hashes[:4])
+    assert accept_all(outbox, 5.1, outbox.tick(RESEND_AFTER_S + 1.1))["el-0"] == set(hashes[4:8])
+    assert accept_all(outbox, 5.2, outbox.on_target_up(5.2, "el-0"))["el-0"] == set(hashes[4:8])
+
+
 def test_rewound_transaction_does_not_displace_a_queued_one_with_its_nonce() -> None:
     outbox, hashes = filled_outbox(1)
     outbox.restore_sealed(7, transaction(0, 0, tip=10**9))

@@ -64,3 +64,11 @@ def test_node_that_missed_the_discarded_blocks_trusts_no_client_that_imports_the
     tracker.on_head(0.0, SealedFrame(8, bytes(32), 3))
     trusted = [number for number in (11, 12, 13, 14, 15) if tracker.trusts_client(HEAD_SILENCE_S + 1, "a", number)]
     assert trusted == [15]
+
+
+def test_wiped_raft_log_forgets_how_far_the_discarded_blocks_reached() -> None:
+    tracker = LineageTracker(Lineage())
+    tracker.on_rewind(0.0, RewindFrame(9, 8, bytes(32), 1, "a test", highest_head=5000))
+    for number in range(20):
+        tracker.on_head(float(number), SealedFrame(number, bytes(32), 1))
+    assert [tracker.trusts_client(30.0, "a", number) for number in (20, 21)] == [False, True]

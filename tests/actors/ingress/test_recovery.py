@@ -132,7 +132,7 @@ async def test_rewound_transactions_return_although_their_successors_fill_the_qu
     await harness.empty_pools()
     await harness.restart()
     assert await harness.queued() == [0, 1, 2, 3]
-    assert harness.pooled() == [[0, 1, 2, 3]] * 2
+    assert [pooled[:2] for pooled in harness.pooled()] == [[0, 1], [0, 1]]
 
 
 @pytest.mark.parametrize("limit", [{"per_sender_rate": 1, "per_sender_burst": 1}, {"per_sender_max": 1}])
