@@ -112,6 +112,7 @@ class DataDirectory:
         self.is_full = False
         self.fails_to_sync = False
         self.sync_s = 0.0
+        self.power_losses = 0
         self.before_sync: Callable[[], None] | None = None
         self.is_damaged = False
         """Whether a sector has been damaged. The Raft node clears this once it has read all of its files."""
@@ -225,6 +226,7 @@ class DataDirectory:
 
     def lose_power(self, is_kept: Callable[[], bool]) -> None:
         """Revert to the synced state once the process is dead. `is_kept` decides on each unsynced write."""
+        self.power_losses += 1
         survivors = {}
         for directory in self._directories():
             current = {each.name: self._hold(each) for each in _files_in(directory)}

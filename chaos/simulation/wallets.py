@@ -78,6 +78,7 @@ class _Sent:
     ingress: object
     builders: list[object]
     rewind_count: int
+    ingress_power_losses: int = 0
     accepted_at: float = math.inf
     description: str = ""
     is_in_flight: bool = False
@@ -233,6 +234,7 @@ class Wallets:
             self._record(history.TransactionSent(now(), tx_hash))
             cluster = self._ingress.process, self._pools.builder_processes(), len(self._commit_log.rewinds)
             sent = self._sent[tx_hash] = _Sent(raw, tx_hash, (account.address, nonce), rewind_epoch, *cluster)
+            sent.ingress_power_losses = self._ingress.disk.power_losses
             accepted_by = await self._send(sent, node)
             if accepted_by is None:
                 continue
@@ -257,7 +259,8 @@ class Wallets:
         if not (was_pooled and self._is_pooled(earlier, asked_at)):
             if not is_ingress_up and (has_builder_restarted or earlier.rewind_count < len(self._commit_log.rewinds)):
                 return
-            if ingress is not earlier.ingress and has_builder_restarted:
+            may_lack_records = self._ingress.disk.power_losses != earlier.ingress_power_losses
+            if ingress is not earlier.ingress and (has_builder_restarted or may_lack_records):
                 await self._send(earlier, node)
                 return
         text = f"at {self._platform.monotonic():.3f} s {_name_of(node)} offered the nonce of {earlier.description}"

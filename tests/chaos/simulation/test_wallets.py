@@ -210,7 +210,8 @@ def test_nonce_query_need_not_count_a_transaction_that_reaches_a_pool_only_after
         assert NONCE_REUSED not in s.finish()
 
 
-def test_catches_the_nonce_of_a_pooled_transaction_although_the_ingress_is_down_and_a_builder_has_restarted():
+@pytest.mark.parametrize("loses_power", [False, True])
+def test_catches_the_nonce_of_a_pooled_transaction_although_the_ingress_and_a_builder_have_failed(loses_power):
     async def one_too_low(read, *params):
         return quantity(to_int(await read(*params)) - 1)
 
@@ -226,5 +227,8 @@ def test_catches_the_nonce_of_a_pooled_transaction_although_the_ingress_is_down_
         s.act("kill", follower, component="builder")
         with s.clock.as_running_loop():
             s.network.slots[INGRESS].kill()
+            if loses_power:
+                s.network.slots[INGRESS].disk.lose_power(lambda: False)
+                s.network.slots[INGRESS].start()
         s.wait(1.0)
         assert NONCE_REUSED in {each.rule for each in wallets.violations(())}
