@@ -235,7 +235,7 @@ async def drive_ingress(stage: Stage) -> AsyncIterator[int]:
         return sealed[-1 if tag == "latest" else int(tag, 16)]
 
     pool_url = await stage.serve_pool(eth_chainId=chain_id, eth_getBlockByNumber=block_by_number)
-    rpc = await stage.start(port, port=port, stream_urls=stream_urls(proxies), target_urls=pool_url)
+    rpc = await stage.start(port, port=port, stream_urls=stream_urls(proxies), target_urls=pool_url, per_ip_rate=0)
     link = await stage.connect_link(rpc.url)
     await until(lambda: any(proxy.peers for proxy in proxies), "the ingress has subscribed")
     for block in stage.chain.blocks:
