@@ -41,7 +41,7 @@ def test_leader_announces_rewind_and_rejects_submissions_until_op_node_rewinds()
     target = rewind(harness, 2)
     (rewind_frame,) = harness.chain.state_machine.state.rewinds
     assert (
-        AnnounceRewindAction(rewind_frame) in harness.actions
+        AnnounceRewindAction(replace(rewind_frame, highest_head=4)) in harness.actions
         and SendToRollupBoostAction(rewind_frame) in harness.actions
     )
     assert SendToRollupBoostAction(LeadershipFrame(rewind_frame.epoch, True)) in harness.actions
@@ -134,7 +134,7 @@ def test_leader_that_rewinds_sends_subscribers_nothing_that_they_have() -> None:
     rewind(harness, 1)
     _, newest = harness.chain.state_machine.state.rewinds
     sent = [action for action in harness.actions if isinstance(action, AnnounceRewindAction | PublishAction)]
-    assert sent == [AnnounceRewindAction(newest)]
+    assert sent == [AnnounceRewindAction(replace(newest, highest_head=6))]
 
 
 def test_follower_that_missed_rewinds_rewinds_far_enough_and_resyncs() -> None:
