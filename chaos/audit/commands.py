@@ -23,21 +23,32 @@ class ShellCommand:
 
     It has a session of its own, so that it gets no signal from the terminal. It writes to a file, because a write to a
     pipe without a reader would end it, and also any server that it has started.
+
+    Args:
+        before_start: Called with the shell's pid. The command never starts if this process dies before that returns.
     """
 
-    def __init__(self, command: str, show: Callable[[str], None]) -> None:
+    def __init__(
+        self, command: str, show: Callable[[str], None], before_start: Callable[[int], None] = lambda pid: None
+    ) -> None:
         self._show = show
         self._output = tempfile.TemporaryFile("a+b")  # noqa: SIM115 (`wait` closes it)
         self._offset = 0
         self._process = subprocess.Popen(
-            command,
+            f"read -r _ || exit; exec </dev/null; {command}",
             shell=True,
-            stdin=subprocess.DEVNULL,
+            bufsize=0,
+            stdin=subprocess.PIPE,
             stdout=self._output,
             stderr=self._output,
             start_new_session=True,
         )
         self.pid = self._process.pid
+        assert self._process.stdin is not None
+        with self._process.stdin as gate:
+            before_start(self.pid)
+            with suppress(BrokenPipeError):  # the command has a syntax error
+                gate.write(b"\n")
 
     async def wait(self) -> int:
         """Return the exit status. A cancellation leaves the command running."""
@@ -70,7 +81,7 @@ def recover_after_exit(command: str, fault: str) -> None:
     """Run the `--recover` command of an audit that was killed, after ending its `--fault` command.
 
     Args:
-        fault: The `identify_process` of the `--fault` command, or "" if that has not started.
+        fault: The `identify_process` of the `--fault` command.
     """
     pid = int(fault.partition(":")[0] or 0)
     with suppress(ProcessLookupError, PermissionError):

@@ -200,9 +200,10 @@ class AuditDrill:
         return is_steady
 
     async def _inject(self) -> None:
-        self._undo.arm(recover_after_exit, self._plan.recover, "")
-        command = ShellCommand(self._plan.fault, self._show_output)
-        self._undo.arm(recover_after_exit, self._plan.recover, identify_process(command.pid))
+        def arm(pid: int) -> None:
+            self._undo.arm(recover_after_exit, self._plan.recover, identify_process(pid))
+
+        command = ShellCommand(self._plan.fault, self._show_output, arm)
         try:
             status = await _wait_for_command(command, self._stop)
         finally:

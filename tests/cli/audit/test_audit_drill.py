@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from flashblocks.actors.component.processes import is_alive
 from flashblocks.cli.main import main
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from tests.clients.rpc_stack import running_rpc_stack
@@ -80,6 +81,14 @@ def test_ends_the_fault_command_and_recovers_after_sigkill(stack, tmp_path):
         wait_until((tmp_path / "log").exists)
         audit.kill()
     wait_until(lambda: (tmp_path / "log").read_text().split() == ["ended", "recovered"])
+
+
+def test_fault_command_does_not_start_if_the_audit_dies_before_it_could_end_it(tmp_path):
+    script = "import os; from flashblocks.chaos.audit.commands import ShellCommand\n"
+    script += "ShellCommand('touch started', print, lambda pid: (print(pid, flush=True), os._exit(0)))"
+    pid = int(subprocess.check_output([sys.executable, "-c", script], cwd=tmp_path))
+    wait_until(lambda: not is_alive(pid))
+    assert not (tmp_path / "started").exists()
 
 
 @pytest.mark.parametrize(
