@@ -121,7 +121,14 @@ async def test_trace_call_at_transaction_index(harness: TraceHarness) -> None:
         await harness.call("debug_traceCall", message, "latest", {"txIndex": 4})
 
 
-async def test_timeout_and_not_found_errors(harness: TraceHarness) -> None:
+def slow_platform() -> Platform:
+    """Return a platform on which each reading of the clock takes a millisecond, so that time follows the work done."""
+    readings = count()
+    return replace(REAL_PLATFORM, monotonic=lambda: next(readings) / 1000)
+
+
+async def test_timeout_and_not_found_errors() -> None:
+    harness = TraceHarness(slow_platform())
     loop = {"stateOverrides": {data(BOB.address): {"code": "0x5b5f56"}}, "tracer": "callTracer", "timeout": "100ms"}
     with pytest.raises(RpcError, match=r"execution aborted \(timeout = 100ms\)"):
         await harness.call("debug_traceCall", {"to": data(BOB.address), "gas": "0x2faf080"}, "latest", loop)
@@ -133,12 +140,7 @@ async def test_timeout_and_not_found_errors(harness: TraceHarness) -> None:
         with pytest.raises(RpcError, match=text) as rejected:
             await harness.call(*params)
         assert rejected.value.code == -32000
-
-
-def slow_platform() -> Platform:
-    """Return a platform on which each reading of the clock takes a millisecond, so that time follows the work done."""
-    readings = count()
-    return replace(REAL_PLATFORM, monotonic=lambda: next(readings) / 1000)
+    harness.executor.close()
 
 
 def busy_harness(**limits: Any) -> TraceHarness:
