@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 LIVENESS = 'def test_outage(): assert os.environ["TEST_SEED"] != "8", "liveness: too long"'
 PLANTED_DEFECT = """
 from tests.tiers.explore import Report, Selection, simulate
-simulate(range(1), Selection(mutant="no-fence"), float("inf"), Report())
+simulate(range(5), Selection(mutant="no-fence"), float("inf"), Report())
 """
 
 
@@ -59,7 +59,7 @@ def test_budget_ends_a_long_test_and_a_search_that_tested_nothing_fails(tmp_path
 
 def test_planted_defect_is_a_safety_violation_that_its_command_repeats():
     output = subprocess.check_output([sys.executable, "-c", PLANTED_DEFECT], cwd=ROOT, text=True)
-    (command,) = re.findall(r"SAFETY seed 0: .*stale epoch.*\n  to repeat it: .venv/(.*)", output)
+    command, *_ = re.findall(r"SAFETY seed \d: .*stale epoch.*\n  to repeat it: .venv/(.*)", output)
     repeated = repeat(sys.prefix, command)
     assert (repeated.returncode, "stale epoch" in repeated.stdout) == (1, True)
 
