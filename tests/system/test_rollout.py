@@ -305,7 +305,7 @@ def test_unusable_installation_leaves_the_chain_running(chain: Chain, tmp_path: 
     assert refused.returncode == 1
     assert f"(protocol {DISTANT}), which is incompatible with {VERSION}" in refused.stderr
 
-    edit_source(python, "wire/protocol.py", repr_of(DISTANT), repr_of(NEXT.protocol))
+    python = create_installation(tmp_path / "broken", NEXT.release, NEXT.protocol)
     with open(site_packages(python) / "flashblocks/actors/builder/actor.py", "a") as module:
         module.write(BROKEN_BUILDER)
     stopped = run("rollout", "--python", python, "--timeout", "20", "--json", check=False)
@@ -321,7 +321,3 @@ def test_unusable_installation_leaves_the_chain_running(chain: Chain, tmp_path: 
 
     add_distribution(python, "ray", "2.0.0")
     assert "has Ray 2.0.0, but the cluster runs" in run("rollout", "--python", python, check=False).stderr
-
-
-def repr_of(versions: VersionRange) -> str:
-    return f"VersionRange({versions.lowest}, {versions.highest})"
