@@ -53,7 +53,7 @@ spec:
         containers:
           - &container
             name: ray
-            image: &image registry.example/flashblocks:0.6.0
+            image: &image registry.example/flashblocks:0.7.0
             env:
               - {name: RAY_USAGE_STATS_ENABLED, value: "0"}
               - {name: RAY_enable_autoscaler_v2, value: "0"}
