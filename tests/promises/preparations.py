@@ -5,10 +5,13 @@ A changed preparation can hide that an example no longer works.
 
 import importlib.util
 import json
+import os
 import secrets
 import shlex
+import signal
 from collections.abc import Callable
 from importlib.metadata import version
+from typing import Any
 
 import pytest
 
@@ -16,8 +19,24 @@ from flashblocks._version import DISTRIBUTION
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.wire.protocol import PROTOCOL
 from tests.docs.pages import ROOT
-from tests.docs.terminal import Terminal
+from tests.docs.terminal import COMMAND_S_MAX, Terminal
 from tests.support.installations import create_installation
+from tests.support.waiting import wait_until
+
+UNHEALTHY = 3
+SURVIVING_GROUPS = 2
+RATE_LIMITED_CALL = (
+    "curl -si 'http://127.0.0.1:8545/public?faults=rate-limit&rate=1' "
+    """--json '{"jsonrpc":"2.0","id":1,"method":"eth_blockNumber"}'"""
+)
+SEND_BEHIND_A_GAP = f"""
+from web3 import Web3
+
+eth = Web3(Web3.HTTPProvider("http://127.0.0.1:8545")).eth
+sender = eth.account.from_key("{TEST_ACCOUNTS[0].private_key.hex()}")
+transfer = dict(to=sender.address, nonce=5, gas=21_000, gasPrice=10**10, chainId=eth.chain_id)
+eth.send_raw_transaction(sender.sign_transaction(transfer).raw_transaction)
+"""
 
 
 def start_cluster(terminal: Terminal) -> None:
@@ -60,6 +79,48 @@ def require_dashboard(_: Terminal) -> None:
         pytest.skip("the earlier examples passed; the rest of the page needs ray[default]")
 
 
+def _conductors(terminal: Terminal) -> list[dict[str, Any]]:
+    status = json.loads(terminal.start("flashblocks status --json 2>/dev/null").wait(0, UNHEALTHY))
+    return [group["actors"]["conductor"] for group in status["groups"]]
+
+
+def _first_conductor(terminal: Terminal) -> dict[str, Any]:
+    return _conductors(terminal)[0]["status"] or {}
+
+
+def _signal_the_majority(terminal: Terminal, number: signal.Signals) -> None:
+    for conductor in _conductors(terminal)[SURVIVING_GROUPS:]:
+        os.kill(conductor["pid"], number)
+
+
+def start_one_group(terminal: Terminal) -> None:
+    terminal.up("flashblocks up --detach --groups 1")
+
+
+def lose_the_quorum(terminal: Terminal) -> None:
+    """Start a cluster that sequencer-0 leads, and suspend three of its five conductors."""
+    start_cluster(terminal)
+    terminal.run("flashblocks leader transfer --to sequencer-0")
+    _signal_the_majority(terminal, signal.SIGSTOP)
+    wait_until(lambda: _first_conductor(terminal).get("role") != "leader", "no leader", wait_s_max=COMMAND_S_MAX)
+
+
+def restore_the_quorum(terminal: Terminal) -> None:
+    _signal_the_majority(terminal, signal.SIGCONT)
+    wait_until(lambda: _first_conductor(terminal).get("role") == "leader", "a leader", wait_s_max=COMMAND_S_MAX)
+
+
+def send_behind_a_gap(terminal: Terminal) -> None:
+    (terminal.home / "send.py").write_text(SEND_BEHIND_A_GAP)
+    terminal.run("python send.py")
+
+
+def pass_block_42(terminal: Terminal) -> None:
+    """Start a chain with 1 s blocks, which gets there in half the time."""
+    terminal.up("flashblocks up --detach --groups 3 --block-time 1")
+    wait_until(lambda: _first_conductor(terminal).get("number", 0) > 42, "block 42", wait_s_max=COMMAND_S_MAX)
+
+
 Preparations = dict[tuple[str, str], Callable[[Terminal], None]]
 RELEASED_PREPARATIONS: Preparations = {
     ("test-an-app.md", "async def listen():"): start_cluster,
@@ -91,6 +152,15 @@ RELEASED_PREPARATIONS: Preparations = {
     ("use-ray.md", "flashblocks up --dashboard --detach"): require_dashboard,
     ("test-an-app.md", 'node = Web3(Web3.HTTPProvider("http://127.0.0.1:8545"))'): start_cluster,
     ("README.md", "def test_killing_the_leader_breaks_no_preconfirmation(flashblocks):"): Terminal.stop_clusters,
+    ("backup.md", 'flashblocks rewind 41 --reason "block 42 cannot be executed" --yes'): pass_block_42,
+    ("halt.md", "flashblocks call conductor_pause --on conductor"): start_cluster,
+    ("maintenance.md", "flashblocks leader show"): start_cluster,
+    ("maintenance.md", "flashblocks rotate-secrets --only jwt --new-jwt-secret FILE"): write_jwt_secret,
+    ("network-failures.md", RATE_LIMITED_CALL): start_one_group,
+    ("run-without-a-quorum.md", "flashblocks status"): lose_the_quorum,
+    ("run-without-a-quorum.md", "flashblocks call conductor_resume --on conductor"): restore_the_quorum,
+    ("troubleshoot.md", "flashblocks status"): start_cluster,
+    ("troubleshoot.md", "flashblocks drop 0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"): send_behind_a_gap,
     # The pages of 0.2.0.
     ("developers.md", "async def listen():"): start_cluster,
     ("developers.md", 'flashblocks up --fork "$RPC_URL"'): serve_live_chain,

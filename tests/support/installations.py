@@ -30,6 +30,7 @@ RELEASES = {
     "0.4.0+4249cf53": Release("4249cf53", VersionRange(1, 3)),
     "0.5.0": Release("2ffb8c7a", VersionRange(1, 3)),  # aeaa217f counts as released too, and has the same code
     "0.6.0": Release("e54c30c3", VersionRange(1, 3)),  # ff2f0b87 counts as released too, and has the same code
+    "0.7.0": Release("6b8ede54", VersionRange(1, 3)),
 }
 PREVIOUS_RELEASE = list(RELEASES)[-1]
 NEXT = Version("99.0.0", VersionRange(PROTOCOL.highest, PROTOCOL.highest + 1))
