@@ -13,6 +13,7 @@ from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.cli import call
 from flashblocks.cli.main import main
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+from tests.promises.survey import missing_keys
 from tests.support.endpoints import write_endpoints
 from tests.support.ports import CLOSED_ADDRESS
 
@@ -103,6 +104,7 @@ def test_a_failure_stops_no_other_call_and_fails_the_command(cluster, capsys):
     assert main(["call", "conductor_pause", "--on", "conductor", "--json"]) == 1
     printed = capsys.readouterr()
     assert [each["outcome"] for each in json.loads(printed.out)] == ["rejected", "unknown", "succeeded"]
+    assert not missing_keys("call", json.loads(printed.out))
     assert "did not succeed on 2 of 3" in printed.err
 
 

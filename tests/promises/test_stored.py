@@ -145,6 +145,9 @@ def test_endpoints_json_has_the_released_keys(cluster: StoredCluster) -> None:
 @on_one_release
 def test_released_metrics_are_exported_with_their_types(cluster):
     exported = {}
+    with pytest.raises(KeyError):  # the counters of errors and of calls to peers appear with the first one
+        cluster.call("eth_getBalance", "no address")
+    cluster.call("txpool_status")
 
     def all_exported():
         text = flashblocks("metrics", "--name", NAME, root=cluster.root).stdout
