@@ -89,6 +89,7 @@ class PendingDriver:
         rewind_epoch: The leader epoch of the last rewind that was applied to the local chain.
         era: The rewind counter of the newest flashblock or rewind.
         flashblock_count: The number of flashblocks executed, including single-flashblock blocks.
+        on_diverged: Called after each poll of the execution clients while the node is diverged.
     """
 
     def __init__(
@@ -126,6 +127,8 @@ class PendingDriver:
         self.rewind_epoch = self.machine.lineage.rewind_epoch
         self.era = self.machine.lineage.era
         self.flashblock_count = 0
+        self.on_diverged: Callable[[], None] = lambda: None
+        self._was_contradicted = False  # after the last poll, and the search for a rewind that followed it
         self._is_dev_chain = is_dev_chain
         self._now = platform.monotonic
         self._log = log
@@ -250,15 +253,19 @@ class PendingDriver:
 
     def describe_divergence(self) -> str:
         """Return why the node does not follow the groups' chain and what to do, or an empty string if it does."""
-        protected = self._local.protected
-        is_contradicted = protected.is_contradicted(self.peers.urls) or protected.is_contradicted_by_stream
-        if not is_contradicted or not self.machine.is_stale(self._now()):
+        if not self._is_contradicted() or not self.machine.is_stale(self._now()):
             return ""
+        if not self.streams_up() and not self._was_contradicted:
+            return ""  # it may have missed a rewind
         return (
-            f"the groups have replaced its sealed block {protected.number} without a rewind, so it keeps its own "
-            "chain; stop the cluster and bring back the groups' data, or empty this node's directory to follow them. "
-            f"To follow a leader override, delete the file `{PROTECTED_FILE}` there, and restart this node"
+            f"the groups have replaced its sealed block {self._local.protected.number} without a rewind, so it keeps "
+            "its own chain; stop the cluster and bring back the groups' data, or empty this node's directory to follow "
+            f"them. To follow a leader override, delete the file `{PROTECTED_FILE}` there, and restart this node"
         )
+
+    def _is_contradicted(self) -> bool:
+        protected = self._local.protected
+        return protected.is_contradicted(self.peers.urls) or protected.is_contradicted_by_stream
 
     def streams_up(self) -> int:
         """Return the number of connected proxies."""
@@ -382,6 +389,9 @@ class PendingDriver:
                 await self._clients.infer_rewind()
             elif self.machine.is_stale(self._now()):
                 await self._clients.detect_override()
+            self._was_contradicted = self._is_contradicted()
+            if self.describe_divergence():
+                self.on_diverged()
 
     async def _store_lineage_loop(self) -> None:
         while True:

@@ -79,7 +79,7 @@ class LocalChain:
             self._lineage_file = LineageFile(data_dir, self.persistence.store, log)
             if self._lineage_file.stored is not None or self.chain.head.number > self.chain.genesis_number:
                 self.lineage = self._lineage_file.stored
-        self.protected = ProtectedBlocks(0, self.chain.canonical_hash)
+        self.protected = ProtectedBlocks(0, self.chain.canonical_hash, self.chain.__contains__)
         self._protected_mark = None if data_dir is None else SyncMark(data_dir / PROTECTED_FILE)
         if self._protected_mark is not None:
             self.protected.number = min(self._protected_mark.position, self.chain.head.number)

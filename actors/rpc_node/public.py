@@ -14,6 +14,7 @@ from flashblocks.actors.links.http.client import USER_AGENT
 from flashblocks.actors.links.injected_faults import NOT_AVAILABLE, InjectedFaults
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
 from flashblocks.actors.links.jsonrpc.operator_methods import Operators
+from flashblocks.actors.rpc_node.divergence_guard import DivergenceGuard
 from flashblocks.execution.chain.chain import Chain
 from flashblocks.network_faults.rpc import PROXYD_ERRORS, RPC_FAULTS, Call, Heights, RpcFaults
 from flashblocks.network_faults.selection import (
@@ -57,12 +58,14 @@ class PublicEndpoint:
     def __init__(
         self,
         chain: Callable[[], Chain],
+        guard: DivergenceGuard,
         operators: Operators | None,
         trusted_proxies: Container[str],
         injected: InjectedFaults,
         now: Callable[[], float],
     ) -> None:
         self._chain = chain
+        self._guard = guard
         self._operators = operators
         self._trusted_proxies = trusted_proxies
         self._injected = injected
@@ -94,6 +97,7 @@ class PublicEndpoint:
         return faults
 
     async def _call_with_faults(self, faults: RpcFaults, request: Request, forward: Forward, names: set[str]) -> Any:
+        self._guard.check(request.method, request.params)  # a fault may answer without calling the node
         chain = self._chain()
         safe, finalized = map(chain.number_of, (chain.safe_hash, chain.finalized_hash))
         call = Call(request.method, request.params, Heights(chain.earliest_number, chain.head.number, safe, finalized))

@@ -133,6 +133,12 @@ class RpcSubscriptions:
         subscribed.reservation.shrink(self._remove_subscription(subscribed, subscription_id))
         return True
 
+    def disconnect_subscribers(self, reason: str) -> None:
+        """Close each WebSocket that has a subscription, since a notification cannot carry an error."""
+        for session, subscribed in self._sessions.items():
+            if subscribed.by_id:
+                session.close(reason)
+
     def _on_session_closed(self, session: RpcSession) -> None:
         subscribed = self._sessions.pop(session)
         for subscription_id in list(subscribed.by_id):

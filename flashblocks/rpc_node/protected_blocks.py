@@ -32,12 +32,20 @@ class ProtectedBlocks:
 
     Args:
         local_hash: Returns the hash of the local chain's block with a number, or None if it has none.
+        is_stored: Returns whether the node has the block with a hash, on any branch.
     """
 
-    def __init__(self, number: int, local_hash: Callable[[int], bytes | None]) -> None:
+    def __init__(
+        self,
+        number: int,
+        local_hash: Callable[[int], bytes | None],
+        is_stored: Callable[[bytes], bool] = lambda block_hash: False,
+    ) -> None:
         self.number = number
         self.contradicting: set[str] = set()
         self._local_hash = local_hash
+        self._is_stored = is_stored
+        self._rewinding: set[str] = set()  # the clients whose heads are on a branch that the node has left
         self._agreed: dict[str, BlockRef] = {}  # each client's highest head on the local chain
         self._streamed: set[str] = set()  # the clients that had the stream's head at the last comparison
 
@@ -46,6 +54,10 @@ class ProtectedBlocks:
     ) -> None:
         """Record the head of one of `clients`, while the stream's newest announcement is `committed`."""
         self.compare(client, head)
+        if not self._is_local(head) and self._is_stored(head.hash):
+            self._rewinding.add(client)
+        else:
+            self._rewinding.discard(client)
         agreed = self._agreed.get(client)
         if self._is_local(head) and (agreed is None or head.number > agreed.number or not self._is_local(agreed)):
             self._agreed[client] = head
@@ -100,8 +112,8 @@ class ProtectedBlocks:
         return False
 
     def is_contradicted(self, clients: Collection[str]) -> bool:
-        """Return whether most of `clients` are on another history."""
-        return 2 * len(self.contradicting.intersection(clients)) > len(clients)
+        """Return whether most of `clients` are on another history, and have not merely yet to follow a rewind."""
+        return 2 * len(self.contradicting.intersection(clients) - self._rewinding) > len(clients)
 
     @property
     def is_contradicted_by_stream(self) -> bool:

@@ -101,3 +101,11 @@ def test_only_one_group_that_never_had_the_blocks_may_replace_them(chains, numbe
     protected.on_client_head("e", block(0), announced(10), CLIENTS)
     compare_chains(protected, chains, block(14, "x"))
     assert (protected.number, protected.is_contradicted_by_stream) == (number, is_reported)
+
+
+def test_clients_that_have_yet_to_follow_a_rewind_are_not_on_another_history():
+    protected = ProtectedBlocks(10, lambda number: block(number).hash, {block(9, "discarded").hash}.__contains__)
+    for branch, is_contradicted in ("discarded", False), ("unknown", True):
+        for client in CLIENTS:
+            protected.on_client_head(client, block(9, branch), announced(10), CLIENTS)
+        assert protected.is_contradicted(CLIENTS) == is_contradicted

@@ -149,6 +149,8 @@ class CallRules:
     """Handler for unknown methods."""
     admit: Callable[[str], Awaitable[None] | None] | None = None
     """Called with the method name before each call; raises RpcError to reject it, or returns what it must wait for."""
+    guard: Callable[[str, list[Any], Callable[[], Awaitable[Any]]], Awaitable[Any]] | None = None
+    """Runs each admitted call, given its method, its parameters and its handler, and may raise RpcError instead."""
 
 
 @dataclass(frozen=True)
@@ -194,6 +196,7 @@ class RpcDispatcher:
         self._concurrent_methods = rules.concurrent_methods
         self._fallback = rules.fallback
         self._admit = rules.admit
+        self._guard = rules.guard
 
     async def call(
         self, method: str, params: list[Any], session: RpcSession | None = None, *, is_repeat: bool = False
@@ -201,6 +204,11 @@ class RpcDispatcher:
         """Run one method as if a client had called it; raise RpcError on failure. A repeat is not admitted again."""
         if self._admit is not None and not is_repeat and (admission := self._admit(method)) is not None:
             await admission
+        if self._guard is None:
+            return await self._run_handler(method, params, session)
+        return await self._guard(method, params, partial(self._run_handler, method, params, session))
+
+    async def _run_handler(self, method: str, params: list[Any], session: RpcSession | None) -> Any:
         handler = self.methods.get(method)
         try:
             if handler is not None:

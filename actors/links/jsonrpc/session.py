@@ -101,8 +101,13 @@ class RpcSession:
         self._exempt_bytes = min(max(self._exempt_bytes, burst_bytes), self._unread_bytes)
         if self._unread_bytes - self._exempt_bytes <= self._limits.session_unread_bytes_max:
             return True
-        self._closing = asyncio.get_running_loop().create_task(self._close_slow())
+        self.close("too slow: notifications overflowed")
         return False
+
+    def close(self, reason: str) -> None:
+        """Begin to close the connection with code 1013, unless that has begun."""
+        if self._closing is None:
+            self._closing = asyncio.get_running_loop().create_task(self._close(reason))
 
     async def write_loop(self) -> None:
         """Write queued messages until the task is cancelled or the client disconnects."""
@@ -163,5 +168,5 @@ class RpcSession:
         while not self._queue.empty():
             self._release(self._queue.get_nowait())
 
-    async def _close_slow(self) -> None:
-        await self._websocket.close(code=WSCloseCode.TRY_AGAIN_LATER, message=b"too slow: notifications overflowed")
+    async def _close(self, reason: str) -> None:
+        await self._websocket.close(code=WSCloseCode.TRY_AGAIN_LATER, message=reason.encode())

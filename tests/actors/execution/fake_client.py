@@ -112,7 +112,7 @@ class FakeExecutionClient:
         return None if number is None else await self.block(quantity(number), full)
 
     def _block_hash(self, number: int) -> str:
-        return data(keccak256(repr(self.blocks[: number + 1]).encode()))
+        return data(keccak256(repr(self.blocks[: number + 1]).encode()) if number else self.genesis.hash)
 
     async def nonce(self, address: str, tag: str) -> str:
         sender = to_bytes(address)

@@ -355,8 +355,9 @@ async def test_whole_pool_is_read_from_one_client_unless_that_is_silent(world: W
         pool.component.server.methods["txpool_content"] = content
     assert await edge.call("txpool_content") == {}
     assert edge.calls()["execution client", "read"] == 1
-    edge.pools[0].pause()
-    assert 3.1 < max([await seconds_for(edge.call("txpool_content")) for _ in edge.pools]) < 4.0
+    next_url = edge.nodes[0].component.driver.peers.round_robin()[1]
+    next(pool for pool in edge.pools if url_of(pool) == next_url).pause()
+    assert 3.1 < await seconds_for(edge.call("txpool_content")) < 4.0
 
 
 @pytest.mark.parametrize("answering", range(3))

@@ -1,20 +1,28 @@
 """An rpc-node keeps its sealed blocks when the groups replace them without a rewind, and says so."""
 
+import asyncio
+import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from websockets.asyncio.client import connect
 
 from flashblocks.actors.cluster.status import parse_status
 from flashblocks.actors.fallback_el.actor import FallbackEl, Settings
 from flashblocks.actors.links.jsonrpc.block_fetcher import WALK_BACK_BLOCKS_MAX
-from flashblocks.actors.links.jsonrpc.client import RpcClient
+from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.rpc_node.actor import RpcNode
+from flashblocks.actors.rpc_node.divergence_guard import DIVERGED
 from flashblocks.actors.rpc_node.local_chain import PROTECTED_FILE
 from flashblocks.cli.status.component_states import state_word
+from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.open_block import BuiltBlock
 from flashblocks.execution.chain.sync_mark import SyncMark
+from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.rpc_node.actions import BackfillAction
+from flashblocks.wire.hexadecimal import data, quantity
+from flashblocks.wire.keccak import keccak256
 from tests.actors.op_node.single_sequencer import LOG, following_rpc_node
 from tests.actors.rpc_node.rewinding_sequencer import RewindingSequencer, wait_for_head
 from tests.support.waiting import until
@@ -129,3 +137,93 @@ async def test_without_a_proxy_only_a_client_that_still_has_the_blocks_was_rewou
             assert node.status()["health"] == "diverged"
         else:
             await wait_for_head(node, head)
+
+
+def request(method: str, *params: object) -> dict[str, object]:
+    return {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+
+
+def transfer(node: RpcNode, nonce: int) -> bytes:
+    account = TEST_ACCOUNTS[0]
+    fields = {"to": account.address, "max_fee_per_gas": 10**10, "max_priority_fee_per_gas": 10**6}
+    return sign_transaction(account.private_key, chain_id=node.driver.chain.spec.chain_id, nonce=nonce, **fields)
+
+
+async def ask(node: RpcNode, calls: list[dict[str, object]], path: str = "") -> list[str]:
+    """Return the error message, or else "ok", of each call. A batch over HTTP and a WebSocket must agree."""
+    client = RpcClient(node.server.url + path)
+    try:
+        responses = await client.post_json(calls, None, None)
+    finally:
+        await client.close()
+    async with connect(f"ws://127.0.0.1:{node.server.port}{path}") as socket:
+        await socket.send(json.dumps(calls))
+        responses += json.loads(await socket.recv())
+    messages = [each["error"]["message"].partition(".")[0] if "error" in each else "ok" for each in responses]
+    assert messages[: len(calls)] == messages[len(calls) :]
+    return messages[: len(calls)]
+
+
+async def test_diverged_node_serves_only_its_status_and_its_sealed_blocks(sequencer, tmp_path):
+    async with following_rpc_node(sequencer, data_dir=str(tmp_path / "rpc")) as node:
+        common = await sequencer.build(1)
+        raw, address = transfer(node, 0), data(TEST_ACCOUNTS[0].address)
+        sequencer.start_block()
+        sequencer.publish_flashblock(raw)
+        await sequencer.seal()
+        kept = await build_protected(sequencer, tmp_path / "rpc", 1)
+        number, block_hash = quantity(kept.header.number), data(kept.header.hash)
+        reads = [
+            request("eth_blockNumber"),
+            *(request("eth_getBlockByNumber", name, False) for name in ("latest", "pending", "finalized", "0xff")),
+            request("eth_getBlockByHash", data(bytes(32)), False),
+            request("eth_getBalance", address, number),
+            request("eth_getTransactionCount", address, "pending"),
+            request("eth_call", {"to": address}, "latest"),
+            request("eth_getTransactionReceipt", data(keccak256(raw))),
+            request("eth_getBlockReceipts", number),
+            request("eth_getLogs", {"blockHash": block_hash}),
+            request("eth_getFilterChanges", await node.server.call("eth_newBlockFilter", [])),
+            request("eth_gasPrice"),
+        ]
+        send = request("eth_sendRawTransaction", data(raw))  # the node takes it for included
+        rescues = [
+            request("eth_getBlockByNumber", number, True),
+            request("eth_getBlockByHash", block_hash, True),
+            request("debug_getRawBlock", number),
+        ]
+        statuses = [request("flashblocks_status"), request("eth_syncing"), request("eth_chainId")]
+        revert_to(sequencer, common)
+        await sequencer.build(4)
+        await assert_diverged(node, kept)
+        assert set(await ask(node, [*reads, send])) == {DIVERGED}
+        assert set(await ask(node, rescues + statuses)) == {"ok"}
+        assert set(await ask(node, reads + rescues, "/public")) == {DIVERGED}
+        sequencer.rewind_to(common)
+        await wait_for_head(node, await sequencer.build(3))
+        assert DIVERGED not in await ask(node, reads)
+
+
+async def test_divergence_ends_subscriptions_and_fails_a_waiting_call(sequencer, tmp_path, monkeypatch):
+    monkeypatch.setattr("flashblocks.actors.rpc_node.sender.SYNC_TIMEOUT_MS_DEFAULT", 600_000)
+    async with following_rpc_node(sequencer, data_dir=str(tmp_path / "rpc")) as node:
+        common = await sequencer.build(1)
+        kept = await build_protected(sequencer, tmp_path / "rpc", 2)
+        url, client, raw = f"ws://127.0.0.1:{node.server.port}", RpcClient(node.server.url), transfer(node, 0)
+        waiting = asyncio.create_task(client.call("eth_sendRawTransactionSync", data(raw), timeout_s=600))
+        await until(lambda: node._sent.get(keccak256(raw)), "the call waits for a receipt")
+        async with connect(url) as socket:
+            await socket.send(json.dumps(request("eth_subscribe", "logs")))
+            assert "result" in json.loads(await socket.recv())
+            revert_to(sequencer, common)
+            await sequencer.build(3)
+            await assert_diverged(node, kept)
+            await until(lambda: socket.close_code, "the node closes the WebSocket")
+            assert (socket.close_code, socket.close_reason) == (1013, DIVERGED)
+        async with connect(url) as socket:
+            await socket.send(json.dumps(request("eth_subscribe", "logs")))
+            assert json.loads(await socket.recv())["error"]["message"].startswith(DIVERGED)
+        node._sender._waiters.wake([keccak256(raw)])  # as its timeout would
+        with pytest.raises(RpcRejected, match=f"may have been sent, but {DIVERGED}"):
+            await waiting
+        await client.close()
