@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from flashblocks.actors.cluster.endpoints import Endpoints, decode_endpoints, read_endpoints
+from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.ownership import find_own_cluster, is_of_another_job
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.urls import url_argument
@@ -30,6 +31,7 @@ DEFAULT_NAME = "default"
 NAME_BYTES_MAX = 255
 RESTORE_S_MAX = 10.0
 RESTORE_POLL_S = 0.1
+RAY_S_MAX = 30.0
 
 
 def add_name_option(parser: argparse.ArgumentParser) -> None:
@@ -165,10 +167,28 @@ def _fetch_from_controller(run: RunDirectory, disk: DiskGuard | None) -> Endpoin
     if content is None:
         print_notice("the cluster controller is not responding; pids and restart counts may be stale")
         return None
-    store = partial(write_file, run.endpoints, content, private=True, durable=False)
+    found = decode_endpoints(content)
+    if found.withheld_accounts:
+        read = partial(read_endpoints, run.endpoints)
+        found = found.with_keys_from(read() if disk is None else disk.call(read, lambda: None))
+    if found.withheld_accounts and not (disk is not None and disk.has_timed_out):
+        found = found.with_keys_from(asyncio.run(_fetch_through_ray(run.name, state.ray_address)))
+    store = partial(write_file, run.endpoints, found.encode(), private=True, durable=False)
     with suppress(OSError):  # a full disk
         store() if disk is None else disk.call(store, lambda: None)
-    return decode_endpoints(content)
+    return found
+
+
+async def _fetch_through_ray(name: str, ray_address: str) -> Endpoints | None:
+    """Return the controller's ``endpoints.json`` with the keys that its port withholds, or None if that fails."""
+    from flashblocks.actors.operations.cluster import connect_to_agents
+
+    try:
+        async with connect_to_agents(name, ray_address) as requests:
+            return decode_endpoints(await requests.ask(None, "endpoints", {}, RAY_S_MAX))
+    except ClusterError as error:
+        print_notice(f"the keys of the funded accounts are not on this host, and Ray did not deliver them: {error}")
+        return None
 
 
 def read_cluster_secret(directory: RunDirectory, found: Endpoints, path: str | None) -> Secret:

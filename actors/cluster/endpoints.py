@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
-import orjson
 
 from flashblocks.actors.cluster.plan import (
     GENESIS_FILE,
@@ -24,8 +23,7 @@ from flashblocks.actors.cluster.process_registry import Restarts
 from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
 from flashblocks.wire.keccak import keccak256
 
-ACCOUNTS_FILE = "accounts.json"
-"""Accounts generated for a forked chain on which anvil's default accounts are unusable."""
+WELL_KNOWN_ADDRESSES = frozenset("0x" + account.address.hex() for account in TEST_ACCOUNTS)
 GROUP_COMPONENTS = ("op-node", "conductor", "rollup-boost", "builder", "fallback-el")
 
 
@@ -93,6 +91,11 @@ class AccountEntry(msgspec.Struct, frozen=True):
     address: str
     private_key: str
 
+    @property
+    def is_well_known(self) -> bool:
+        """Whether this is one of anvil's accounts, whose keys are public."""
+        return self.address.lower() in WELL_KNOWN_ADDRESSES
+
 
 class Forked(msgspec.Struct, frozen=True, kw_only=True):
     """The block of the live chain at which the chain was forked, and the sources of its state."""
@@ -141,6 +144,7 @@ class Endpoints(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     page: str | None
     jaeger: str | None
     accounts: list[AccountEntry]
+    has_public_keys: bool = False  # whether the genesis funds any of anvil's accounts
     forked: Forked | None = None
     groups: list[Group]
     proxies: list[Process]
@@ -162,6 +166,7 @@ class Endpoints(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     listens: list[Listener] = []
     ray_address: str = ""
     remarks: list[str] | None = None
+    withheld_accounts: list[str] = []  # the addresses that `without_secret_keys` has removed from `accounts`
 
     @property
     def interval_ms(self) -> float:
@@ -184,6 +189,20 @@ class Endpoints(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         processes = {each.short_name: each.process for each in self.components()}
         processes |= {each.name: each for each in self.others}
         return {name: each.pid for name, each in processes.items() if each.pid}
+
+    def without_secret_keys(self) -> Endpoints:
+        """Return a copy that an open port may serve."""
+        return msgspec.structs.replace(
+            self,
+            accounts=[account for account in self.accounts if account.is_well_known],
+            withheld_accounts=[account.address for account in self.accounts if not account.is_well_known],
+        )
+
+    def with_keys_from(self, stored: Endpoints | None) -> Endpoints:
+        """Return a copy with the withheld accounts restored, if *stored* has them; it may be another chain's."""
+        if stored is None or self.withheld_accounts != [account.address for account in stored.accounts]:
+            return self
+        return msgspec.structs.replace(self, accounts=self.accounts + stored.accounts, withheld_accounts=[])
 
     def encode(self) -> bytes:
         """Return the content of the file."""
@@ -211,6 +230,7 @@ def describe_endpoints(
     restarts: Mapping[str, Restarts],
     data_dir: Path,
     chain: Mapping[str, Any],
+    generated: Sequence[FundedAccount] = (),
 ) -> Endpoints:
     """Return the content of ``endpoints.json``. *pids* and *restarts* are keyed by actor name."""
     processes = {each.actor_name: _describe_process(each, pids, restarts) for each in plan}
@@ -218,6 +238,7 @@ def describe_endpoints(
     proxies, rpc_nodes, ingresses = (
         [processes[each.actor_name] for each in plan if each.component == component] for component in edge
     )
+    well_known = _describe_accounts(TEST_ACCOUNTS, chain)
     return Endpoints(
         name=options.name,
         chain_id=options.chain_id,
@@ -225,11 +246,8 @@ def describe_endpoints(
         stream=[proxy.ws for proxy in proxies],
         page=next((each.addresses.http for each in plan if each.component == "page"), None),
         jaeger=next((each.addresses.http for each in plan if each.component == "jaeger"), None),
-        accounts=[
-            AccountEntry(checksum_address(funded.address), "0x" + funded.private_key.hex())
-            for funded in read_generated_accounts(data_dir) or TEST_ACCOUNTS
-            if "funded" not in chain or "0x" + funded.address.hex() in chain["funded"]
-        ],
+        accounts=_describe_accounts(generated, chain) or well_known,
+        has_public_keys=bool(well_known),
         forked=msgspec.convert(chain["forked"], Forked) if "forked" in chain else None,
         groups=[
             Group(
@@ -251,13 +269,13 @@ def describe_endpoints(
     )
 
 
-def read_generated_accounts(data_dir: Path) -> tuple[FundedAccount, ...]:
-    """Return the accounts that were generated for the chain in *data_dir*, if any."""
-    try:
-        found = orjson.loads((data_dir / ACCOUNTS_FILE).read_bytes())
-    except FileNotFoundError:
-        return ()
-    return tuple(FundedAccount(bytes.fromhex(one["address"]), bytes.fromhex(one["private_key"])) for one in found)
+def _describe_accounts(accounts: Sequence[FundedAccount], chain: Mapping[str, Any]) -> list[AccountEntry]:
+    """Return those of *accounts* that the genesis funds."""
+    return [
+        AccountEntry(checksum_address(account.address), "0x" + account.private_key.hex())
+        for account in accounts
+        if "funded" not in chain or "0x" + account.address.hex() in chain["funded"]
+    ]
 
 
 def _describe_process(plan: ComponentPlan, pids: Mapping[str, int], restarts: Mapping[str, Restarts]) -> Process:

@@ -35,6 +35,7 @@ class ForkOptions(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         block: A number, a hash, a tag, or empty for the latest block.
         single_flashblock: Whether the fork has a block every 200 ms, or None to do as the live chain does.
+        needs_secret_keys: Whether anvil's accounts must have no ether, even if they have some on the live chain.
         directory: The root of the cache for fetched state.
     """
 
@@ -44,11 +45,12 @@ class ForkOptions(msgspec.Struct, frozen=True, kw_only=True):
     calls_per_s: float = 0.0
     offline: bool = False
     single_flashblock: bool | None = None
+    needs_secret_keys: bool = False
     directory: Path
 
 
 class PreparedFork(msgspec.Struct, frozen=True, kw_only=True):
-    """A fork that is ready to start. `usable_accounts` are anvil's test accounts that have no code on this chain."""
+    """A fork that is ready to start. `usable_accounts` are those of anvil's test accounts that it funds."""
 
     genesis: dict[str, Any]
     file: ForkFile
@@ -69,8 +71,8 @@ async def prepare_fork(
 ) -> PreparedFork:
     """Pin a block and build a genesis on top of it with the timestamp `now`. Raises ForkFetchError or CannotFork.
 
-    Each of anvil's ten accounts that has no code gets 10,000 ether. If any has code, the `fresh` accounts are funded
-    too.
+    Each of anvil's ten accounts gets 10,000 ether, unless it has code or the options need secret keys. If any is left
+    out, the `fresh` accounts are funded.
     """
     if options.offline:
         block, requests = _find_cached_block(options), 0
@@ -95,10 +97,17 @@ async def prepare_fork(
         single_flashblock = has_millis if options.single_flashblock is None else options.single_flashblock
         keys = initial_keys(single_flashblock=single_flashblock or has_millis)
         parts = await _fetch_initial_state(reader, keys, block, now, single_flashblock)
-        usable = usable_accounts(parts)
+        usable = () if options.needs_secret_keys else usable_accounts(parts)
+        emptied = [each.address for each in TEST_ACCOUNTS if options.needs_secret_keys]
         funded = usable if len(usable) == len(TEST_ACCOUNTS) else (*usable, *fresh)
         genesis = fork_genesis(
-            block, parts, now, chain_id=options.chain_id, funded=funded, single_flashblock=single_flashblock
+            block,
+            parts,
+            now,
+            chain_id=options.chain_id,
+            funded=funded,
+            emptied=emptied,
+            single_flashblock=single_flashblock,
         )
         return PreparedFork(
             genesis=genesis,

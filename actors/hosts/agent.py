@@ -39,7 +39,7 @@ from flashblocks.actors.component.address_updates import SETTINGS_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.component.processes import is_alive
 from flashblocks.actors.hosts.registry import HostReport
-from flashblocks.actors.hosts.spec import DATA_FILES, FORK_FILES, SPEC_FILE, ClusterSpec, newest_spec
+from flashblocks.actors.hosts.spec import DATA_FILES, OPTIONAL_FILES, SPEC_FILE, ClusterSpec, newest_spec
 from flashblocks.wire.durable import make_directory, write_file
 
 RUN_FILES = (SPEC_FILE, STATE_FILE, ENDPOINTS_FILE)
@@ -95,9 +95,9 @@ class HostAgent:
         return ""
 
     def fetch(self) -> dict[str, bytes]:
-        """Return the genesis, secrets, fork files and spec that this host has, by file name."""
+        """Return the genesis, secrets, optional files and spec that this host has, by file name."""
         found = {}
-        for name in (*DATA_FILES, *FORK_FILES):
+        for name in (*DATA_FILES, *OPTIONAL_FILES):
             try:
                 found[name] = (self._data_dir / name).read_bytes()
             except OSError:

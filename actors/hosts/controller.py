@@ -1,9 +1,9 @@
 """The controller of a multi-host cluster, which reconciles the hosts with the cluster spec.
 
 The controller runs on an edge host, and Ray restarts it like any component. It ensures that every host has an agent and
-its files, and that every component has an actor. It publishes ``endpoints.json`` over HTTP and as a file on every host.
-It is not on the data path, and Ray restarts actors without it, so an outage only makes ``endpoints.json`` stale.
-It restarts a running component only when an operation asks for that.
+its files, and that every component has an actor. It publishes ``endpoints.json`` as a file on every host, and over HTTP
+without the keys of generated accounts. It is not on the data path, and Ray restarts actors without it, so an outage
+only makes ``endpoints.json`` stale. It restarts a running component only when an operation asks for that.
 
 Its Ray actor name, log file, progress events and JSON keys use the name "keeper".
 """
@@ -24,6 +24,7 @@ from aiohttp import web
 from msgspec import Meta
 
 from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.generated_accounts import ACCOUNTS_FILE, decode_generated_accounts
 from flashblocks.actors.cluster.inventory import Installations, take_inventory
 from flashblocks.actors.cluster.placement import read_hosts
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE, ComponentPlan
@@ -47,7 +48,7 @@ from flashblocks.actors.hosts.registry import HostRegistry, HostReport, Progress
 from flashblocks.actors.hosts.spec import (
     CONTROLLER_NAME,
     DATA_FILES,
-    FORK_FILES,
+    OPTIONAL_FILES,
     SPEC_FILE,
     ClusterSpec,
     host_wait_timeout_s,
@@ -127,6 +128,7 @@ class Controller:
         self._plan: list[ComponentPlan] = []
         self._registry = HostRegistry([])
         self._endpoints = b""
+        self._public_endpoints = b""
         self._sent_endpoints: dict[str, bytes] = {}  # by host address
         self._changed = asyncio.Event()
         self._recreating = asyncio.Lock()  # a rollout removes actors on purpose
@@ -514,8 +516,10 @@ class Controller:
                 restarts=self._registry.restarts,
                 chain=self._chain,
                 alive=self._registry.reachable,
+                generated=decode_generated_accounts(self._files.get(ACCOUNTS_FILE)),
             )
             self._endpoints = found.encode()
+            self._public_endpoints = found.without_secret_keys().encode()
             sending = (self._send_endpoints(address) for address in list(self._registry.reachable))
             await asyncio.gather(*sending, return_exceptions=True)  # a host that fails now gets the file later
             if not self._is_ready and self._registry.all_serving:
@@ -533,7 +537,7 @@ class Controller:
     async def _handle_endpoints(self, request: web.Request) -> web.Response:
         if not self._endpoints:
             return web.Response(status=503, text="still starting\n")
-        return web.Response(body=self._endpoints, content_type="application/json")
+        return web.Response(body=self._public_endpoints, content_type="application/json")
 
     def _emit(self, event: str, **details: Any) -> None:
         after_s = round(time.time() - self._spec.command_at, 3)
@@ -580,13 +584,14 @@ def complete_files(
     """
     with tempfile.TemporaryDirectory(prefix="flashblocks-") as name:
         directory = Path(name)
-        for file in (*DATA_FILES, *FORK_FILES):
+        for file in (*DATA_FILES, *OPTIONAL_FILES):
             contents = {files[file] for files in files_by_host if file in files}
             if len(contents) > 1 and file not in SECRET_NAMES:  # those differ during a rotation
                 raise data_directory.ChainMismatch(f"the hosts have different versions of {file} in {spec.data_dir}")
             for content in contents:
                 (directory / file).write_bytes(content)
         secrets = merge_secrets(files_by_host)
-        chain = data_directory.prepare_data_directory(directory, spec.options, int(time.time()))
-        names = (*DATA_FILES, *(file for file in FORK_FILES if (directory / file).exists()))
+        chain = data_directory.prepare_data_directory(directory, spec.options, int(time.time()), is_multi_host=True)
+        # Hosts write the files in this order, so that none has a genesis without the keys of its accounts.
+        names = (*(file for file in OPTIONAL_FILES if (directory / file).exists()), *DATA_FILES)
         return {file: (directory / file).read_bytes() for file in names} | secrets, chain

@@ -15,6 +15,7 @@ from flashblocks.actors.cluster.plan import ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
 from flashblocks.actors.cluster.process_registry import Restarts
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
+from flashblocks.execution.accounts import FundedAccount
 
 # The clients of each (component, server). A firewall must allow these servers unless they are on loopback.
 CLIENTS_BY_SERVER: Mapping[tuple[str, str], str] = {
@@ -76,11 +77,12 @@ def describe_hosts(
     restarts: Mapping[str, Restarts],
     chain: Mapping[str, Any],
     alive: Collection[str],
+    generated: Sequence[FundedAccount] = (),
 ) -> Endpoints:
     """Return ``endpoints.json`` for a multi-host cluster. Pids are host-local, and 0 on unreachable hosts."""
     placement = spec.placement
     found = describe_endpoints(
-        spec.options, plan, pids=pids, restarts=restarts, data_dir=Path(spec.data_dir), chain=chain
+        spec.options, plan, pids=pids, restarts=restarts, data_dir=Path(spec.data_dir), chain=chain, generated=generated
     )
     return msgspec.structs.replace(
         found,

@@ -10,6 +10,7 @@ from __future__ import annotations
 import msgspec
 import orjson
 
+from flashblocks.actors.cluster.generated_accounts import ACCOUNTS_FILE, decode_generated_accounts
 from flashblocks.actors.cluster.plan import JWT_FILE, ClusterOptions
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.chain_files import CHAIN_FILE
@@ -33,7 +34,10 @@ def restore_run_directory(directory: RunDirectory) -> None:
     status = ray_cluster.call_all(asked, "status", timeout_s=RESPONSE_S_MAX).get(CONTROLLER_NAME)
     if not (endpoints := status and status["endpoints"].encode()):
         chain = orjson.loads(files[CHAIN_FILE])
-        endpoints = describe_hosts(spec, spec.plan(), pids={}, restarts={}, chain=chain, alive=files_by_host).encode()
+        generated = decode_generated_accounts(files.get(ACCOUNTS_FILE))
+        endpoints = describe_hosts(
+            spec, spec.plan(), pids={}, restarts={}, chain=chain, alive=files_by_host, generated=generated
+        ).encode()
     directory.create()
     for path, content in (
         (directory.path / JWT_FILE, files[JWT_FILE]),

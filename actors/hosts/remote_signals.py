@@ -20,7 +20,7 @@ from types import TracebackType
 
 from msgspec.structs import replace
 
-from flashblocks.actors.cluster.endpoints import Endpoints, Group, Process, decode_endpoints
+from flashblocks.actors.cluster.endpoints import Endpoints, Group, Process, decode_endpoints, read_endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.undo import Undo, remove_paths
 from flashblocks.actors.hosts.controller_client import fetch_first
@@ -45,6 +45,7 @@ class RemoteHosts:
         self.name = directory.name
         self.endpoints = directory.path / f"far-endpoints-{uuid.uuid4().hex}.json"  # commands may run side by side
         self._urls = [f"{url}/endpoints.json" for url in state.keeper_urls]
+        self._stored = read_endpoints(directory.endpoints)
         self._hosts: list[str] = []
         self._groups: dict[int, str] = {}  # by `remote_pid`
         self._command = [
@@ -111,11 +112,11 @@ class RemoteHosts:
     def _fetch_once(self) -> None:
         content = asyncio.run(fetch_first(self._urls, FETCH_S_MAX))
         if content is not None:
-            found = decode_endpoints(content)
+            found = decode_endpoints(content).with_keys_from(self._stored)
             self._hosts = [host.address for host in found.hosts]
             mirror = with_remote_pids(found)
             self._groups = {each.pid: group.name for group in mirror.groups for each in group.actors.values()}
-            write_file(self.endpoints, mirror.encode(), durable=False)
+            write_file(self.endpoints, mirror.encode(), private=True, durable=False)
 
 
 def with_remote_pids(endpoints: Endpoints) -> Endpoints:

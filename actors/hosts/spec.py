@@ -13,8 +13,8 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE
 from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.generated_accounts import ACCOUNTS_FILE
 from flashblocks.actors.cluster.inventory import Installations
 from flashblocks.actors.cluster.jaeger import head_jaeger_ports
 from flashblocks.actors.cluster.placement import LOOPBACK, Host, Placement, PlacementError, http_url, resize_placement
@@ -38,8 +38,8 @@ SEED_FILES_DIRECTORY = "brought"
 """Subdirectory of the starter's run directory, for the files of a chain that was created there (a fork)."""
 DATA_FILES = (GENESIS_FILE, CHAIN_FILE, JWT_FILE, RAFT_PASSWORD_FILE)
 """The chain files and secrets that hosts need in addition to the spec."""
-FORK_FILES = (FORK_FILE, ACCOUNTS_FILE)
-"""Additional files that a forked chain may have."""
+OPTIONAL_FILES = (FORK_FILE, ACCOUNTS_FILE)
+"""The files that only a fork, or only a chain with generated accounts, has."""
 CONTROLLER_NAME = "keeper"
 """The controller's Ray actor name, also used in its status and in ``endpoints.json``."""
 SPEC_KNOWN_WAIT_S = 20.0

@@ -27,6 +27,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import LocalRay, describe_endpoints
+from flashblocks.actors.cluster.generated_accounts import read_generated_accounts
 from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE, operator_config
 from flashblocks.actors.cluster.plan import ComponentPlan, count_needed_for_first_block
@@ -51,6 +52,7 @@ from flashblocks.actors.local.rollout import LocalRollout
 from flashblocks.actors.local.run_files import RunFileKeeper
 from flashblocks.actors.local.scaling import resized_spec, store_spec
 from flashblocks.actors.local.start import DETACH_MESSAGE, LaunchSpec
+from flashblocks.execution.accounts import FundedAccount
 from flashblocks.wire.durable import write_file
 
 STOP_COMPONENTS_S_MAX = 4.0
@@ -73,6 +75,7 @@ class Supervisor:
         self._directory = directory
         self._spec = spec
         self._data_dir = Path(spec.data_dir)
+        self._generated: tuple[FundedAccount, ...] = ()
         self._chain: dict[str, Any] = {}
 
         # The end of this process
@@ -204,6 +207,7 @@ class Supervisor:
         self._chain = await asyncio.to_thread(
             data_directory.prepare_data_directory, self._data_dir, self._spec.options, now
         )
+        self._generated = read_generated_accounts(self._data_dir)
         self._progress.emit("chain-prepared", **self._chain)
         for each in self._spec.plan:
             if command := each.settings.get("program", {}).get("awaited"):
@@ -298,12 +302,13 @@ class Supervisor:
             restarts=self._registry.restarts,
             data_dir=self._data_dir,
             chain=self._chain,
+            generated=self._generated,
         )
         ray = LocalRay(self._ray.cluster.address, self._ray.cluster.dashboard_url)
         content = msgspec.structs.replace(found, ray=ray).encode()
         try:
-            write_file(self._directory.endpoints, content, durable=False)
-            write_file(self._data_dir / ENDPOINTS_FILE, content, durable=False)
+            write_file(self._directory.endpoints, content, private=bool(self._generated), durable=False)
+            write_file(self._data_dir / ENDPOINTS_FILE, content, private=bool(self._generated), durable=False)
             write_file(self._data_dir / OPERATOR_CONFIG_FILE, operator_config(found).encode(), durable=False)
         except OSError:
             self._endpoints_retry = asyncio.get_running_loop().call_later(WRITE_RETRY_S, self._write_endpoints)

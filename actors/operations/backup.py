@@ -16,8 +16,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from flashblocks.actors.cluster.client import EXECUTION_CLIENTS, POLL_S
-from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE, Group
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.generated_accounts import ACCOUNTS_FILE
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE
 from flashblocks.actors.cluster.size import SIZE_FILE
 from flashblocks.actors.cluster.status import NO_STATUS
@@ -50,7 +51,7 @@ from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.mappings import lacks_shared_mappings
 
 CHAIN_FILES = (GENESIS_FILE, CHAIN_FILE, ROLLUP_FILE, L1_CHAIN_FILE)
-FORK_SECRETS = (FORK_FILE, ACCOUNTS_FILE)  # endpoint URLs and the keys of funded accounts, which a fork needs
+CHAIN_SECRETS = (FORK_FILE, ACCOUNTS_FILE)  # a fork's URLs and the generated keys, which a restore cannot replace
 CLUSTER_SECRETS = (JWT_FILE, RAFT_PASSWORD_FILE)
 OP_NODE_FILES = (DEPOSITS_FILE, DROPPED_FILE, CHECKPOINTS_FILE)
 STORE_DIRECTORY = f"{RESTORED_DIRECTORY}/{EXECUTION_DATA}/{CHAIN_DIRECTORY}"
@@ -142,7 +143,7 @@ async def _back_up_from(
     remark = "" if source.is_healthy and source.is_follower else ", because no healthy follower is available"
     cluster.progress(f"copying from {source.name}{remark}")
     progress = ProgressReporter(lambda report: cluster.progress(f"{report.task}, {report.percent} %"))
-    names = {name: name for name in (*CHAIN_FILES, *FORK_SECRETS, *(CLUSTER_SECRETS if include_secrets else ()))}
+    names = {name: name for name in (*CHAIN_FILES, *CHAIN_SECRETS, *(CLUSTER_SECRETS if include_secrets else ()))}
     names |= {f"{source.group.name}/op-node/{name}": f"{RESTORED_DIRECTORY}/op-node/{name}" for name in OP_NODE_FILES}
     names[SIZE_FILE] = f"{RESTORED_DIRECTORY}/{SIZE_FILE}"  # for its options; a restored cluster may have any size
     host = source.group.actors[source.client].host
@@ -215,7 +216,7 @@ def _verify(files: Path, source: str, progress: Progress) -> BackupManifest:
         pruned=store.earliest > store.genesis.number,
         archive=store.is_archive,
         source=source,
-        secrets=tuple(name for name in (*CLUSTER_SECRETS, *FORK_SECRETS) if (files / name).exists()),
+        secrets=tuple(name for name in (*CLUSTER_SECRETS, *CHAIN_SECRETS) if (files / name).exists()),
     )
     paths = sorted(path for path in files.rglob("*") if path.is_file())
     digests = {str(path.relative_to(files)): _digest(path, progress) for path in paths}

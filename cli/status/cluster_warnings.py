@@ -21,6 +21,7 @@ CLOCK_WARNING_S = 0.5
 STALL_WARNING_MS = 150
 GCS_S_MAX = 3.0
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+PUBLIC_KEYS_NOTICE = "the funded accounts' keys are public; do not use them for anything of value"
 
 
 def describe_warnings(directory: RunDirectory, endpoints: Endpoints) -> list[str]:
@@ -44,6 +45,11 @@ def describe_host_warnings(endpoints: Endpoints) -> list[str]:
         if endpoints.hosts and len(hosts := {each.host for each in processes} - lost) == 1:
             lines.append(f"WARNING: losing {hosts.pop()} would end {effect}, because no other live host has any {kind}")
     return lines
+
+
+def describe_public_keys(endpoints: Endpoints) -> list[str]:
+    """Return a line if a multi-host chain funds accounts from which any client can spend."""
+    return [f"WARNING: {PUBLIC_KEYS_NOTICE}"] if endpoints.hosts and endpoints.has_public_keys else []
 
 
 def describe_clock_warnings(snapshot: Snapshot) -> list[str]:

@@ -22,6 +22,7 @@ from flashblocks.cli.status.cluster_warnings import (
     describe_clock_warnings,
     describe_host_warnings,
     describe_leadership_warnings,
+    describe_public_keys,
     describe_stalls,
     describe_warnings,
 )
@@ -68,6 +69,7 @@ def run(options: argparse.Namespace) -> int:
     warnings = [
         *disk.call(lambda: describe_warnings(directory, endpoints), list[str]),
         *describe_host_warnings(endpoints),
+        *describe_public_keys(endpoints),
     ]
     no_secret = Path(os.devnull) if disk.has_timed_out else None
     snapshot, voters, advancing = asyncio.run(_inspect(directory.endpoints, endpoints, no_secret))

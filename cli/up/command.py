@@ -46,7 +46,12 @@ from flashblocks.cli.output import (
     print_line,
     print_notice,
 )
-from flashblocks.cli.status.cluster_warnings import describe_host_warnings, describe_warnings
+from flashblocks.cli.status.cluster_warnings import (
+    PUBLIC_KEYS_NOTICE,
+    describe_host_warnings,
+    describe_public_keys,
+    describe_warnings,
+)
 from flashblocks.cli.status.unfinished import describe_unfinished, find_unfinished
 from flashblocks.cli.up import access_options, fork_options
 from flashblocks.cli.up.first_flashblock import StartFailed, read_launched, wait_for_first_flashblock
@@ -577,6 +582,7 @@ async def _run_cluster(
     remarks += describe_unfinished(find_unfinished(cluster.directory, endpoints))
     remarks += describe_warnings(cluster.directory, endpoints)
     remarks += await asyncio.to_thread(describe_host_warnings, endpoints)
+    remarks += describe_public_keys(endpoints)
     if options.address is None and options.jaeger is None and has_otel_variables():  # each host checks for itself
         from flashblocks.tracing.collector_check import check_collector
 
@@ -659,7 +665,7 @@ def format_exposed_ports(host: str, endpoints: Endpoints, has_open_page: bool = 
     )
     return [
         f"ports open to anyone who can reach {host}: {', '.join(opened)}; all other components are on loopback",
-        "the funded accounts' keys are public; do not use them for anything of value",
+        *([PUBLIC_KEYS_NOTICE] if endpoints.has_public_keys else []),
     ]
 
 

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from flashblocks.actors.cluster.endpoints import Endpoints
+from flashblocks.actors.cluster.generated_accounts import generate_accounts, needs_secret_keys
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
 from flashblocks.actors.component.urls import url_argument
 from flashblocks.cli.output import CommandError, print_notice
@@ -99,7 +100,7 @@ def prepare_fork(options: argparse.Namespace) -> ForkSetup | None:
             raise CommandError("--fork-block requires --fork URL")
         return None
     _check_conflicting_options(options)
-    from flashblocks.actors.cluster.storage.forked_chain import generate_accounts, read_existing_genesis
+    from flashblocks.actors.cluster.storage.forked_chain import read_existing_genesis
     from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
     from flashblocks.actors.fork.endpoints import ForkFetchError, display_names
     from flashblocks.actors.fork.store import default_directory
@@ -125,6 +126,11 @@ def prepare_fork(options: argparse.Namespace) -> ForkSetup | None:
         calls_per_s=options.fork_rate,
         offline=options.fork_offline,
         single_flashblock=None if options.block_time is None else options.block_time == SINGLE_FLASHBLOCK_BLOCK_TIME_S,
+        needs_secret_keys=needs_secret_keys(
+            options.host,
+            is_multi_host=options.address is not None,
+            is_for_tests=options.rewindable or options.insecure_dev_access,
+        ),
         directory=directory,
     )
     if options.address is not None and any(is_loopback(urlsplit(url).hostname or "") for url in urls):
@@ -141,7 +147,6 @@ def prepare_fork(options: argparse.Namespace) -> ForkSetup | None:
         raise CommandError(f"--fork: {wanted.directory}: {error.strerror}") from None
     if forked.single_flashblock and options.block_time is None:
         print_notice("the live chain has a block every 200 ms, and so has the fork (see --block-time)")
-    # Some of anvil's accounts have code on the live chain.
     accounts = generated if len(forked.usable_accounts) < len(generated) else ()
     return ForkSetup(int(forked.genesis["config"]["chainId"]), forked, accounts, urls, host_rate)
 

@@ -7,10 +7,9 @@ import socket
 from flashblocks.actors.cluster.container import is_in_container
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S, ClusterOptions
-from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.actors.cluster.run_directory import RunDirectory
 
 MNEMONIC = 11 * "test " + "junk"
-WELL_KNOWN_ADDRESSES = frozenset("0x" + account.address.hex() for account in TEST_ACCOUNTS)
 FAILOVER_GROUPS_MIN = 3
 
 
@@ -50,6 +49,6 @@ def _account_rows(endpoints: Endpoints) -> dict[str, str]:
         return {"account": "none; the genesis funds no development account"}
     first = endpoints.accounts[0]
     rows = {"account": f"{first.address}  (for development only)", "key": first.private_key}
-    if first.address.lower() in WELL_KNOWN_ADDRESSES:
+    if first.is_well_known:
         return {**rows, "mnemonic": MNEMONIC}
-    return {**rows, "more keys": f"{endpoints.data_dir}/accounts.json"}
+    return {**rows, "more keys": str(RunDirectory(endpoints.name).endpoints)}  # the head has no data directory

@@ -68,6 +68,7 @@ def fork_genesis(
     *,
     chain_id: int | None = None,
     funded: Sequence[bytes] = (),
+    emptied: Sequence[bytes] = (),
     single_flashblock: bool = False,
 ) -> dict[str, Any]:
     """Return the genesis file of a chain that continues from `block`.
@@ -76,6 +77,7 @@ def fork_genesis(
         parts: The fetched state.
         now: The genesis timestamp, in seconds.
         funded: Accounts whose balance is set to 10,000 ether.
+        emptied: Accounts whose balance is set to zero.
         single_flashblock: Whether the fork has a block every 200 ms, with a tenth of the gas.
 
     Raises:
@@ -99,8 +101,8 @@ def fork_genesis(
         contract = alloc[data(BASE_TIME)]
         whole_second = _storage_json({MILLIS_PART_SLOT.to_bytes(32, "big"): b""})
         alloc[data(BASE_TIME)] = {**contract, "storage": contract.get("storage", {}) | whole_second}
-    for address in funded:
-        alloc[data(address)] = {**alloc.get(data(address), {}), "balance": quantity(FUNDED_BALANCE_WEI)}
+    for address, balance in (dict.fromkeys(emptied, 0) | dict.fromkeys(funded, FUNDED_BALANCE_WEI)).items():
+        alloc[data(address)] = {**alloc.get(data(address), {}), "balance": quantity(balance)}
     genesis = {
         **base,
         "alloc": alloc,

@@ -33,7 +33,7 @@ from flashblocks.cli.discovery import find_cluster
 from flashblocks.cli.down import format_teardown
 from flashblocks.cli.main import main
 from flashblocks.cli.output import CommandError
-from flashblocks.cli.status.cluster_warnings import describe_host_warnings
+from flashblocks.cli.status.cluster_warnings import describe_host_warnings, describe_public_keys
 from flashblocks.cli.status.view import StreamView
 from flashblocks.cli.up import first_flashblock
 from flashblocks.cli.up.command import format_hosts
@@ -217,6 +217,13 @@ def test_each_rpc_node_prefers_the_ingress_of_its_own_host() -> None:
     found = [each.settings["ingress_urls"] for each in spec.plan() if each.component == "rpc-node"]
     assert found == [[first, second], [second, first]]
     assert spec.placement.remarks == ()
+
+
+def test_status_warns_of_public_keys_only_if_they_have_funds_on_several_hosts() -> None:
+    (warning,) = describe_public_keys(ENDPOINTS)
+    assert "keys are public" in warning
+    other_keys = describe_hosts(SPEC, SPEC.plan(), pids={}, restarts={}, chain={"funded": []}, alive=set())
+    assert describe_public_keys(other_keys) == describe_public_keys(make_endpoints(has_public_keys=True)) == []
 
 
 def test_status_warns_of_a_hung_head_and_of_the_last_edge_host(monkeypatch) -> None:

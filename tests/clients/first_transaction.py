@@ -137,9 +137,9 @@ class WalletSession:
         return len(numbers)
 
 
-def first_transactions(url: str, count: int = TRANSFERS) -> dict[str, Any]:
+def first_transactions(url: str, count: int = TRANSFERS, key: str = MNEMONIC_KEY) -> dict[str, Any]:
     """Run all steps and return a report. Raise AssertionError at the first failed check."""
-    session = WalletSession(url)
+    session = WalletSession(url, key)
     assert session.web3.is_connected()
     session.send_transfers(1)  # warm up the connection and the execution
     seconds = session.send_transfers(count)

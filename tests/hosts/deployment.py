@@ -99,6 +99,11 @@ class Deployment:
         found: dict[str, Any] = json.loads(self.endpoints_path.read_bytes())
         return found
 
+    @property
+    def keys(self) -> list[str]:
+        """The private keys of the funded accounts."""
+        return [account["private_key"] for account in self.endpoints["accounts"]]
+
     def actor_processes(self) -> dict[str, list[str]]:
         """Return the pids of the components that run on each worker, according to its kernel."""
         titles = "^ray::(OpNode|Conductor|RollupBoost|Builder|FallbackEl|WebsocketProxy|RpcNode|Ingress)"

@@ -42,6 +42,13 @@ def read_status(machine: Machine) -> tuple[int, dict]:
     return done.returncode, json.loads(done.stdout or "{}")
 
 
+def read_first_key(machine: Machine) -> str:
+    """Return a funded account's key from the file that `up` names for the default cluster."""
+    read_status(machine)  # a new head gets the file with its first command
+    endpoints = json.loads(machine.file("/tmp/flashblocks-0/default/endpoints.json").read_bytes())
+    return endpoints["accounts"][0]["private_key"]
+
+
 def wait_until_whole(deployment: Deployment) -> dict:
     """Wait until `status` on the head shows every host and component, and return its output."""
 

@@ -9,7 +9,7 @@ from tests.clients.first_transaction import first_transactions
 from tests.docs.pages import ROOT, Example, examples
 from tests.hosts.deployment import EDGE, HEAD, HOSTS, OPERATOR, SEQUENCERS, SOURCES, SPARE, Deployment, ray_processes
 from tests.hosts.machines import Machines
-from tests.hosts.operator_steps import read_status, wait_for_ray, wait_until_whole
+from tests.hosts.operator_steps import read_first_key, read_status, wait_for_ray, wait_until_whole
 from tests.support.waiting import wait_until
 from tests.system.private_cluster import call
 
@@ -78,7 +78,7 @@ def test_page_deploys_replaces_a_host_and_the_head_and_upgrades() -> None:
                 head = NEW_HEAD
                 sealed = call(url, "eth_getBlockByNumber", "latest", False)
             run(machines, command.text, head)
-        assert first_transactions(url, count=5)["transfers"] == 5
+        assert first_transactions(url, count=5, key=read_first_key(machines[head]))["transfers"] == 5
         assert call(url, "eth_getBlockByNumber", sealed["number"], False)["hash"] == sealed["hash"]
         for line in STOP_COMMANDS:
             run(machines, line, head)

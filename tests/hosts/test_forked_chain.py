@@ -12,7 +12,8 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data
-from tests.fork.exchange import BOB
+from tests.clients.first_transaction import WalletSession
+from tests.fork.exchange import BOB, address_of
 from tests.fork.in_process_cluster import eventually
 from tests.hosts.machine import Machine
 from tests.hosts.machines import Machines
@@ -65,6 +66,10 @@ async def test_joined_host_serves_forked_chain(host: Machine, live_chain: Any) -
     )
     endpoints = json.loads(host.run(*up, timeout_s=UP_S_MAX).stdout)
     assert endpoints["forked"]["endpoints"] == [live_chain["url"].partition("/v3")[0]]
+    owner = WalletSession(endpoints["rpc"]["http"], endpoints["accounts"][0]["private_key"])
+    assert owner.web3.eth.get_balance(address_of(BOB)) == 0
+    owner.send({"to": address_of(BOB), "value": 10**18})  # for the gas with which he swaps his tokens
+    owner.check_sealed()
     rpc, sender, (router, calldata) = RpcClient(endpoints["rpc"]["http"]), TEST_ACCOUNTS[BOB], live_chain["swap"]
     swap = sign_transaction(
         sender.private_key,

@@ -43,7 +43,7 @@ def test_actor_returns_after_ray_kill(deployment: Deployment) -> None:
 
 
 def test_transactions_are_preconfirmed_and_sealed(deployment: Deployment) -> None:
-    report = first_transactions(deployment.endpoints["rpc"]["http"], count=10)
+    report = first_transactions(deployment.endpoints["rpc"]["http"], count=10, key=deployment.keys[0])
     assert report["transfers"] == 10
 
 

@@ -55,7 +55,8 @@ async def wait_for_endpoints_file(deployment: Deployment) -> None:
 async def test_chain_resumes_after_power_loss_with_one_host_down(deployment: Deployment) -> None:
     machines, endpoints = deployment.machines, deployment.endpoints  # the file is lost with the edge host's /tmp
     rpc = endpoints["rpc"]["http"]
-    first_transactions(rpc, count=5)
+    key = deployment.keys[0]
+    first_transactions(rpc, count=5, key=key)
     target = deployment.target()
     try:
         leader, _ = await target.wait_for_leader(RECOVERY_S_MAX)
@@ -81,7 +82,7 @@ async def test_chain_resumes_after_power_loss_with_one_host_down(deployment: Dep
         await wait_for_block_after([rpc], sealed)
         await wait_for_endpoints_file(deployment)
         await target.wait_for_leader(RECOVERY_S_MAX)
-        assert first_transactions(rpc, count=5)["transfers"] == 5
+        assert first_transactions(rpc, count=5, key=key)["transfers"] == 5
 
         await boot_and_join(deployment, missing)
         for actor in ("conductor", "op-node", "rollup-boost", "builder", "fallback-el"):

@@ -71,7 +71,7 @@ def site() -> Iterator[Deployment]:
 
 @pytest.mark.extended
 def test_actors_run_from_the_installation_of_ray_up(site: Deployment) -> None:
-    assert first_transactions(site.endpoints["rpc"]["http"], count=3)["transfers"] == 3
+    assert first_transactions(site.endpoints["rpc"]["http"], count=3, key=site.keys[0])["transfers"] == 3
     for name in (SEQUENCER, EDGE):
         assert f"{VENV}/lib/" in site.machines[name].run("pgrep", "-a", "-x", "raylet").stdout
     (rpc, stream) = steps.wait_until_whole(site)["warnings"]
@@ -206,5 +206,5 @@ def test_upgrade_with_a_stop_goes_back_to_a_release_and_forward_again(site: Depl
         site.up("--wait", "300", "--groups", "1")
         statuses = make_snapshot(steps.wait_until_whole(site)).statuses.values()
         assert {each.version.release for each in statuses} == {release}
-        assert first_transactions(url, count=3)["transfers"] == 3
+        assert first_transactions(url, count=3, key=site.keys[0])["transfers"] == 3
         assert eth.get_block(sealed["number"])["hash"] == sealed["hash"]

@@ -9,8 +9,8 @@ from random import Random
 
 import pytest
 
+from flashblocks.actors.cluster.endpoints import AccountEntry
 from flashblocks.actors.links.jsonrpc.client import RpcClient
-from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.op_node.rollup import BLOCK_TIME_S
 from flashblocks.wire.hexadecimal import data
@@ -34,18 +34,18 @@ def site() -> Iterator[Deployment]:
         yield found
 
 
-async def fill_blocks(rpc: RpcClient) -> None:
+async def fill_blocks(rpc: RpcClient, accounts: list[AccountEntry]) -> None:
     """Send large transactions until cancelled."""
     chain_id = int(await rpc.call("eth_chainId"), 16)
     random = Random(1)
     started_at = time.monotonic()
     for count in itertools.count():
-        nonce, sender = divmod(count, len(TEST_ACCOUNTS))
+        nonce, sender = divmod(count, len(accounts))
         raw = sign_transaction(
-            TEST_ACCOUNTS[sender].private_key,
+            bytes.fromhex(accounts[sender].private_key[2:]),
             chain_id=chain_id,
             nonce=nonce,
-            to=TEST_ACCOUNTS[sender].address,
+            to=bytes.fromhex(accounts[sender].address[2:]),
             data=random.randbytes(RANDOM_BYTES).ljust(CALLDATA_BYTES, b"\0"),
             gas_limit=4_100_000,
             max_fee_per_gas=10**12,
@@ -72,7 +72,7 @@ async def test_group_that_missed_large_blocks_catches_up_without_an_election(sit
         follower = next(group for group in target.groups() if group.name != leader.name)
         host = site.host_of(follower.name).name
         tasks = await stack.enter_async_context(asyncio.TaskGroup())
-        stack.callback(tasks.create_task(fill_blocks(rpc)).cancel)
+        stack.callback(tasks.create_task(fill_blocks(rpc, target.endpoints().accounts)).cancel)
 
         network.cut([host], SEQUENCERS[:3])
         first = int(await rpc.call("eth_blockNumber"), 16) + 1

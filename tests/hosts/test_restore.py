@@ -29,12 +29,14 @@ async def test_backup_is_restored_on_every_host_and_the_chain_continues(deployme
     assert edge.file(f"{RESTORED}/jwt.hex").exists() and not edge.file(f"{RESTORED}/raft-password").exists()
     assert "is not an empty directory" in flashblocks(*restore, check=False)["error"]
 
+    accounts = deployment.endpoints["accounts"]
     deployment.down()
     options = ("--name", "restored", "--groups", "3", "--proxies", "1", "--detach")
     endpoints = flashblocks(*shlex.split(restored["command"])[1:], *options)
     client = RpcClient(endpoints["rpc"]["http"], timeout_s=UP_S_MAX)
     try:
         following = await eventually(lambda: client.call("eth_getBlockByNumber", hex(backup["number"] + 1), False))
+        assert endpoints["accounts"] == accounts
         assert following["parentHash"] == backup["hash"]
         assert await client.call("eth_getBlockByNumber", "0x1", False)
     finally:

@@ -39,4 +39,4 @@ def test_cluster_releases_a_host_keeps_its_size_and_grows_again(deployment: Depl
     assert conductors(deployment, "pid")[:-1] == pids
     transfer = ("flashblocks", "leader", "transfer", "--name", NAME, "--to", f"sequencer-{len(hosts) - 1}")
     released.run(*transfer)
-    assert first_transactions(deployment.endpoints["rpc"]["http"], count=5)["transfers"] == 5
+    assert first_transactions(deployment.endpoints["rpc"]["http"], count=5, key=deployment.keys[0])["transfers"] == 5

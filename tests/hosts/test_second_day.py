@@ -70,8 +70,9 @@ def followed_endpoints(site: Deployment, path: Path) -> Iterator[None]:
 
 def reboot_edge_host(site: Deployment, name: str) -> None:
     (other,) = set(EDGES) - {name}
+    key = site.keys[0]
     site.machines[name].kill()
-    assert first_transactions(f"http://{site.machines.address(other)}:8545", count=3)["transfers"] == 3
+    assert first_transactions(f"http://{site.machines.address(other)}:8545", count=3, key=key)["transfers"] == 3
     steps.boot(site, site.machines[name])
 
 

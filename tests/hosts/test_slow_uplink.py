@@ -11,7 +11,7 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.wire.hexadecimal import data
 from tests.hosts.deployment import DATA_DIRECTORY, MEASUREMENTS, SEQUENCERS, Deployment, deployed
-from tests.support.extremes import hash_of, sign, transfer
+from tests.support.extremes import hash_of, sign_with_key
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(900)]
 
@@ -26,8 +26,8 @@ def site() -> Iterator[Deployment]:
         yield found
 
 
-def sign_log(nonce: int) -> bytes:
-    return sign(1, nonce, data=LOG_75_KB, gas_limit=1_000_000)
+def sign_log(key: bytes, nonce: int) -> bytes:
+    return sign_with_key(key, nonce, data=LOG_75_KB, gas_limit=1_000_000)
 
 
 async def wait_for_receipt(rpc: RpcClient, tx_hash: str) -> None:
@@ -36,13 +36,14 @@ async def wait_for_receipt(rpc: RpcClient, tx_hash: str) -> None:
             await asyncio.sleep(0.2)
 
 
-async def keep_busy(rpc: RpcClient) -> None:
+async def keep_busy(rpc: RpcClient, key: bytes) -> None:
     for nonce in itertools.count():
-        await rpc.call("eth_sendRawTransaction", data(sign_log(nonce)))
+        await rpc.call("eth_sendRawTransaction", data(sign_log(key, nonce)))
         await asyncio.sleep(0.2)
 
 
 async def test_leader_behind_a_slow_uplink_gives_way_and_says_why(site: Deployment) -> None:
+    busy_key, other_key = (bytes.fromhex(key[2:]) for key in site.keys[:2])
     async with AsyncExitStack() as stack:
         target = site.target()
         stack.push_async_callback(target.close)
@@ -50,8 +51,8 @@ async def test_leader_behind_a_slow_uplink_gives_way_and_says_why(site: Deployme
         stack.push_async_callback(rpc.close)
         await target.wait_until_healthy(WAIT_S_MAX)
         tasks = await stack.enter_async_context(asyncio.TaskGroup())
-        stack.callback(tasks.create_task(keep_busy(rpc)).cancel)
-        await wait_for_receipt(rpc, hash_of(sign_log(10)))
+        stack.callback(tasks.create_task(keep_busy(rpc, busy_key)).cancel)
+        await wait_for_receipt(rpc, hash_of(sign_log(busy_key, 10)))
         leader, _ = await target.wait_for_leader(WAIT_S_MAX)
 
         host = site.host_of(leader.name)
@@ -62,6 +63,8 @@ async def test_leader_behind_a_slow_uplink_gives_way_and_says_why(site: Deployme
                 await asyncio.sleep(0.1)
         MEASUREMENTS.append(f"another group led {time.monotonic() - limited_at:.1f} s after the uplink became slow")
 
-        await wait_for_receipt(rpc, await rpc.call("eth_sendRawTransaction", data(transfer(2))))
+        await wait_for_receipt(
+            rpc, await rpc.call("eth_sendRawTransaction", data(sign_with_key(other_key, to=bytes(20))))
+        )
         (log,) = host.file(f"{DATA_DIRECTORY}/logs").glob("conductor-*.jsonl")
         assert '"reason":"slow link"' in log.read_text()

@@ -143,7 +143,7 @@ def test_the_tutorial_deploys_tests_traces_upgrades_and_stops(tmp_path: Path) ->
         check_installations(site, NEW_MODULE)
         assert all(not set(pids) & set(before[name]) for name, pids in site.actor_processes().items())
         assert re.findall(r"version (\S+) ", reader.run_through("status")) == ["91.0.0"]
-        assert first_transactions(url, count=3)["transfers"] == 3
+        assert first_transactions(url, count=3, key=steps.read_first_key(head))["transfers"] == 3
 
         reader.run_through("down")
         assert not reader.remaining

@@ -76,7 +76,7 @@ def roll_out(site: Deployment, line: str) -> Version:
     assert rollout.returncode == 0
     (version,) = {each.version for each in make_snapshot(steps.wait_until_whole(site)).statuses.values()}
     assert not before & list_processes(), "the agents and the controller must run the new code too"
-    assert first_transactions(site.endpoints["rpc"]["http"], count=3)["transfers"] == 3
+    assert first_transactions(site.endpoints["rpc"]["http"], count=3, key=site.keys[0])["transfers"] == 3
     return version
 
 
@@ -135,7 +135,7 @@ def test_stop_ray_stops_every_host_until_the_next_ray_up() -> None:
 
         run(site, "ray up -y cluster.yaml")
         site.up("--wait", "300", "--groups", "1")
-        assert first_transactions(site.endpoints["rpc"]["http"], count=3)["transfers"] == 3
+        assert first_transactions(site.endpoints["rpc"]["http"], count=3, key=site.keys[0])["transfers"] == 3
         assert eth.get_block(sealed["number"])["hash"] == sealed["hash"]
         machines[EDGE].kill()
         assert f"could not stop Ray on {machines.address(EDGE)};" in run(site, stop, 1)

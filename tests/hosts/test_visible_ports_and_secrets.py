@@ -1,11 +1,14 @@
 """Hosts expose only the documented ports, and secrets are readable only by their owner."""
 
+import json
 import re
 import stat
 from pathlib import Path
 
 import pytest
+from web3 import HTTPProvider, Web3
 
+from flashblocks.execution.accounts import TEST_ACCOUNTS
 from tests.hosts.deployment import (
     DATA_DIRECTORY,
     EDGE,
@@ -86,6 +89,7 @@ def test_secrets_do_not_appear_in_command_lines_or_logs(deployment: Deployment) 
     secrets = [path.read_text().strip() for path in secret_files(machine)]
     assert len(secrets) == len(SECRETS)
     secrets.append(machine.file("/root/.ray/auth_token").read_text().strip())
+    secrets += (key[2:] for key in deployment.keys)
     lines = machine.run("ps", "-e", "-o", "args=").stdout
     places = [machine.file("/tmp"), machine.file(DATA_DIRECTORY)]
     logs = [path for place in places for path in place.rglob("*") if path.is_file() and path.suffix in LOG_SUFFIXES]
@@ -94,6 +98,24 @@ def test_secrets_do_not_appear_in_command_lines_or_logs(deployment: Deployment) 
         assert len(secret) >= 32
         assert secret not in lines
         assert [path for path in logs if secret in path.read_text(errors="replace")] == []
+
+
+def test_only_the_clusters_hosts_have_keys_with_funds(deployment: Deployment) -> None:
+    found = deployment.endpoints
+    eth = Web3(HTTPProvider(found["rpc"]["http"])).eth
+    assert not any(eth.get_balance(account.address) for account in TEST_ACCOUNTS)
+    assert len([key for key in deployment.keys if eth.get_balance(eth.account.from_key(key).address)]) == 10
+    assert eth.accounts == []
+    served = deployment.machines[OPERATOR].run("curl", "-s", f"{found['keeper'][0]}/endpoints.json").stdout
+    assert json.loads(served)["genesis_hash"] == found["genesis_hash"]
+    assert not [key for key in deployment.keys if key[2:] in served]
+    head = deployment.machines[HEAD]
+    copy = head.file(f"{RUN_DIRECTORY}/endpoints.json")
+    copy.unlink()  # as a cleaner of /tmp does
+    head.run("flashblocks", "status", "--name", NAME, check=False)
+    assert json.loads(copy.read_bytes())["accounts"] == found["accounts"]
+    for path in (copy, deployment.endpoints_path, deployment.machines[EDGE].file(f"{DATA_DIRECTORY}/accounts.json")):
+        assert stat.S_IMODE(path.stat().st_mode) == 0o600, path
 
 
 def test_remote_admin_calls_require_secret(deployment: Deployment) -> None:

@@ -60,7 +60,7 @@ async def test_spare_host_replaces_lost_sequencer_host(deployment: Deployment) -
         await target.close()
     assert deployment.host_of(group).name == SPARE
     assert {(spare.address, 5050), (spare.address, 8546)} <= set(exposed_sockets(spare)) - {(spare.address, SSH_PORT)}
-    assert first_transactions(deployment.endpoints["rpc"]["http"], count=5)["transfers"] == 5
+    assert first_transactions(deployment.endpoints["rpc"]["http"], count=5, key=deployment.keys[0])["transfers"] == 5
 
 
 async def test_spare_host_replaces_lost_controller_host(deployment: Deployment) -> None:
@@ -85,7 +85,7 @@ async def test_spare_host_replaces_lost_controller_host(deployment: Deployment) 
         await target.wait_for_leader(SYNC_S_MAX)
     finally:
         await target.close()
-    assert first_transactions(deployment.endpoints["rpc"]["http"], count=5)["transfers"] == 5
+    assert first_transactions(deployment.endpoints["rpc"]["http"], count=5, key=deployment.keys[0])["transfers"] == 5
 
 
 async def test_running_leader_is_replaced_only_with_a_quorum_and_after_a_transfer(deployment: Deployment) -> None:
@@ -126,4 +126,4 @@ async def test_running_leader_is_replaced_only_with_a_quorum_and_after_a_transfe
         assert json.loads(replace_host(deployment, old, new).stdout)["restarted"] == []
     finally:
         await target.close()
-    assert first_transactions(deployment.endpoints["rpc"]["http"], count=5)["transfers"] == 5
+    assert first_transactions(deployment.endpoints["rpc"]["http"], count=5, key=deployment.keys[0])["transfers"] == 5

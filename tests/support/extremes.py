@@ -26,9 +26,13 @@ WAIT_S_MAX = 600
 LOG_DATA_BYTES = 40_000  # more than zlib's window
 
 
-def sign(account, nonce=0, chain_id=DEFAULT_CHAIN_ID, tip=10**6, **fields):
+def sign(account, *arguments, **fields):
+    return sign_with_key(SENDERS[account].private_key, *arguments, **fields)
+
+
+def sign_with_key(key, nonce=0, chain_id=DEFAULT_CHAIN_ID, tip=10**6, **fields):
     fees = {"max_fee_per_gas": 10**10, "max_priority_fee_per_gas": tip}
-    return sign_transaction(SENDERS[account].private_key, chain_id=chain_id, nonce=nonce, **fees, **fields)
+    return sign_transaction(key, chain_id=chain_id, nonce=nonce, **fees, **fields)
 
 
 def hash_of(raw):

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from flashblocks.actors.cluster.endpoints import WELL_KNOWN_ADDRESSES
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from tests.system.command_line import FLASHBLOCKS, flashblocks
 from tests.system.namespaces import loopback_only, machine_and_neighbour
@@ -26,6 +27,28 @@ def test_only_documented_ports_listen_beyond_loopback(options: tuple[str, ...], 
             assert machine.exposed_ports() == {port + offset for port in exposed}
         finally:
             machine.run(FLASHBLOCKS, "down", "--name", "listens", check=False)
+
+
+def test_chain_beyond_loopback_keeps_its_generated_keys_private_and_in_its_backup(tmp_path) -> None:
+    def run(*words):
+        return json.loads(machine.run(FLASHBLOCKS, *words, "--name", "keys", "--json"))
+
+    up = ("up", "--host", "0.0.0.0", "--groups", "1", "--proxies", "1", "--detach", "--data-dir")
+    with loopback_only() as machine:
+        try:
+            accounts = run(*up, tmp_path / "data")["accounts"]
+            assert not {each["address"].lower() for each in accounts} & WELL_KNOWN_ADDRESSES
+            run("backup", tmp_path / "backup")
+            key = accounts[0]["private_key"][2:].encode()
+            copies = [path for path in tmp_path.rglob("*") if path.is_file() and key in path.read_bytes()]
+            assert {path.name for path in copies} == {"accounts.json", "endpoints.json"}
+            assert {path.stat().st_mode & 0o777 for path in copies} == {0o600}
+            machine.run(FLASHBLOCKS, "down", "--name", "keys")
+            machine.run(FLASHBLOCKS, "restore", tmp_path / "backup", "--data-dir", tmp_path / "restored")
+            assert run(*up, tmp_path / "restored")["accounts"] == accounts
+            run("load", "--tps", "5", "--duration", "1")
+        finally:
+            machine.run(FLASHBLOCKS, "down", "--name", "keys", check=False)
 
 
 @pytest.mark.parametrize("name", ["default", "named"])

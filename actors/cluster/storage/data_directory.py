@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -13,7 +13,12 @@ from typing import Any
 import msgspec
 import orjson
 
-from flashblocks.actors.cluster.endpoints import read_generated_accounts
+from flashblocks.actors.cluster.generated_accounts import (
+    generate_accounts,
+    needs_secret_keys,
+    read_generated_accounts,
+    write_generated_accounts,
+)
 from flashblocks.actors.cluster.plan import (
     GENESIS_FILE,
     JWT_FILE,
@@ -24,7 +29,7 @@ from flashblocks.actors.cluster.plan import (
 )
 from flashblocks.actors.component.chain_files import CHAIN_FILE, RUN_ID_BYTES, read_cluster_identity
 from flashblocks.actors.external.programs import L1_CHAIN_FILE, ROLLUP_FILE
-from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
 from flashblocks.execution.block.genesis_files import (
     GENESIS_FORMAT,
     activation_time,
@@ -90,6 +95,8 @@ def prepare_data_directory(
     now: int,
     custom: CustomGenesis | None = None,
     progress: Progress = lambda *_: None,
+    *,
+    is_multi_host: bool = False,
 ) -> dict[str, Any]:
     """Create the files missing from *data_dir* and return the content of ``chain.json``.
 
@@ -105,14 +112,16 @@ def prepare_data_directory(
         ChainMismatch: If the directory holds a different chain.
         OptionsError: If the genesis is invalid.
     """
+    generated = _generate_missing_accounts(data_dir, options, custom, is_multi_host)
     chain, files, imported = _existing_chain(data_dir, options, now, custom) or _new_chain(
-        data_dir, options, now, custom, progress
+        data_dir, options, now, custom, generated or read_generated_accounts(data_dir), progress
     )
     make_directory(data_dir)
     with suppress(OSError):  # the chain runs without logs, and `up` says so
         make_directory(data_dir / LOG_DIRECTORY)
     write_secret(data_dir / JWT_FILE)
     write_secret(data_dir / RAFT_PASSWORD_FILE)
+    write_generated_accounts(data_dir, generated)
     _write_json_files(data_dir, files)
     if imported is not None and is_large_file(data_dir / GENESIS_FILE):
         from flashblocks.actors.execution.store.genesis_import import save_genesis_state
@@ -122,6 +131,17 @@ def prepare_data_directory(
         except StoreError as error:
             raise OptionsError(str(error)) from None
     return chain
+
+
+def _generate_missing_accounts(
+    data_dir: Path, options: ClusterOptions, custom: CustomGenesis | None, is_multi_host: bool
+) -> tuple[FundedAccount, ...]:
+    """Return new accounts if the genesis is yet to be built and needs them. An operator's genesis is never changed."""
+    has_genesis = (data_dir / GENESIS_FILE).exists() or (custom is not None and custom.genesis is not None)
+    is_for_tests = options.rewindable or options.dev_access == "open"
+    is_needed = needs_secret_keys(options.host, is_multi_host=is_multi_host, is_for_tests=is_for_tests)
+    # After an interrupted start, other hosts may already have the stored accounts.
+    return generate_accounts() if is_needed and not has_genesis and not read_generated_accounts(data_dir) else ()
 
 
 def check_chain(data_dir: Path, options: ClusterOptions) -> bool:
@@ -203,12 +223,17 @@ def _existing_chain(
 
 
 def _new_chain(
-    data_dir: Path, options: ClusterOptions, now: int, custom: CustomGenesis | None, progress: Progress
+    data_dir: Path,
+    options: ClusterOptions,
+    now: int,
+    custom: CustomGenesis | None,
+    generated: Sequence[FundedAccount],
+    progress: Progress,
 ) -> _ChainFiles:
     path = data_dir / GENESIS_FILE
     existing = _read_stored_genesis(data_dir) if path.exists() else None  # placed there by the operator
     if existing is None:
-        genesis = _requested_genesis(custom or CustomGenesis(), options, now)
+        genesis = _requested_genesis(custom or CustomGenesis(), options, now, generated)
     else:
         genesis = existing
         _check_same_genesis(data_dir, existing, custom, options)
@@ -220,7 +245,7 @@ def _new_chain(
     spec, block, state = _load_genesis(first.genesis, progress)
     if spec.chain_id != options.chain_id:
         raise ChainMismatch(f"the genesis has chain_id {spec.chain_id}, not {options.chain_id}")
-    accounts = read_generated_accounts(data_dir) or TEST_ACCOUNTS
+    accounts = (*generated, *TEST_ACCOUNTS)
     chain = {
         "chain_id": spec.chain_id,
         "block_time_s": options.block_time_s,
@@ -278,7 +303,7 @@ def _is_funded_eoa(account: Account | None) -> bool:
     return account is not None and account.balance > 0 and not account.code.raw
 
 
-def _development_genesis(options: ClusterOptions, timestamp: int) -> dict[str, Any]:
+def _development_genesis(options: ClusterOptions, timestamp: int, funded: Sequence[FundedAccount]) -> dict[str, Any]:
     """Build the default genesis, with a gas limit that still fits the largest transaction after Denim.
 
     Denim produces ten times as many blocks, each with a tenth of the gas. A chain that upgrades to Jovian starts under
@@ -292,6 +317,7 @@ def _development_genesis(options: ClusterOptions, timestamp: int) -> dict[str, A
         chain_id=options.chain_id,
         timestamp=timestamp,
         gas_limit=gas_limit,
+        funded=[account.address for account in funded],
         jovian_time=options.upgrades.get("jovian", 0),
         karst_time=options.upgrades.get("karst") if "jovian" in options.upgrades else 0,
         denim_time=0 if options.single_flashblock_blocks else None,
@@ -342,9 +368,11 @@ def _with_relaxed_rules(genesis: dict[str, Any], options: ClusterOptions) -> dic
     return {**genesis, "config": genesis["config"] | keys} if skips else genesis
 
 
-def _requested_genesis(custom: CustomGenesis, options: ClusterOptions, timestamp: int) -> dict[str, Any]:
-    """Return the genesis that *custom* and *options* describe."""
-    genesis = custom.genesis or _development_genesis(options, timestamp)
+def _requested_genesis(
+    custom: CustomGenesis, options: ClusterOptions, timestamp: int, generated: Sequence[FundedAccount]
+) -> dict[str, Any]:
+    """Return the genesis that *custom* and *options* describe. Any *generated* accounts replace anvil's."""
+    genesis = custom.genesis or _development_genesis(options, timestamp, generated or TEST_ACCOUNTS)
     return genesis if custom.alloc is None else with_alloc(genesis, custom.alloc)
 
 
@@ -364,7 +392,7 @@ def _check_same_genesis(
         return
     if jovian := activation_time(existing, "jovian"):  # the generated genesis block depends on it
         options = msgspec.structs.replace(options, upgrades=options.upgrades | {"jovian": jovian})
-    wanted = _requested_genesis(custom, options, int(existing["timestamp"], 0))
+    wanted = _requested_genesis(custom, options, int(existing["timestamp"], 0), read_generated_accounts(data_dir))
     if existing["alloc"] == wanted["alloc"]:  # a large state takes long to build
         blocks = [_load_genesis({**genesis, "alloc": {}})[1] for genesis in (existing, wanted)]
         if blocks[0] == blocks[1]:

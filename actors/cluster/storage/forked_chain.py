@@ -3,30 +3,19 @@
 from __future__ import annotations
 
 from pathlib import Path
-from secrets import token_bytes
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 import orjson
 
-from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE
+from flashblocks.actors.cluster.generated_accounts import write_generated_accounts
 from flashblocks.actors.cluster.plan import GENESIS_FILE
 from flashblocks.actors.cluster.storage.data_directory import ChainMismatch
 from flashblocks.actors.component.chain_files import FORK_FILE
 from flashblocks.actors.fork.bootstrap import PreparedFork
 from flashblocks.actors.fork.reader import ForkFile
 from flashblocks.execution.accounts import FundedAccount
-from flashblocks.execution.primitives.keccak import keccak256
-from flashblocks.execution.primitives.secp256k1 import public_key
 from flashblocks.wire.durable import make_directory, write_file
-
-ACCOUNT_COUNT: Final = 10
-
-
-def generate_accounts() -> tuple[FundedAccount, ...]:
-    """Generate ten accounts with new random keys."""
-    keys = [token_bytes(32) for _ in range(ACCOUNT_COUNT)]
-    return tuple(FundedAccount(keccak256(public_key(key))[12:], key) for key in keys)
 
 
 def read_existing_genesis(data_dir: Path | None) -> dict[str, Any] | None:
@@ -39,9 +28,7 @@ def install_fork(data_dir: Path, forked: PreparedFork, generated: tuple[FundedAc
     """Write a forked chain into an empty *data_dir*. Any *generated* accounts replace anvil's defaults."""
     make_directory(data_dir)
     write_file(data_dir / FORK_FILE, msgspec.json.encode(forked.file), private=True)
-    if generated:
-        accounts = [{"address": one.address.hex(), "private_key": one.private_key.hex()} for one in generated]
-        write_file(data_dir / ACCOUNTS_FILE, orjson.dumps(accounts), private=True)
+    write_generated_accounts(data_dir, generated)
     write_file(data_dir / GENESIS_FILE, orjson.dumps(forked.genesis))
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from flashblocks.actors.cluster.endpoints import ACCOUNTS_FILE
+from flashblocks.actors.cluster.generated_accounts import ACCOUNTS_FILE
 from flashblocks.actors.cluster.jaeger import JAEGER
 from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE

@@ -5,11 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from flashblocks.actors.cluster.generated_accounts import ACCOUNTS_FILE, generate_accounts
 from flashblocks.actors.cluster.storage.data_directory import ChainMismatch
-from flashblocks.actors.cluster.storage.forked_chain import generate_accounts, install_fork
+from flashblocks.actors.cluster.storage.forked_chain import install_fork
 from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
 from flashblocks.actors.hosts.controller import complete_files
-from flashblocks.actors.hosts.spec import DATA_FILES, FORK_FILES
+from flashblocks.actors.hosts.spec import DATA_FILES, OPTIONAL_FILES
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from tests.actors.hosts.example_spec import cluster_spec
 from tests.fork.exchange import live_exchange
@@ -17,7 +18,7 @@ from tests.fork.exchange import live_exchange
 
 def test_generates_all_files_when_hosts_have_none() -> None:
     files, chain = complete_files([{}, {}], cluster_spec())
-    assert set(files) == set(DATA_FILES)
+    assert set(files) == {*DATA_FILES, ACCOUNTS_FILE}
     assert chain["chain_id"] == 901
     assert len(files["jwt.hex"]) == len(files["raft-password"]) == 64
 
@@ -29,6 +30,13 @@ def test_keeps_existing_files_and_generates_the_rest() -> None:
     assert {name: again[name] for name in stored} == stored
     assert same_chain == chain
     assert again["raft-password"] != files["raft-password"]
+
+
+def test_delivery_that_was_interrupted_after_any_file_loses_no_keys() -> None:
+    files, chain = complete_files([], cluster_spec())
+    for count in range(1, len(files)):
+        again, same_chain = complete_files([dict(list(files.items())[:count])], cluster_spec())
+        assert (again[ACCOUNTS_FILE], same_chain["funded"]) == (files[ACCOUNTS_FILE], chain["funded"])
 
 
 def test_takes_the_secrets_of_the_host_that_is_furthest_in_a_rotation() -> None:
@@ -53,6 +61,6 @@ async def test_includes_fork_files_for_forked_chain(tmp_path: Path) -> None:
         install_fork(tmp_path / "brought", forked, accounts)
     seed_files = {path.name: path.read_bytes() for path in (tmp_path / "brought").iterdir()}
     files, chain = complete_files([{}, seed_files], cluster_spec())
-    assert set(files) == {*DATA_FILES, *FORK_FILES}
+    assert set(files) == {*DATA_FILES, *OPTIONAL_FILES}
     assert chain["forked"]["number"] == live.header.number
     assert complete_files([{}, files], cluster_spec()) == (files, chain)

@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -12,8 +13,10 @@ from typing import Any
 import orjson
 import pytest
 
+from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory
+from flashblocks.actors.cluster.storage.data_directory import prepare_data_directory
 from flashblocks.actors.component.fault_times import FILE_PREFIX
 from flashblocks.actors.hosts.ray_options import GCS_PORT, METRICS_PORT
 from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles
@@ -117,7 +120,7 @@ def test_cluster_runs_and_reports_its_endpoints(endpoints: dict[str, Any]) -> No
 def test_secrets_are_stored_in_private_files(endpoints: dict[str, Any]) -> None:
     directory = RunDirectory(NAME)
     assert directory.path.stat().st_mode & 0o077 == 0
-    for name in ("jwt.hex", "raft-password", "genesis.json"):
+    for name in ("jwt.hex", "raft-password", "genesis.json", "accounts.json"):
         assert (directory.temporary_data / name).stat().st_mode & 0o777 == 0o600
 
 
@@ -210,6 +213,7 @@ def test_up_keeps_the_blocks_of_an_override(ray_address: str, tmp_path: Path) ->
     run_cli("ray", "stop", "--node-address", SEQUENCER)  # groups on two of these hosts would share loopback ports
     up = ("up", "--address", ray_address, "--name", NAME, "--data-dir", str(tmp_path), "--detach", "--json")
     try:
+        prepare_data_directory(tmp_path, ClusterOptions(), int(time.time()))  # the node signs for this chain's accounts
         with leading_alone(orjson.loads(run_cli(*up, "--groups", "2", "--proxies", "1").stdout)) as transfer:
             run_cli("down", "--name", NAME)
         done = run_cli(*up)

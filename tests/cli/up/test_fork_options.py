@@ -1,6 +1,7 @@
 """`up --fork` validates its options before it contacts an endpoint or starts anything."""
 
 import argparse
+import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +10,9 @@ import pytest
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.up import command as up
 from flashblocks.cli.up.fork_options import format_fork_summary, prepare_fork
+from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.block.genesis import FUNDED_BALANCE_WEI, load_genesis
+from tests.fork.exchange import live_exchange
 from tests.support.endpoints import make_endpoints
 
 BLOCK = "0x" + "ab" * 32
@@ -100,3 +104,17 @@ def test_warns_about_replay_when_chain_id_matches_live_chain():
     assert any("valid there" in line for line in format_fork_summary(make_endpoints(chain_id=10, forked=forked)))
     assert not any("valid there" in line for line in format_fork_summary(make_endpoints(chain_id=7357, forked=forked)))
     assert format_fork_summary(make_endpoints()) == []
+
+
+@pytest.mark.parametrize(
+    ("arguments", "is_exposed"), [("--host 0.0.0.0", True), ("--address auto", True), ("--address auto --dev", False)]
+)
+async def test_anvils_accounts_have_no_ether_on_an_exposed_fork(arguments: str, is_exposed: bool, tmp_path: Path):
+    async with live_exchange().live as live:  # they have ether on this chain
+        wanted = options(
+            "--fork", live.url, "--fork-cache", str(tmp_path), "--groups", "1", "--rpc-nodes", "1", *arguments.split()
+        )
+        fork = await asyncio.to_thread(prepare_fork, wanted)
+    _, _, state = load_genesis(fork.forked.genesis)
+    assert {state.balance(each.address) for each in TEST_ACCOUNTS} == {0 if is_exposed else FUNDED_BALANCE_WEI}
+    assert [state.balance(each.address) for each in fork.accounts] == [FUNDED_BALANCE_WEI] * (10 if is_exposed else 0)
