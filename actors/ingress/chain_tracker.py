@@ -282,11 +282,10 @@ class ChainTracker:
             _remember(self._committed, head.number, data(head.block_hash))
 
     def _on_rewind_frame(self, rewind: RewindFrame) -> None:
-        if not self._tracker.lineage.is_new(rewind):
-            return
-        self._committed = {number: each for number, each in self._committed.items() if number < rewind.number}
-        self._committed[rewind.number] = data(rewind.block_hash)
-        if self._tracker.on_rewind(self._now(), rewind):
+        if self._tracker.lineage.is_new(rewind):
+            self._committed = {number: each for number, each in self._committed.items() if number < rewind.number}
+            self._committed[rewind.number] = data(rewind.block_hash)
+        if self._tracker.on_rewind(self._now(), rewind):  # a repeated rewind may have a higher `highest_head`
             self.stream_number = min(self.stream_number, rewind.number)
             self._forget_blocks_after(rewind.number)
             self._listener.on_rewind(rewind.number)

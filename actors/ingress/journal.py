@@ -18,9 +18,12 @@ from itertools import starmap
 from pathlib import Path
 from types import MappingProxyType
 
+import msgspec
+
 from flashblocks.execution.chain.store import frame_record, read_frame, sync_path
 from flashblocks.execution.chain.sync_mark import SyncMark
 from flashblocks.wire.durable import make_directory, sync_directory
+from flashblocks.wire.frames import RewindFrame
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.lineage import Lineage
 
@@ -35,7 +38,10 @@ COMPACTION_BYTES_MIN = 4 * 1024 * 1024  # bytes appended since the last compacti
 _ARRIVAL_TIME = struct.Struct(">d")  # Unix seconds
 _LINEAGE_PREFIX = b"lineage".ljust(23, b"\0")
 _LINEAGE = struct.Struct(">23sQB")
-"""The prefix, the rewind epoch and the era, in place of a removed transaction's hash. Earlier releases skip it."""
+"""The prefix, the rewind epoch and the era, in place of a removed transaction's hash. The rewinds may follow as JSON.
+
+Earlier releases skip what they do not know of it.
+"""
 _RECORD_START = re.compile(rb"\x00(?=.{7}[\x01\x02])", re.DOTALL)  # a length below 16 MiB, a checksum and a kind
 
 
@@ -66,7 +72,7 @@ class OutboxJournal:
         drop_reasons = self.loaded_drop_reasons
         for kind, payload in self._read_records():
             if kind == KIND_DROPPED and payload.startswith(_LINEAGE_PREFIX):
-                self.lineage = Lineage(*_LINEAGE.unpack_from(payload)[1:])
+                self.lineage = _decode_lineage(payload)
             elif kind == KIND_DROPPED:
                 tx_hash = payload[:HASH_BYTES]
                 found.pop(tx_hash, None)
@@ -156,9 +162,7 @@ class OutboxJournal:
             records = list(starmap(_removal_record, drop_reasons.items()))
             records += [_transaction_record(arrived_at, raw) for arrived_at, raw in transactions]
             if lineage is not None:
-                _append_record(
-                    file, _removal_record(_LINEAGE.pack(_LINEAGE_PREFIX, lineage.rewind_epoch, lineage.era), "")
-                )
+                _append_record(file, _lineage_record(lineage))
             self._kept_bytes = sum(_append_record(file, record) for record in records)
             if self._kept_bytes:
                 os.fdatasync(file)  # otherwise a power loss could leave the new name with an empty file
@@ -186,6 +190,17 @@ def _transaction_record(arrived_at: float, raw: bytes) -> bytes:
 
 def _removal_record(tx_hash: bytes, reason: str) -> bytes:
     return frame_record(KIND_DROPPED, tx_hash + reason.encode())
+
+
+def _lineage_record(lineage: Lineage) -> bytes:
+    fixed = _LINEAGE.pack(_LINEAGE_PREFIX, lineage.rewind_epoch, lineage.era)
+    return frame_record(KIND_DROPPED, fixed + (msgspec.json.encode(lineage.rewinds) if lineage.rewinds else b""))
+
+
+def _decode_lineage(payload: bytes) -> Lineage:
+    _, rewind_epoch, era = _LINEAGE.unpack_from(payload)
+    rewinds = msgspec.json.decode(payload[_LINEAGE.size :] or b"[]", type=tuple[RewindFrame, ...])
+    return Lineage(rewind_epoch, era, rewinds)
 
 
 def _append_record(file: int, record: bytes) -> int:

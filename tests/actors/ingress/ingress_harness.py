@@ -107,9 +107,10 @@ class IngressHarness:
     async def announce_head(self) -> None:
         await self._publish(SealedFrame(len(self.blocks) - 1, await self.block_hash(), self.epoch))
 
-    async def rewind(self, number: int) -> None:
+    async def rewind(self, number: int, highest_head: int = 0) -> None:
         del self.blocks[number + 1 :]
-        self.rewinds.append(RewindFrame(self.epoch + 1, number, await self.block_hash(), self.epoch, "test"))
+        block_hash = await self.block_hash()
+        self.rewinds.append(RewindFrame(self.epoch + 1, number, block_hash, self.epoch, "test", highest_head))
         await self._publish(self.rewinds[-1])
 
     async def restart(self) -> None:

@@ -15,6 +15,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.ingress.outbox import RESEND_AFTER_S
 from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.lineage import HEAD_SILENCE_S, Lineage
 from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE
 from tests.actors.ingress.ingress_harness import DELIVERY_S, IngressHarness, hash_of, transfer
 from tests.actors.ingress.simulated import CONNECT_S, announce_builder, client_of, spawn_ingress, spawn_pools, url_of
@@ -271,6 +272,29 @@ async def test_clients_on_a_discarded_block_neither_seal_a_transaction_nor_use_u
     with pytest.raises(RpcRejected, match=EARLIER_ERA_MESSAGE):
         await harness.send(1)
     assert await harness.queued() == [0]
+
+
+@pytest.mark.parametrize("source", ["journal", "stream"])
+@on_virtual_clock
+async def test_restarted_ingress_distrusts_blocks_up_to_the_highest_discarded_one(world, tmp_path, source):
+    harness = await IngressHarness.start(world, tmp_path)
+    await harness.send(0, 1)
+    for nonces in (), (), (0,), (1,):
+        await harness.seal(*nonces)
+    discarded = harness.blocks[2:]
+    await harness.rewind(1, highest_head=4)
+    harness.ingress.kill()
+    if source == "journal":
+        harness.rewinds.clear()
+    else:
+        with closing(journal.OutboxJournal(tmp_path / "data/outbox")) as stored:  # as release 0.7.0 writes it
+            stored.compact(stored.load(), lineage=Lineage(stored.lineage.rewind_epoch, stored.lineage.era))
+    await harness.restart()
+    for block in discarded:  # the stream is silent, and a client still imports them
+        await asyncio.sleep(HEAD_SILENCE_S + 1)
+        harness.blocks.append(block)
+    await asyncio.sleep(2 * BLOCK_POLL_S)
+    assert await harness.queued() == [0, 1]
 
 
 @on_virtual_clock
