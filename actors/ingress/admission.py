@@ -1,13 +1,13 @@
 """Admission of transactions at the ingress: rate limits, validation, enqueuing and the reply to the sender.
 
-If the sender's account is cached or an rpc-node has checked it, the only wait is for the first pool's response. No task
-or timer is created per transaction on that path, because it would cost more than all the checks.
+If the sender's account is cached or an rpc-node has checked it, the only waits are for the first pool's response and
+the journal's sync. No task or timer is created per transaction on that path: it would cost more than all the checks.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -26,9 +26,11 @@ from flashblocks.admission.core import Admission, Admit, Hold, Reject
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress import validation
+from flashblocks.ingress.actions import ReportRemovalAction
 from flashblocks.ingress.outbox import Outbox
 from flashblocks.ingress.rate_limit import RateLimiter
-from flashblocks.ingress.rejections import IP_RATE_EXCEEDED, SENDER_RATE_EXCEEDED, Rejection
+from flashblocks.ingress.rejections import ALREADY_KNOWN, IP_RATE_EXCEEDED, NOT_STORED, SENDER_RATE_EXCEEDED, Rejection
+from flashblocks.ingress.sync_gate import SyncGate
 from flashblocks.ingress.validation import AccountState, BlockParameters
 from flashblocks.tracing.context import forwarding_traceparent
 from flashblocks.tracing.logs import Logger
@@ -86,6 +88,7 @@ class AdmissionController:
         self._outbox = outbox
         self._pools = pools
         self.core = Admission[_Held]()
+        self.gate = SyncGate[tuple[_Request, Rejection | None]]()
         self._enqueue = enqueue
         self._trace = trace
         self._tasks = tasks
@@ -163,10 +166,28 @@ class AdmissionController:
         is_next = account is not None and account.nonce == transaction.nonce
         self.core.backlog.add(self._now(), Candidate.of(transaction, self._now()), is_next=is_next)
 
-    def on_included(self, hashes: Iterable[bytes]) -> None:
+    def on_included(self, hashes: Sequence[bytes]) -> None:
         """Report the transactions of a flashblock, and its base fee."""
         self._report_base_fee()
         self.core.on_included(self._now(), self.nonces_of(hashes))
+        self._release(self.gate.on_included(hashes))
+
+    def on_removed(self, removal: ReportRemovalAction) -> None:
+        """Stop tracking a transaction that has left the outbox."""
+        self.core.on_removed(self._now(), removal.hash)
+        if removal.reason == "included":
+            self._release(self.gate.on_included((removal.hash,)))
+        if removal.reason in ("included", "replaced"):  # either can be faster than the pool's response
+            self.resolve(removal.hash, None)
+        self.gate.on_removed(removal.hash)
+
+    def on_synced(self) -> None:
+        """Send the replies that have waited for the journal's sync."""
+        self._release(self.gate.on_synced())
+
+    def fail_unsynced(self) -> None:
+        """If the journal is failing, tell the senders who wait for it that the outcome is open."""
+        self._release((request, NOT_STORED) for request, _ in self.gate.pop_failed(self._now()))
 
     def waits_for_overload(self, transaction: Transaction) -> bool:
         """Return whether the transaction is executable, and the chain is overloaded."""
@@ -188,7 +209,7 @@ class AdmissionController:
         if rejection is not None and rejection.is_nonce_used and self._chain.rewind_epoch:
             self._tasks.spawn(self._verify_nonce_and_reply(request, rejection), "verify nonce")
         else:
-            self._record_and_reply(request, rejection)
+            self._reply_once_stored(request, rejection)
 
     def awaiting_hashes(self) -> list[bytes]:
         """Return the transactions whose senders wait for a pool's response."""
@@ -250,7 +271,7 @@ class AdmissionController:
         if rejection is None and not is_retry and not _is_within_rate(self._per_sender, tx.sender, tx.raw, now):
             rejection = SENDER_RATE_EXCEEDED
         if rejection is not None:
-            return self._record_and_reply(request, rejection)
+            return self._reply_once_stored(request, rejection)
         candidate = Candidate.of(tx, now, request.client_ip)
         ticket = None if is_retry else _Held(request, parameters, account)
         match self.core.offer(now, candidate, lambda: table.next_nonce(tx.sender, (account or tx).nonce), ticket):
@@ -287,9 +308,24 @@ class AdmissionController:
         self.core.on_rejected_undecoded(now, client_ip, raw)
         return rejection
 
+    def _reply_once_stored(self, request: _Request, rejection: Rejection | None) -> None:
+        """Reply, or hold an acknowledgement until its transaction is on disk. Senders take "already known" for one."""
+        tx_hash = request.transaction.hash
+        if rejection in (None, ALREADY_KNOWN) and self.gate.is_unsynced(tx_hash):
+            self.gate.hold(tx_hash, (request, rejection))
+            self.fail_unsynced()
+        else:
+            self._record_and_reply(request, rejection)
+
+    def _release(self, replies: Iterable[tuple[_Request, Rejection | None]]) -> None:
+        for request, rejection in replies:
+            self._record_and_reply(request, rejection)
+
     def _record_and_reply(self, request: _Request, rejection: Rejection | None) -> None:
         if rejection is None:
             self._accepted_counter.inc()
+        elif rejection is NOT_STORED:  # its trace goes on
+            self._count_rejection(rejection)
         else:
             self._trace.on_rejected(
                 request.transaction.hash, request.started_at, time.time(), request.traceparent, rejection.message

@@ -1,8 +1,8 @@
 """On-disk journal of accepted transactions that are not yet sealed, so that a killed ingress can resume.
 
-The journal is one file of checksummed records, each written before the sender gets a reply, and synced shortly after.
-A power loss can thus take the newest records, whose transactions the pools have. A damaged record costs only itself:
-the intact ones after it are found by their checksums. The file is compacted when most of its records are obsolete.
+The journal is one file of checksummed records, many of which share one sync. A damaged record costs only itself: the
+intact ones after it are found by their checksums. The file is compacted when most of its records are obsolete, and
+after a failed write or sync.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import shutil
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from itertools import starmap
+from itertools import chain, starmap
 from pathlib import Path
 from types import MappingProxyType
 
@@ -57,6 +57,7 @@ class OutboxJournal:
         self._is_name_synced = False
         self._compactions = 0
         self._has_holes = False
+        self._has_unsynced_tail = False  # from an earlier process, whose sync may have failed
         self.loaded_drop_reasons: dict[bytes, str] = {}
         self.lineage: Lineage | None = None
         """The rewinds that the journaled transactions reflect, or None if the file does not say."""
@@ -103,32 +104,41 @@ class OutboxJournal:
             with suppress(OSError):
                 shutil.copyfile(self._path, self._path.with_name(DAMAGED_FILE))
         self._has_holes = first_hole is not None or self.damage is not None
+        self._has_unsynced_tail = end > self._sync_mark.position
         os.ftruncate(self._file, end)
         os.lseek(self._file, end, os.SEEK_SET)
         self._written_bytes = end
 
     def add(self, arrived_at: float, raw: bytes) -> None:
         """Append a transaction. Once this returns, the record survives a process crash."""
-        self._written_bytes += _append_record(self._file, _transaction_record(arrived_at, raw))
+        self._append(_transaction_record(arrived_at, raw))
 
     def add_removals(self, reasons: Mapping[bytes, str]) -> None:
         """Append, in one write, that these transactions were removed. The reason is empty unless one was dropped."""
-        self._written_bytes += _append_record(self._file, b"".join(starmap(_removal_record, reasons.items())))
+        self._append(b"".join(starmap(_removal_record, reasons.items())))
 
-    async def sync(self) -> None:
-        """Flush the records so far in another thread, so that they survive a power loss."""
+    def _append(self, records: bytes) -> None:
+        try:
+            self._written_bytes += _append_record(self._file, records)
+        except OSError:
+            self._has_holes = True
+            raise
+
+    async def sync(self) -> bool:
+        """Flush the records so far in another thread, and return whether they all survive a power loss."""
         end = os.lseek(self._file, 0, os.SEEK_CUR)
         if self._has_holes or (end <= self._sync_mark.position and self._is_name_synced):
-            return
+            return not self._has_holes
         compactions = self._compactions
         try:
             await asyncio.to_thread(self._flush, self._is_name_synced)
         except OSError:
             self._has_holes = True  # Linux has discarded the writes, and would report success the next time
             raise
-        if compactions == self._compactions:
+        if compactions == self._compactions:  # a compaction syncs the new file itself
             self._is_name_synced = True
             self._sync_mark.write(end)
+        return not self._has_holes
 
     def _flush(self, is_name_synced: bool) -> None:
         sync_path(self._path)  # by name, because a compaction may close the descriptor meanwhile
@@ -142,7 +152,8 @@ class OutboxJournal:
 
     def needs_compaction(self) -> bool:
         """Return whether as many bytes were appended as the last compaction kept, or the file may have holes."""
-        return self._has_holes or self._written_bytes >= max(COMPACTION_BYTES_MIN, self._kept_bytes)
+        is_large = self._written_bytes >= max(COMPACTION_BYTES_MIN, self._kept_bytes)
+        return is_large or self._has_holes or self._has_unsynced_tail
 
     def compact(
         self,
@@ -152,15 +163,14 @@ class OutboxJournal:
     ) -> None:
         """Atomically replace the journal with these transactions and drop reasons, and the rewinds that they reflect.
 
-        After a failure, the next compaction is due after the same number of appended bytes as after a success.
+        Once this returns, they survive a power loss. After a failure, a file with holes still needs a compaction. For
+        any other, the next is due after the same number of appended bytes as after a success.
         """
         self._written_bytes = 0
-        self._has_holes = False
         path = self._path.with_suffix(".new")
         file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
         try:
-            records = list(starmap(_removal_record, drop_reasons.items()))
-            records += [_transaction_record(arrived_at, raw) for arrived_at, raw in transactions]
+            records = chain(starmap(_removal_record, drop_reasons.items()), starmap(_transaction_record, transactions))
             if lineage is not None:
                 _append_record(file, _lineage_record(lineage))
             self._kept_bytes = sum(_append_record(file, record) for record in records)
@@ -170,12 +180,16 @@ class OutboxJournal:
             os.replace(path, self._path)
         except OSError:
             os.close(file)
+            path.unlink(missing_ok=True)  # it may have taken the last free space
             raise
         os.close(self._file)
         self._file = file
         self.lineage = lineage
         self._compactions += 1
-        self._is_name_synced = False
+        self._has_holes = True  # unless the new name reaches the disk
+        sync_directory(self._path.parent)
+        self._has_holes = self._has_unsynced_tail = False
+        self._is_name_synced = True
 
     def close(self) -> None:
         """Close the file. Idempotent."""

@@ -54,10 +54,9 @@ class SealedJournal:
         self._newer.compact(())
         self._count = self._size_bytes = 0
 
-    async def sync(self) -> None:
-        """Flush the records so far, so that they survive a power loss."""
-        for journal in (self._older, self._newer):
-            await journal.sync()
+    async def sync(self) -> bool:
+        """Flush the records so far, and return whether they all survive a power loss."""
+        return all([await journal.sync() for journal in (self._older, self._newer)])
 
     def close(self) -> None:
         """Close the files. Idempotent."""

@@ -27,13 +27,15 @@ from flashblocks.tracing.peer_waits import PeerWaits
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 from flashblocks.wire.keys import Secret
-from flashblocks.wire.transactions import CODE_ACCEPTED
+from flashblocks.wire.transactions import CODE_ACCEPTED, MAYBE_SENT, NOT_STORED_MESSAGE
 
 BYPASS_AFTER_S = 0.45
 """How long every ingress must have counted as silent. The pools have no admission, and ten calls replace one."""
 SILENT_INGRESS_S_MAX = 8.0
 """How long a silent ingress may still accept a transaction that nothing else accepts."""
 SEND_S_MAX = 20.0  # for an ingress that answers pings
+NOT_STORED_S_MAX = 3.0
+"""How long a send waits for its flashblock if an ingress has forwarded the transaction, but none has stored it."""
 LINK_STALL_S = 3.0
 """After a cut of the network, a link stalls until TCP's next retransmission, whereas a new connection works."""
 RECHECK_S = 0.05
@@ -46,11 +48,14 @@ An ingress asks only the active builder's pool for the next nonce, so that pool 
 """
 BYPASSED_TRANSACTIONS_MAX = 10_000
 ALREADY_KNOWN = "already known"
-MAYBE_SENT = "the transaction may have been sent"
 
 
 class _LinkLost(RpcNoResponse):
     """An ingress was sent the transaction, and may have accepted it."""
+
+
+class _NotStored(RpcNoResponse):
+    """An ingress forwards the transaction, but its disk is failing."""
 
 
 class TransactionForwarder:
@@ -141,6 +146,7 @@ class TransactionForwarder:
         first = self._ingresses.group.by_priority(self._links)[0]
         bypass_at = self._now()
         give_up_at = bypass_at + SILENT_INGRESS_S_MAX
+        preconfirmed_by = bypass_at + NOT_STORED_S_MAX
         send = partial(self._forward_to_ingress, transaction, client_ip)
         pools_error: RpcRejected | RpcNoResponse | None = None
         may_be_pooled = False
@@ -161,6 +167,11 @@ class TransactionForwarder:
                 await request.ask_in_turn(in_order, send, lambda: request.results or rejections())
             if is_accepted():
                 return
+            if any(isinstance(error, _NotStored) for error in request.errors.values()):  # the pools have it already
+                if self._now() >= preconfirmed_by and request.is_exhausted:
+                    raise RpcError(SERVER_ERROR, NOT_STORED_MESSAGE)
+                await request.wait(is_accepted, RECHECK_S)
+                continue
             is_lost = all(each in request.errors or each.is_silent_for(BYPASS_AFTER_S) for each in ingresses)
             if is_lost and self._now() >= bypass_at and not rejections():
                 if (pools_error := await self._bypass(transaction)) is None:
@@ -183,7 +194,17 @@ class TransactionForwarder:
             await request.wait(is_accepted, RECHECK_S)
 
     async def _forward_to_ingress(self, transaction: Transaction, client_ip: str, ingress: Peer) -> None:
-        """Forward over the link, or over HTTP if that is down or stalled. Raise RpcRejected or RpcNoResponse."""
+        """Forward to one ingress, and prefer the others if its disk is failing. Raise RpcRejected or RpcNoResponse."""
+        try:
+            await self._call_ingress(transaction, client_ip, ingress)
+        except RpcRejected as rejected:
+            if rejected.message != NOT_STORED_MESSAGE:
+                raise
+            ingress.deprioritize()
+            raise _NotStored(rejected.message) from None
+
+    async def _call_ingress(self, transaction: Transaction, client_ip: str, ingress: Peer) -> None:
+        """Forward over the link, or over HTTP if that is down or stalled."""
         link = self._links[ingress.url]
         now = self._now()
         if not link.connected or now > self._link_unanswered_since.get(ingress, now) + LINK_STALL_S:

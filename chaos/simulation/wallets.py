@@ -79,6 +79,7 @@ class _Sent:
     builders: list[object]
     rewind_count: int
     ingress_power_losses: int = 0
+    has_bypassed_ingress: bool = False
     accepted_at: float = math.inf
     description: str = ""
     is_in_flight: bool = False
@@ -99,7 +100,8 @@ class Wallets:
     design. So a transaction must be sealed only if no rewind follows it, and must not be sealed after one that does.
 
     The ingress and the pools back each other up. While neither can report a transaction, its nonce can be offered
-    again. If both have restarted, they may have lost it, and the wallet resends it.
+    again. A restarted ingress must have it, also after a power loss. The wallet resends it only if it has bypassed
+    the ingress, if the ingress's disk is damaged, or after a rewind: its flashblock may have stood in for the sync.
     """
 
     def __init__(
@@ -235,12 +237,14 @@ class Wallets:
             cluster = self._ingress.process, self._pools.builder_processes(), len(self._commit_log.rewinds)
             sent = self._sent[tx_hash] = _Sent(raw, tx_hash, (account.address, nonce), rewind_epoch, *cluster)
             sent.ingress_power_losses = self._ingress.disk.power_losses
+            sent_at = now()
             accepted_by = await self._send(sent, node)
             if accepted_by is None:
                 continue
             if not self._rewindable:
                 used[nonce] = sent
             sent.accepted_at = now()
+            sent.has_bypassed_ingress = not self._has_reached_ingress(sent, sent_at)
             sent.description = (
                 f"{tx_hash} (nonce {nonce} of {data(account.address)[:8]}, "
                 f"accepted by {_name_of(accepted_by)} at {now():.3f} s)"
@@ -256,15 +260,24 @@ class Wallets:
         ingress = self._ingress.process
         is_ingress_up = ingress is not None and ingress.has_run_since(asked_at)
         has_builder_restarted = earlier.builders != self._pools.builder_processes()
+        is_rewound = earlier.rewind_count < len(self._commit_log.rewinds)
         if not (was_pooled and self._is_pooled(earlier, asked_at)):
-            if not is_ingress_up and (has_builder_restarted or earlier.rewind_count < len(self._commit_log.rewinds)):
+            if not is_ingress_up and (has_builder_restarted or is_rewound):
                 return
-            may_lack_records = self._ingress.disk.power_losses != earlier.ingress_power_losses
-            if ingress is not earlier.ingress and (has_builder_restarted or may_lack_records):
+            disk = self._ingress.disk
+            may_be_unsynced = earlier.has_bypassed_ingress or is_rewound or disk.is_damaged
+            has_lost_power = disk.power_losses != earlier.ingress_power_losses
+            if ingress is not earlier.ingress and may_be_unsynced and (has_builder_restarted or has_lost_power):
                 await self._send(earlier, node)
                 return
         text = f"at {self._platform.monotonic():.3f} s {_name_of(node)} offered the nonce of {earlier.description}"
         self._reuses.append((earlier.hash, text))
+
+    def _has_reached_ingress(self, sent: _Sent, sent_at: float) -> bool:
+        """Return whether the ingress has a transaction, and has run throughout its send."""
+        process = self._ingress.process
+        is_up = process is not None and process.has_run_since(sent_at)
+        return is_up and self._ingress.component.get_queued(to_bytes(sent.hash)) is not None
 
     def _is_pooled(self, sent: _Sent, since: float) -> bool:
         return self._pools.is_in_reachable_pool(to_bytes(sent.hash), since)

@@ -6,6 +6,7 @@ import msgspec
 
 from flashblocks.execution.pool.validation import DROPPED_PREFIX
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR
+from flashblocks.wire.transactions import NOT_STORED_MESSAGE
 
 ALREADY_KNOWN_TEXTS = ("already known", "alreadyknown", "already imported", "known transaction")
 TRANSIENT_TEXTS = (
@@ -34,6 +35,7 @@ RejectionCause = Literal[
     "overload",  # transactions arrive faster than the chain includes them
     "operator",  # dropped with an admin method before the reply
     "unavailable",  # no execution client has responded yet
+    "disk",  # it is forwarded, but the journal could not be synced
 ]
 """The `by` label of the metric `ingress_transactions_refused`."""
 
@@ -73,6 +75,7 @@ SENDER_RATE_EXCEEDED = Rejection(
 ALREADY_KNOWN = Rejection(SERVER_ERROR, "already known", "ingress")
 REPLACEMENT_UNDERPRICED = Rejection(SERVER_ERROR, "replacement transaction underpriced", "ingress")
 POOL_FULL = Rejection(SERVER_ERROR, "txpool is full", "capacity")
+NOT_STORED = Rejection(SERVER_ERROR, NOT_STORED_MESSAGE, "disk")
 DROPPED_BY_OPERATOR = Rejection(SERVER_ERROR, "dropped by the operator", "operator")
 """The rejection of a transaction that was removed with an `admin_drop…` method."""
 

@@ -29,6 +29,9 @@ CODE_DIRECT_SEND = 2
 UNKNOWN_ERA = -1
 EARLIER_ERA_MESSAGE = "busy: the chain is being rewound; try again"
 """The rejection of a transaction from before a rewind that has dropped all transactions."""
+MAYBE_SENT = "the transaction may have been sent"
+NOT_STORED_MESSAGE = f"the ingress cannot write to its disk; {MAYBE_SENT}"
+"""The reply of an ingress that forwards the transaction, but would lose it in a power loss."""
 
 
 class ForwardedTransaction(msgspec.Struct, frozen=True, array_like=True):

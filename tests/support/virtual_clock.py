@@ -18,6 +18,7 @@ from functools import wraps
 from typing import Any, TypeVar
 
 from flashblocks.actors.links.platform import Platform
+from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.kernel import Process, VirtualClock
 from flashblocks.chaos.simulation.network import ComponentSlot, Network
 from flashblocks.chaos.simulation.platform import create_platform
@@ -65,12 +66,18 @@ class World:
             self.cleanup.push_async_callback(_cancel, self.process.spawn(started.run()))
         return component
 
-    def spawn(self, name: str, create: Callable[[Platform], Any]) -> ComponentSlot:
+    def spawn(self, name: str, create: Callable[[Platform], Any], disk: DataDirectory | None = None) -> ComponentSlot:
         """Run a component as its own process, at `http://NAME:PORT`.
 
-        The slot has `component`, `kill()`, `start()`, `pause()` and `wake()`. A killed component is not closed.
+        The slot has `component`, `kill()`, `start()`, `pause()` and `wake()`. A killed component is not closed. The
+        faults of `disk` apply to the component's files while `DISK_OVERRIDES` are in place.
         """
-        slot = self.network.add(name, LOCALHOST, lambda process, disk: create(self._platform_of(process)))
+
+        def start(process: Process, disk: DataDirectory | None) -> Any:
+            platform = self._platform_of(process)
+            return create(platform) if disk is None else disk.open(process, lambda: create(platform))
+
+        slot = self.network.add(name, LOCALHOST, start, disk)
         slot.start()
         return slot
 

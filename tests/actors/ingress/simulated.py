@@ -8,6 +8,7 @@ from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.ingress.actor import Ingress, Settings
 from flashblocks.actors.links.jsonrpc.client import RpcClient
+from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.network import ComponentSlot
 from flashblocks.wire.hexadecimal import data
 from tests.actors.execution.fake_client import FakeExecutionClient
@@ -35,11 +36,11 @@ def spawn_pools(world: World, count: int = 2, *, linked: bool = True) -> list[Co
 
 
 async def spawn_ingress(
-    world: World, pools: list[ComponentSlot], name: str = "ingress", **changes: Any
+    world: World, pools: list[ComponentSlot], name: str = "ingress", disk: DataDirectory | None = None, **changes: Any
 ) -> ComponentSlot:
     """Start an ingress that forwards to `pools`, and wait for its links."""
     settings = Settings(name=name, port=PORT, target_urls=[url_of(pool) for pool in pools], **changes)
-    slot = world.spawn(name, lambda platform: Ingress(settings, structlog.get_logger(), platform))
+    slot = world.spawn(name, lambda platform: Ingress(settings, structlog.get_logger(), platform), disk)
     await asyncio.sleep(CONNECT_S)
     return slot
 

@@ -16,7 +16,7 @@ from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.ingress.outbox import RESEND_AFTER_S
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.lineage import HEAD_SILENCE_S, Lineage
-from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE
+from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE, NOT_STORED_MESSAGE
 from tests.actors.ingress.ingress_harness import DELIVERY_S, IngressHarness, hash_of, transfer
 from tests.actors.ingress.simulated import CONNECT_S, announce_builder, client_of, spawn_ingress, spawn_pools, url_of
 from tests.support.power_loss import power_loss_at_exit
@@ -32,7 +32,7 @@ async def test_queued_and_sealed_transactions_survive_a_power_loss(world, tmp_pa
         with monkeypatch.context() as patch:
             if a_sync_fails:
                 patch.setattr(os, "fsync", raising(OSError(5, "Input/output error")))
-            await harness.send(0, 1, 2, 3)
+            assert await harness.forward(0, 1, 2, 3) == 4 * [NOT_STORED_MESSAGE if a_sync_fails else ""]
             await harness.seal(0, 1)
         await asyncio.sleep(2 * SYNC_INTERVAL_S)
         harness.ingress.kill()

@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from flashblocks.actors.ingress.actor import Ingress
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.chaos.history import ObservedBlock, RewindAnnounced, TransactionAcknowledged
 from flashblocks.chaos.simulation import schedule as faults
@@ -232,3 +233,39 @@ def test_catches_the_nonce_of_a_pooled_transaction_although_the_ingress_and_a_bu
                 s.network.slots[INGRESS].start()
         s.wait(1.0)
         assert NONCE_REUSED in {each.rule for each in wallets.violations(())}
+
+
+@pytest.mark.parametrize("waits_for_sync", [True, False])
+def test_accepted_transaction_survives_the_power_loss_of_all_hosts(monkeypatch, waits_for_sync):
+    if not waits_for_sync:
+        monkeypatch.setattr(Ingress, "_require_sync", lambda ingress, tx_hash: None)
+    with Scenario() as s:
+        wallets, ingress = s.cluster.execution._wallets, s.network.slots[INGRESS]
+
+        def find_waiting():
+            accepted = (each for each in wallets._sent.values() if s.clock.now - 0.01 < each.accepted_at < math.inf)
+            return [each for each in accepted if ingress.component._outbox.table.get_unincluded(to_bytes(each.hash))]
+
+        require(s.until(find_waiting, 3.0), "a transaction is accepted, and not yet preconfirmed")
+        slots = [slot for slot in s.network.slots.values() if slot.name != CLIENTS]
+        with s.clock.as_running_loop():
+            for slot in slots:
+                slot.kill()
+            for slot in slots:
+                if slot.disk is not None:
+                    slot.disk.lose_power(lambda: False)
+                slot.start()
+        s.wait(3.0)
+        broken = s.finish().keys() & {NONCE_REUSED, VANISHED_TRANSACTION}
+        assert broken == (set() if waits_for_sync else {NONCE_REUSED, VANISHED_TRANSACTION})
+
+
+@pytest.mark.parametrize("kind", [faults.FULL_DISK, faults.FAILED_SYNC])
+def test_sends_return_with_their_flashblock_while_the_disk_of_the_only_ingress_fails(kind):
+    with Scenario() as s:
+        s.inject(kind, INGRESS)
+        since = s.clock.now
+        s.wait(3.0)
+        accepted = [each for each in s.cluster.history if isinstance(each, TransactionAcknowledged) and each.at > since]
+        assert len(accepted) >= 10
+        assert s.finish() == {}
