@@ -34,7 +34,7 @@ from flashblocks.tracing.tracer import new_trace
 from flashblocks.wire.payload_id import payload_era
 
 WAITING_MAX = 16_384
-WAITING_S_MAX = 660.0  # longer than the ten minutes after which the ingress drops a transaction and reports why
+WAITING_S_MAX = 720.0  # longer than the ingress takes to drop a transaction that cannot run, and to report why
 WAITING_REPORT_INTERVAL_S = 1.0
 FAILOVERS_TRACKED_MAX = 16
 UNLISTED_PER_FLASHBLOCK_MAX = 64

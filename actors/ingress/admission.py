@@ -189,11 +189,6 @@ class AdmissionController:
         """If the journal is failing, tell the senders who wait for it that the outcome is open."""
         self._release((request, NOT_STORED) for request, _ in self.gate.pop_failed(self._now()))
 
-    def waits_for_overload(self, transaction: Transaction) -> bool:
-        """Return whether the transaction is executable, and the chain is overloaded."""
-        is_executable = self.core.backlog.is_executable(transaction.sender, transaction.nonce)
-        return is_executable and self.core.overload.is_active(self._now())
-
     def nonces_of(self, hashes: Iterable[bytes]) -> list[tuple[bytes, int]]:
         """Return the sender and the nonce of each of these transactions that is in the outbox."""
         entries = filter(None, map(self._outbox.table.get, hashes))

@@ -76,7 +76,7 @@ class Settings(ServerLimits, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         int, Meta(description="Time after which an unincluded transaction is forwarded again, in milliseconds")
     ] = 4_000
     lifetime_s: Annotated[
-        float, Meta(description="Time after which an unincluded transaction is dropped, in seconds")
+        float, Meta(description="Time after which a transaction that cannot run is dropped, in seconds")
     ] = 600.0
     rewindable: Annotated[
         bool,

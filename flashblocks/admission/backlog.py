@@ -19,7 +19,7 @@ import msgspec
 from flashblocks.execution.primitives.transaction import Transaction
 
 TRACKED_S_MAX = 600.0
-"""For a transaction that is not executable, in case its drop is not reported. An ingress keeps one as long."""
+"""For a transaction that is not executable, in case its drop is not reported. An ingress keeps one about as long."""
 NO_TIP = -1
 """The tip of a transaction that no builder can take now. It outbids nothing."""
 

@@ -10,7 +10,7 @@ told and when a transaction is removed. Its parts keep the state:
 - `RecentlySealed`: what to enqueue again after a rewind.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import takewhile
 from typing import TypeVar
 
@@ -24,11 +24,13 @@ from flashblocks.ingress.actions import (
     ReplyAction,
     ReportRemovalAction,
 )
+from flashblocks.ingress.expiry import is_stuck
 from flashblocks.ingress.recently_sealed import RecentlySealed
 from flashblocks.ingress.rejections import DROPPED_BY_OPERATOR, POOL_FULL, Rejection
 from flashblocks.ingress.routing import TargetRouter
 from flashblocks.ingress.target_queues import BATCH_INTERVAL_S, BATCH_TRANSACTIONS_MAX, TargetQueues
 from flashblocks.ingress.transaction_table import DEFAULT_LIMITS, OutboxEntry, OutboxLimits, TransactionTable
+from flashblocks.ingress.validation import AccountState
 
 T = TypeVar("T")
 
@@ -202,6 +204,7 @@ class Outbox:
         for tx_hash in hashes:
             if (entry := self.table.get(tx_hash)) is not None:
                 self.table.set_included_in(entry, number)
+                entry.stuck_since = None
                 self.queues.discard(tx_hash)
         old_blocks = [each for each in self.table.preconfirming_blocks() if each <= number - PRUNE_AFTER_BLOCKS]
         return [self._remove_sealed(entry, old) for old in old_blocks for entry in self.table.preconfirmed_in(old)]
@@ -262,27 +265,52 @@ class Outbox:
             return [self._remove_sealed(entry, number)]
         return [self._remove(entry, "refused", f"another transaction has used nonce {entry.transaction.nonce}")]
 
+    # Expiry
+
+    def waiting_senders(self, arrived_by: float) -> list[bytes]:
+        """Return the senders of the unincluded transactions that had arrived by then, oldest first."""
+        old = (entry for entry in self.table if entry.arrived_at <= arrived_by and entry.included_in is None)
+        return list(dict.fromkeys(entry.transaction.sender for entry in old))
+
+    def on_sender_checked(
+        self, now: float, sender: bytes, account: AccountState, pool_nonce: int, base_fee: int
+    ) -> list[Action]:
+        """Expire the sender's transactions that have been unable to run at every check for a whole lifetime.
+
+        `pool_nonce` is the sender's first free nonce according to the pools.
+        """
+        first_gap = self.next_unused_nonce(sender, max(pool_nonce, account.nonce))
+        actions: list[Action] = []
+        is_blocked = False  # by this transaction or an earlier one
+        for entry in self._unincluded(self.table.hashes_by_nonce(sender)):
+            if entry.transaction.nonce < account.nonce:
+                if entry.replied:  # the flashblock that has used the nonce may have been discarded
+                    actions.append(LookUpReceiptAction(entry.transaction.hash))
+                continue
+            is_blocked = is_blocked or is_stuck(entry, first_gap, account.balance, base_fee)
+            if not is_blocked:
+                entry.stuck_since = None
+            elif entry.stuck_since is None:
+                entry.stuck_since = now
+            elif now >= entry.stuck_since + self._lifetime_s:
+                actions.append(self._remove(entry, "expired", f"not included within {self._lifetime_s:.0f} s"))
+        return actions
+
     # Timers
 
     def flush(self, now: float) -> list[Action]:
         """Forward the batches that are due. Call this at `queues.next_flush_at`."""
         return self.queues.flush(now)
 
-    def tick(self, now: float, waits_for_overload: Callable[[Transaction], bool] = lambda _: False) -> list[Action]:
-        """Expire old transactions, resend unincluded ones, and retry targets that did not respond.
-
-        A transaction does not expire while it `waits_for_overload`.
-        """
-        actions: list[Action] = []
-        old = now - min(self._resend_after_s, self._lifetime_s)
+    def tick(self, now: float) -> list[Action]:
+        """Resend unincluded transactions, and retry targets that did not respond."""
+        old = now - self._resend_after_s
         resend_until = now - self._resend_after_s - self.router.extra_delay_s
-        for entry in list(takewhile(lambda each: each.arrived_at <= old, self.table)):
-            if entry.arrived_at <= now - self._lifetime_s and not waits_for_overload(entry.transaction):
-                actions.append(self._remove(entry, "expired", f"not included within {self._lifetime_s:.0f} s"))
-            elif entry.forwarded_at <= resend_until and self._is_worth_resending(entry):
+        for entry in takewhile(lambda each: each.arrived_at <= old, self.table):
+            if entry.forwarded_at <= resend_until and self._is_worth_resending(entry):
                 entry.forwarded_at = now
                 self._queue_for(entry, self.queues.targets)
-        return actions + self._broadcast_overdue(now)
+        return self._broadcast_overdue(now)
 
     def bypass_targets(self, now: float, absent: Collection[str], hashes: Iterable[bytes]) -> list[Action]:
         """Do without the `absent` targets, which are silent or down. The senders of `hashes` wait for a reply.

@@ -9,8 +9,9 @@ from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR
 from flashblocks.wire.transactions import NOT_STORED_MESSAGE
 
 ALREADY_KNOWN_TEXTS = ("already known", "alreadyknown", "already imported", "known transaction")
+NO_FUNDS_TEXT = "insufficient funds"
 TRANSIENT_TEXTS = (
-    "insufficient funds",
+    NO_FUNDS_TEXT,
     "account limit exceeded",
     "authority already reserved",
     "base fee",
@@ -61,6 +62,11 @@ class Rejection(msgspec.Struct, frozen=True):
     def is_nonce_used(self) -> bool:
         """Whether a block already includes this transaction or another one with its nonce."""
         return NONCE_USED_TEXT in self.message.lower()
+
+    @property
+    def lacks_funds(self) -> bool:
+        """Whether the sender cannot pay for the transaction."""
+        return NO_FUNDS_TEXT in self.message.lower()
 
     @property
     def is_transient(self) -> bool:

@@ -186,17 +186,14 @@ def test_restarted_target_receives_all_transactions_immediately() -> None:
     assert forwarded_batches(outbox.on_target_up(0.61, "builder-0")) == {"builder-0": (two.hash, three.hash)}
 
 
-def test_unincluded_transaction_is_resent_then_expires() -> None:
-    outbox = Outbox(TARGETS, batch_interval_s=0.0, resend_after_s=4.0, lifetime_s=10.0)
+def test_unincluded_transaction_is_resent() -> None:
+    outbox = Outbox(TARGETS, batch_interval_s=0.0, resend_after_s=4.0)
     tx = transaction(0, 0)
     enqueue_and_flush(outbox, 0.0, tx)
     for target in TARGETS:
         outbox.on_response(0.0, target, {tx.hash: None})
     assert outbox.tick(3.9) == []
     assert forwarded_batches(outbox.tick(4.0)) == dict.fromkeys(TARGETS, (tx.hash,))
-    for target in TARGETS:
-        outbox.on_response(4.0, target, {tx.hash: Rejection(-32000, "already known")})
-    assert outbox.tick(10.0) == [ReportRemovalAction(tx.hash, "expired", "not included within 10 s")]
 
 
 def outbox_with_accepted(tx: Transaction) -> Outbox:

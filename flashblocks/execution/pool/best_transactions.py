@@ -8,12 +8,12 @@ import msgspec
 from flashblocks.execution.primitives.transaction import Transaction
 
 
-class PooledTransaction(msgspec.Struct, frozen=True):
+class PooledTransaction(msgspec.Struct):
     """A transaction in the pool. `arrival_index` breaks ties: at equal tips, the earlier arrival goes first."""
 
     tx: Transaction
     cost: int  # maximum cost in wei, computed on arrival
-    arrived_at_s: float
+    waiting_since_s: float  # its arrival, or the last sweep that found no nonce gap before it
     arrival_index: int
     authorities: tuple[bytes, ...] = ()  # accounts whose code it sets (EIP-7702)
 

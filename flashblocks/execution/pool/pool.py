@@ -446,11 +446,11 @@ class TransactionPool:
             reachable = self._first_gap(sender, nonce)
             latest = now - self.limits.waiting_s_max
             gone = {pooled.tx.hash for pooled in stale}
-            stale += [
-                pooled
-                for each, pooled in queue.items()
-                if each >= reachable and pooled.arrived_at_s < latest and pooled.tx.hash not in gone
-            ]
+            for pooled in queue.values():
+                if pooled.tx.nonce < reachable:
+                    pooled.waiting_since_s = now
+                elif pooled.waiting_since_s < latest and pooled.tx.hash not in gone:
+                    stale.append(pooled)
         for pooled in stale:
             self._remove(pooled)
         return [pooled.tx for pooled in stale]

@@ -21,7 +21,7 @@ EXPIRED = "not included within 2 s"
 @on_virtual_clock
 async def test_expired_transactions_are_reported_and_leave_every_pool(world, tmp_path):
     harness = await IngressHarness.start(world, tmp_path, lifetime_s=2)
-    for nonces in ([0, 1], [2]):
+    for nonces in ([1, 2], [3]):
         harness.reported_drops.clear()
         await harness.send(*nonces)
         assert harness.pooled() == [nonces, nonces]
@@ -33,28 +33,28 @@ async def test_expired_transactions_are_reported_and_leave_every_pool(world, tmp
 @on_virtual_clock
 async def test_drop_is_repeated_until_an_unreachable_pool_responds(world, tmp_path):
     harness = await IngressHarness.start(world, tmp_path, lifetime_s=2)
-    await harness.send(0, 1)
+    await harness.send(1, 2)
     await harness.pools[1].component.server.close()
     await asyncio.sleep(5)
-    assert harness.pooled() == [[], [0, 1]]
+    assert harness.pooled() == [[], [1, 2]]
     await harness.pools[1].component.server.start()
     await asyncio.sleep(2)
     assert harness.pooled() == [[], []]
 
 
 @on_virtual_clock
-async def test_restart_neither_extends_the_lifetime_nor_brings_back_dropped_transactions(world, tmp_path):
+async def test_restored_transactions_expire_and_a_restart_does_not_bring_them_back(world, tmp_path):
     harness = await IngressHarness.start(world, tmp_path, lifetime_s=2)
-    await harness.send(0, 1)
-    await asyncio.sleep(1.5)
+    await harness.send(1, 2)
     await harness.restart()
+    await asyncio.sleep(1.5)
     assert await harness.queued() == []
 
     harness.reported_drops.clear()
-    harness.serve("admin_exportTxpool", {"transactions": [transfer(nonce) for nonce in range(3)]})
+    harness.serve("admin_exportTxpool", {"transactions": [transfer(nonce) for nonce in (1, 2, 3)]})
     await harness.restart()
-    assert await harness.queued() == [2]
-    assert harness.reported_drops == {hash_of(0): EXPIRED, hash_of(1): EXPIRED}
+    assert await harness.queued() == [3]
+    assert harness.reported_drops == {hash_of(1): EXPIRED, hash_of(2): EXPIRED}
 
 
 @on_virtual_clock

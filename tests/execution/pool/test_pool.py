@@ -14,7 +14,7 @@ from flashblocks.execution.block.preinstalls import DEPLOYMENT_PROXY_CODE
 from flashblocks.execution.chain_spec import ISTHMUS, ChainSpec
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.best_transactions import BestTransactions, effective_tip
-from flashblocks.execution.pool.pool import PoolLimits, TransactionPool
+from flashblocks.execution.pool.pool import SWEEP_INTERVAL_HEADS, PoolLimits, TransactionPool
 from flashblocks.execution.pool.validation import PoolHead, decode_for_pool
 from flashblocks.execution.primitives import transaction
 from flashblocks.execution.primitives.header import Header
@@ -490,6 +490,18 @@ def test_transaction_behind_nonce_gap_expires() -> None:
     dropped = [tx for step in range(200) for tx in pool.set_head(pool.head, 100.0 + step / 1000)]
     assert dropped == [signed(0, 5)]
     pool.check_invariants()
+
+
+def test_lifetime_counts_only_the_time_behind_a_nonce_gap() -> None:
+    def sweep(now: float) -> list[Transaction]:
+        return [tx for _ in range(SWEEP_INTERVAL_HEADS) for tx in pool.set_head(pool.head, now)]
+
+    pool = build_pool(waiting_s_max=10)
+    pool.add(signed(0, 0), 0.0)
+    pool.add(signed(0, 1), 0.0)
+    assert sweep(100.0) == []
+    pool.remove(signed(0, 0).hash)
+    assert (sweep(109.0), sweep(111.0)) == ([], [signed(0, 1)])
 
 
 def test_remove() -> None:
