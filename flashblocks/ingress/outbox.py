@@ -88,7 +88,7 @@ class Outbox:
         """
         entry = OutboxEntry(transaction, arrived_at=now, forwarded_at=now, replied=replied)
         if (old := self.table.get_by_nonce(transaction.sender, transaction.nonce)) is not None:
-            entry.replaces = old.transaction
+            entry.replaces = None if replied else old.transaction
             self._remove(old, "replaced")  # reported once the replacement is accepted
         actions: list[Action] = []
         for evicted in () if replied else self.table.eviction_victims(transaction):

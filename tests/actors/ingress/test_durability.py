@@ -8,10 +8,13 @@ import pytest
 from flashblocks.actors.ingress.actor import SYNC_INTERVAL_S
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.links.jsonrpc.hedging import DEPRIORITIZE_S
+from flashblocks.actors.links.websocket.transaction_link import OutgoingTransaction
 from flashblocks.actors.rpc_node.forwarder import NOT_STORED_S_MAX
 from flashblocks.chaos.simulation.data_directory import DISK_OVERRIDES, DataDirectory
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.ingress.sync_gate import SYNC_S_MAX
+from flashblocks.wire.hexadecimal import data, to_bytes
+from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.transactions import MAYBE_SENT, NOT_STORED_MESSAGE
 from tests.actors.ingress.ingress_harness import DELIVERY_S, IngressHarness, transfer
 from tests.actors.ingress.simulated import SEND, announce_builder, client_of, spawn_ingress, url_of
@@ -163,6 +166,18 @@ async def test_compaction_keeps_the_original_of_a_replacement_that_the_pools_the
         await send
     await asyncio.sleep(DELIVERY_S)
     assert await queued_after_power_loss(harness) == [transfer(0)]
+
+
+@on_virtual_clock
+async def test_compaction_leaves_out_the_original_of_a_replacement_that_was_taken_over(world, tmp_path):
+    harness, _ = await start(world, tmp_path)
+    await harness.send(0)
+    await harness.link.forward([OutgoingTransaction(to_bytes(REPLACEMENT), b"", is_accepted=True)])
+    await harness.rewind(0)
+    harness.blocks.append([data(keccak256(to_bytes(REPLACEMENT)))])
+    await harness.seal()
+    await asyncio.sleep(SYNC_INTERVAL_S)
+    assert await queued_after_power_loss(harness) == []
 
 
 @on_virtual_clock
