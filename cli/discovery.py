@@ -16,10 +16,12 @@ from urllib.parse import urlsplit
 from flashblocks.actors.cluster.endpoints import Endpoints, decode_endpoints, read_endpoints
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.ownership import find_own_cluster, is_of_another_job
+from flashblocks.actors.cluster.ray_nodes import watched_addresses
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.urls import url_argument
-from flashblocks.actors.hosts.ray_watchdog import stopped_addresses, watched_addresses
-from flashblocks.actors.hosts.start import CONTROLLER_S_MAX, find_clusters, is_node_of_ray_address
+from flashblocks.actors.hosts.known_clusters import fetch_endpoints
+from flashblocks.actors.hosts.ray_watchdog import stopped_addresses
+from flashblocks.actors.hosts.start import find_clusters, is_node_of_ray_address
 from flashblocks.cli.output import CommandError, print_notice
 from flashblocks.wire.durable import write_file
 from flashblocks.wire.keys import Secret
@@ -161,9 +163,7 @@ def _fetch_from_controller(run: RunDirectory, disk: DiskGuard | None) -> Endpoin
     state = run.read_state()
     if state is None or not state.keeper_urls:
         return None
-    from flashblocks.actors.hosts.controller_client import fetch_first
-
-    content = asyncio.run(fetch_first([f"{url}/{run.endpoints.name}" for url in state.keeper_urls], CONTROLLER_S_MAX))
+    content = fetch_endpoints(state)
     if content is None:
         print_notice("the cluster controller is not responding; pids and restart counts may be stale")
         return None

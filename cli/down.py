@@ -8,9 +8,10 @@ from pathlib import Path
 
 from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.errors import ClusterError
-from flashblocks.actors.cluster.run_directory import RunDirectory, all_runs
+from flashblocks.actors.cluster.ray_nodes import watched_addresses
+from flashblocks.actors.cluster.run_directory import RunDirectory, all_runs, running_clusters
 from flashblocks.actors.component.switches import SWITCHES_FILE_SUFFIX
-from flashblocks.actors.hosts.ray_watchdog import watched_addresses
+from flashblocks.actors.hosts.known_clusters import find_responding_clusters
 from flashblocks.actors.hosts.start import (
     MissingRayToken,
     TeardownResult,
@@ -55,7 +56,8 @@ def run(options: argparse.Namespace) -> int:
     if options.stop_ray:
         return _stop_with_ray(options)
     runs = _select(options)
-    if not runs:
+    status = _stop_all(runs, options)
+    if not runs and not status:
         print_line("nothing is running")
         if hint := describe_missing_ray():
             print_line(hint)
@@ -63,7 +65,7 @@ def run(options: argparse.Namespace) -> int:
             print_line(
                 "to stop a multi-host cluster whose files this host lost: flashblocks down --address auto [--name NAME]"
             )
-    return _stop_all(runs, options)
+    return status
 
 
 def _stop_with_ray(options: argparse.Namespace) -> int:
@@ -82,7 +84,10 @@ def _stop_with_ray(options: argparse.Namespace) -> int:
 def _select(options: argparse.Namespace) -> list[RunDirectory]:
     if options.address is not None:
         return [RunDirectory(options.name or DEFAULT_NAME)]
-    find_clusters(options.name)
+    if options.all:
+        rediscover_clusters()
+    else:
+        find_clusters(options.name)
     runs = list(all_runs())
     if options.name is not None:
         runs = [RunDirectory(options.name)]
@@ -95,11 +100,37 @@ def _select(options: argparse.Namespace) -> list[RunDirectory]:
 
 
 def _stop_all(runs: list[RunDirectory], options: argparse.Namespace) -> int:
-    statuses = [
-        _tear_down(each, options) if options.address is not None or each.is_multi_host() else _stop(each)
-        for each in runs
-    ]
-    return max(statuses, default=0)
+    """Stop *runs*. Fail also if a cluster that the user may have meant is still running."""
+    status = 0
+    has_found_one = False
+    left: set[str] = set()
+    for directory in runs:
+        if options.address is not None or directory.is_multi_host():
+            result = _tear_down(directory, options)
+            status |= bool(result.error or result.silent or result.is_still_running)
+            has_found_one |= result.actors > 0
+            left = set(result.others)
+        else:
+            has_found_one |= directory.is_running()
+            status |= _stop(directory)
+    if status or (has_found_one and (options.name is not None or not options.all)):
+        return status
+    left |= find_responding_clusters()
+    left |= {name for name in running_clusters() if options.address is None or name == runs[0].name}
+    if options.name is not None:
+        left &= {options.name}
+    for name in sorted(left):
+        print_notice(f"flashblocks down: {name} is still running; {_describe_stop(name, options)}")
+    return 1 if left else 0
+
+
+def _describe_stop(name: str, options: argparse.Namespace) -> str:
+    if RunDirectory(name).is_running():
+        return f"stop it with: flashblocks down --name {name}"
+    command = f"flashblocks down --name {name} --address {options.address or 'auto'}"
+    if describe_missing_ray():
+        return f"start Ray on this host with its systemd unit or with `ray up`, and then run: {command}"
+    return f"stop it with: {command}"
 
 
 def _stop(directory: RunDirectory) -> int:
@@ -138,16 +169,16 @@ def _describe_kept_switches(directory: RunDirectory) -> list[str]:
     return [*lines, kept] if lines else []
 
 
-def _tear_down(directory: RunDirectory, options: argparse.Namespace) -> int:
+def _tear_down(directory: RunDirectory, options: argparse.Namespace) -> TeardownResult:
     print_notice(f"{directory.name}: stopping actors on all hosts …")
     try:
         result = tear_down(directory, options.address or "")
     except MissingRayToken as error:
         print_notice(f"flashblocks down: {error}")
-        return 1
+        return TeardownResult(error=str(error))
     for line in format_teardown(directory, result, keeps_ray=not options.stop_ray):
         print_line(line)
-    return 1 if result.error or result.silent or result.is_still_running else 0
+    return result
 
 
 def format_teardown(directory: RunDirectory, result: TeardownResult, *, keeps_ray: bool = True) -> list[str]:
@@ -164,7 +195,8 @@ def format_teardown(directory: RunDirectory, result: TeardownResult, *, keeps_ra
     ray = "; Ray is still running" if keeps_ray else ""
     lines = [f"{name}: {result.actors} actors stopped, files removed on {len(result.cleaned)} hosts{ray}"]
     if result.silent:
-        lines.append(f"{name}: no response from {', '.join(result.silent)}: remove {directory.path} there manually")
+        left = " and ".join(filter(None, (str(directory.path), result.temporary_data_dir)))
+        lines.append(f"{name}: no response from {', '.join(result.silent)}: remove {left} there manually")
     return lines
 
 

@@ -12,12 +12,14 @@ from functools import cache
 from pathlib import Path
 from random import Random
 from typing import Any
+from uuid import uuid4
 
 import pytest
 import pytest_asyncio
 from hypothesis import HealthCheck, settings
 
 from flashblocks.actors.component import open_files
+from flashblocks.actors.hosts import known_clusters
 from flashblocks.tracing.context import run_name, set_run_name
 from tests.support.idle_clock import IdleClock
 from tests.support.process_leaks import no_leaked_processes
@@ -109,6 +111,14 @@ def run_name_is_restored() -> Iterator[None]:
     name = run_name()
     yield
     set_run_name(name)
+
+
+@pytest.fixture(autouse=True)
+def known_clusters_are_private(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Keep an agent from writing to the user's home, and `down` from contacting another test's made-up hosts."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(known_clusters, "DIRECTORY", str(tmp_path_factory.getbasetemp() / f"clusters-{uuid4().hex}"))
+        yield
 
 
 @pytest.fixture(autouse=True)

@@ -19,6 +19,7 @@ HEAD_ABSENT_S_MAX = 7 * 24 * 3600
 HEALTH_CHECK_FAILURES_MAX = 2**31 - 1
 OBJECT_STORE_BYTES = 80 * 1024 * 1024  # Ray's minimum; no application data goes through the object store
 TOKEN_PATH_DEFAULT = "~/.ray/auth_token"  # Ray's default
+HOST_DIRECTORY = "~/.flashblocks"  # on each host of a multi-host cluster
 GCS = "gcs_server"
 RAY_PROCESSES = ("raylet", GCS)
 """The processes without which Ray does not work."""
@@ -66,6 +67,16 @@ def missing_dashboard_extra() -> str:
 
     command = shlex.join([sys.executable, "-m", "pip", "install", f"ray[default]=={version('ray')}"])
     return f"--dashboard needs Ray's optional packages; install them with: {command}"
+
+
+def token_path(environment: Mapping[str, str] = os.environ) -> Path:
+    """Return the path at which Ray looks for its authentication token."""
+    return Path(environment.get("RAY_AUTH_TOKEN_PATH") or TOKEN_PATH_DEFAULT).expanduser()
+
+
+def read_token(environment: Mapping[str, str] = os.environ) -> bytes:
+    """Return the token that Ray uses in *environment*. Raise `OSError` if there is none."""
+    return (os.fsencode(environment.get("RAY_AUTH_TOKEN", "")) or token_path(environment).read_bytes()).strip()
 
 
 def driver_environment(environment: Mapping[str, str]) -> dict[str, str]:

@@ -38,6 +38,7 @@ from flashblocks.actors.cluster.storage.stored_secrets import SECRET_NAMES, read
 from flashblocks.actors.component.address_updates import SETTINGS_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.component.processes import is_alive
+from flashblocks.actors.hosts.known_clusters import forget_cluster, remember_cluster
 from flashblocks.actors.hosts.registry import HostReport
 from flashblocks.actors.hosts.spec import DATA_FILES, OPTIONAL_FILES, SPEC_FILE, ClusterSpec, newest_spec
 from flashblocks.wire.durable import make_directory, write_file
@@ -57,6 +58,7 @@ class HostAgent:
         self._run_dir = Path(run_dir)
         self._data_dir = Path(data_dir)
         self._marker = marker
+        self._has_found_chain = (self._data_dir / CHAIN_FILE).exists()
         self._spec: ClusterSpec | None = self._read_spec()
         self._memory_kills = MemoryKills()
         self._live_pids: set[int] = set()
@@ -137,6 +139,7 @@ class HostAgent:
         for directory in (self._run_dir, self._data_dir):
             write_file(directory / SPEC_FILE, content, private=True)
         self._spec = self._read_spec()
+        remember_cluster(spec.run_state())
 
     def write_secrets(self, files: Mapping[str, bytes]) -> None:
         """Replace this host's secrets with those in *files*.
@@ -194,15 +197,21 @@ class HostAgent:
                     with contextlib.suppress(OSError):  # the disk is full
                         traceback.print_exc()
 
-    def remove(self) -> None:
+    def remove(self, keeps_chain: bool = False) -> None:
         """Remove this run's files. A persistent data directory and its logs are kept."""
         state = self._read_state()
         if state is not None and state.marker == self._marker:
-            if not state.temporary_data:
-                for name in (ENDPOINTS_FILE, SPEC_FILE):
-                    (self._data_dir / name).unlink(missing_ok=True)
+            if state.temporary_data and not keeps_chain:
+                remove_path(str(self._data_dir))
+            for name in (ENDPOINTS_FILE, SPEC_FILE):
+                (self._data_dir / name).unlink(missing_ok=True)
             remove_path(str(self._run_dir))
+            forget_cluster(state.name)
             self._spec = None
+
+    def undo_start(self) -> None:
+        """Remove the files of a run that has failed to start, but not the chain that it was to continue."""
+        self.remove(keeps_chain=self._has_found_chain)
 
     @property
     def _delivered_path(self) -> Path:

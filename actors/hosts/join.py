@@ -34,6 +34,7 @@ from flashblocks.actors.cluster.storage.stored_history import check_history
 from flashblocks.actors.component.override_file import StoredOverride
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.endpoints import parse_host_port
+from flashblocks.actors.hosts.known_clusters import remember_cluster
 from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, SPEC_FILE, ClusterSpec, JoinRequest
 from flashblocks.tracing.cluster_variables import cluster_variables
 from flashblocks.wire.durable import write_file
@@ -95,7 +96,7 @@ def wait_for_hosts(request: JoinRequest, progress: ProgressWriter) -> list[Host]
 
 def find_stored_cluster(request: JoinRequest, hosts: Sequence[Host]) -> StoredCluster:
     """Return what the hosts' data directories say about the cluster."""
-    addresses = [] if request.temporary_data else [host.address for host in hosts if host.sequencer or host.edge]
+    addresses = [host.address for host in hosts if host.sequencer or host.edge]
     is_dev = request.options.rewindable
     return merge_hosts(ray_cluster.read_stored_clusters(addresses, request.data_dir, is_dev, STORED_SIZE_S_MAX))
 
@@ -105,8 +106,6 @@ def check_stored_history(spec: ClusterSpec, hosts: Sequence[Host]) -> list[str]:
 
     After an override, this also makes the conductors wait for its group, so it must be the last check that can fail.
     """
-    if spec.temporary_data:
-        return []
     addresses = [host.address for host in hosts if host.sequencer or host.edge]
 
     def announce(override: StoredOverride) -> None:
@@ -208,7 +207,7 @@ def build_spec(
         otel_variables=request.otel_variables,
         replaced_hosts={},
     )
-    sequencers = [] if request.temporary_data else [host.address for host in hosts if host.sequencer]
+    sequencers = [host.address for host in hosts if host.sequencer]
     names_by_host = ray_cluster.list_data_directories(sequencers, request.data_dir, STORED_SIZE_S_MAX)
     return spec.with_groups_at_their_data(hosts, stored.placement if stored else None, names_by_host)
 
@@ -238,6 +237,7 @@ def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter
     progress.emit("placed", hosts=list(placement.hosts()), remarks=list(placement.remarks))
     write_file(directory.path / SPEC_FILE, msgspec.json.encode(spec), private=True)
     write_file(directory.state, msgspec.json.encode(spec.run_state()), durable=False)
+    remember_cluster(spec.run_state())
     seed_files = {path.name: path.read_text() for path in (directory.path / SEED_FILES_DIRECTORY).glob("*")}
     actors = ray_cluster.ClusterActors(spec)
     jaeger = None

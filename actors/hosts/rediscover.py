@@ -16,6 +16,7 @@ from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.endpoints import describe_hosts
+from flashblocks.actors.hosts.known_clusters import remember_cluster
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, SPEC_FILE, decode_specs
 from flashblocks.wire.durable import write_file
 
@@ -45,6 +46,7 @@ def restore_run_directory(directory: RunDirectory) -> None:
         (directory.state, msgspec.json.encode(spec.run_state())),  # last, because it marks the cluster as running
     ):
         write_file(path, content, private=True, durable=False)
+    remember_cluster(spec.run_state())
 
 
 def main() -> None:

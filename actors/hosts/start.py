@@ -6,7 +6,6 @@ calls run in subprocesses: `join.py`, `teardown.py` and `rediscover.py` in this 
 
 from __future__ import annotations
 
-import asyncio
 import os
 import subprocess
 import sys
@@ -21,7 +20,8 @@ from flashblocks.actors.cluster.jaeger import head_jaeger_ports
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
 from flashblocks.actors.cluster.ports import largest_cluster_ports
 from flashblocks.actors.cluster.progress import ProgressReader
-from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, driver_environment
+from flashblocks.actors.cluster.ray_environment import HOST_DIRECTORY, driver_environment, token_path
+from flashblocks.actors.cluster.ray_nodes import watched_addresses, with_cluster_tls
 from flashblocks.actors.cluster.reaper import raylet_gcs_addresses
 from flashblocks.actors.cluster.run_directory import (
     MARKER_VARIABLE,
@@ -32,15 +32,16 @@ from flashblocks.actors.cluster.run_directory import (
     running_clusters,
 )
 from flashblocks.actors.cluster.storage.preflight import DirectoryInUse
+from flashblocks.actors.hosts.known_clusters import fetch_endpoints, forget_cluster
 from flashblocks.actors.hosts.ray_options import PORT_MAX
-from flashblocks.actors.hosts.ray_watchdog import is_ray_running, watched_addresses
+from flashblocks.actors.hosts.ray_watchdog import is_ray_running
 from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, SPEC_FILE, JoinRequest
 from flashblocks.tracing.cluster_variables import exported_variables
 from flashblocks.wire.durable import write_file
 
 TEARDOWN_S_MAX = 120.0
 REDISCOVERY_S_MAX = 60.0
-CONTROLLER_S_MAX = 2.0
+TEMPORARY_DATA_DIRECTORY = f"{HOST_DIRECTORY}/temporary"  # not in /tmp, which a reboot or a cleaner empties
 
 
 class MissingRayToken(Exception):
@@ -96,7 +97,7 @@ def start(
     Progress events go to ``RunDirectory.progress``.
 
     Args:
-        data_dir: Persistent data directory on every host, or None for a temporary one.
+        data_dir: Persistent data directory on every host, or None for one that `down` deletes.
         command_at: Unix time in seconds at which the user's command started.
         wait_s: How long to wait for one host per group plus the edge hosts.
         install_chain: Called with a directory to write a prebuilt chain, such as a fork, into it.
@@ -117,7 +118,7 @@ def start(
     claim = claim_name(options.name)
     try:
         directory = claim.directory
-        data = (data_dir or directory.temporary_data).absolute()
+        data = (data_dir or Path(TEMPORARY_DATA_DIRECTORY, options.name).expanduser()).absolute()
         request = JoinRequest(
             options=options,
             address=address,
@@ -169,6 +170,8 @@ class TeardownResult(msgspec.Struct, frozen=True, kw_only=True):
     ended_cleanly: int = 0
     cleaned: list[str] = []
     silent: list[str] = []
+    temporary_data_dir: str = ""  # left on the silent hosts
+    others: list[str] = []  # the clusters that Ray still runs
     error: str = ""  # set if Ray could not be reached
     is_still_running: bool = False  # the cluster runs, but Ray could not stop it
 
@@ -184,6 +187,8 @@ def tear_down(directory: RunDirectory, address: str = "", marker: str = "") -> T
     state = directory.read_state()
     address = address or (state.ray_address if state is not None else "auto")
     command = [sys.executable, "-P", "-m", "flashblocks.actors.hosts.teardown", directory.name, address, marker]
+    if marker and not directory.endpoints.exists():
+        command.append("--failed-start")
     try:
         done = subprocess.run(
             command, env=checked_driver_environment(), capture_output=True, timeout=TEARDOWN_S_MAX, check=False
@@ -193,8 +198,12 @@ def tear_down(directory: RunDirectory, address: str = "", marker: str = "") -> T
         result = TeardownResult(error=f"Ray at {address} did not respond within {TEARDOWN_S_MAX:.0f} s")
     if not result.actors and not marker and _is_alive(directory):
         return msgspec.structs.replace(result, is_still_running=True)
+    if result.actors:
+        forget_cluster(directory.name)
     if directory.is_multi_host() or not directory.is_running():  # a single-machine cluster may have this name too
         directory.remove()
+    if result.silent and state is not None and state.temporary_data:
+        return msgspec.structs.replace(result, temporary_data_dir=state.data_dir)
     return result
 
 
@@ -202,15 +211,13 @@ def _is_alive(directory: RunDirectory) -> bool:
     """Return whether a multi-host cluster has a process on this host, or a controller that responds."""
     from flashblocks.actors.cluster.ray_actor import read_pid_file
     from flashblocks.actors.component.processes import is_alive
-    from flashblocks.actors.hosts.controller_client import fetch_first
 
     state = directory.read_state()
     if state is None or not state.ray_address:
         return False
     if any(is_alive(entry[0]) for entry in map(read_pid_file, directory.pid_dir.glob("*")) if entry):
         return True
-    urls = [f"{url}/{directory.endpoints.name}" for url in state.keeper_urls]
-    return asyncio.run(fetch_first(urls, CONTROLLER_S_MAX)) is not None
+    return fetch_endpoints(state) is not None
 
 
 def find_clusters(name: str | None = None) -> dict[str, RunDirectory]:
@@ -274,9 +281,9 @@ def checked_driver_environment(environment: Mapping[str, str] = os.environ) -> d
 
     Ray also rejects a client without the token, but only after a minute of retries.
     """
-    found = driver_environment(environment)
+    found = driver_environment(with_cluster_tls(environment))
     if found.get("RAY_AUTH_MODE") == "token" and "RAY_AUTH_TOKEN" not in found:
-        path = Path(found.get("RAY_AUTH_TOKEN_PATH") or TOKEN_PATH_DEFAULT).expanduser()
+        path = token_path(found)
         if not path.is_file():
             raise MissingRayToken(
                 f"no Ray token at {path}; copy it from another host (flashblocks ray token creates one for a new "

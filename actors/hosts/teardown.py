@@ -1,8 +1,9 @@
 """Tears down a multi-host cluster: its actors, placement groups and files. Ray keeps running.
 
-    python -m flashblocks.actors.hosts.teardown NAME ADDRESS [MARKER]
+    python -m flashblocks.actors.hosts.teardown NAME ADDRESS MARKER [--failed-start]
 
-Prints one JSON object with the number of actors stopped, the hosts cleaned and the hosts that did not respond.
+Prints one JSON object with the number of actors stopped, the hosts cleaned, the hosts that did not respond, and the
+other clusters.
 """
 
 from __future__ import annotations
@@ -21,10 +22,11 @@ STOP_S_MAX = 6.0
 STOP_WATCHING_S_MAX = 2.0
 
 
-def tear_down(name: str, marker: str = "") -> dict[str, Any]:
+def tear_down(name: str, marker: str = "", *, is_failed_start: bool = False) -> dict[str, Any]:
     """Stop all actors of the cluster *name*, remove its files from reachable hosts, and return a summary.
 
-    With a *marker*, do nothing if the actors belong to another run of the cluster.
+    With a *marker*, do nothing if the actors belong to another run of the cluster. A failed start keeps
+    the chain that it has found in a temporary data directory.
     """
     controller, agents, components = ray_cluster.actors_by_role(name)
     if marker:
@@ -41,7 +43,9 @@ def tear_down(name: str, marker: str = "") -> dict[str, Any]:
         ray_cluster.kill_actor(handle)
     ray_cluster.remove_placement_groups(name)
     ray_cluster.wait_until_gone(name, components)
-    cleaned = ray_cluster.call_all(agents, "remove", timeout_s=ray_cluster.REMOVE_S_MAX)
+    cleaned = ray_cluster.call_all(
+        agents, "undo_start" if is_failed_start else "remove", timeout_s=ray_cluster.REMOVE_S_MAX
+    )
     for handle in ray_cluster.named_actors(name).values():  # the agents, Jaeger, and any actor that was being recreated
         ray_cluster.kill_actor(handle)
     ray_cluster.wait_until_gone(name, ray_cluster.named_actors(name))
@@ -53,14 +57,16 @@ def tear_down(name: str, marker: str = "") -> dict[str, Any]:
         "ended_cleanly": sum(1 for result in stopped.values() if result),
         "cleaned": sorted(cleaned),
         "silent": sorted(agents.keys() - cleaned.keys()),
+        "others": sorted(ray_cluster.cluster_names() - {name}),
     }
 
 
 def main(arguments: list[str]) -> int:
     """Tear down the cluster NAME in the Ray cluster at ADDRESS and print the summary."""
-    name, address, *marker = arguments
+    name, address, marker, *flags = arguments
     with ray_cluster.connect(address, name):
-        print(orjson.dumps(tear_down(name, *marker)).decode(), flush=True)
+        summary = tear_down(name, marker, is_failed_start="--failed-start" in flags)
+        print(orjson.dumps(summary).decode(), flush=True)
     return 0
 
 

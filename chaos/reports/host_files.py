@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -21,14 +20,12 @@ GAPS_FILE = "missing.txt"
 
 def fetch_host_files(cluster: RunDirectory, since: float) -> tuple[dict[str, PeriodFiles], list[str]]:
     """Return each host's files from the Unix time *since* on, and a sentence for each host that did not send all."""
-    from flashblocks.actors.hosts.controller_client import fetch_first
-    from flashblocks.actors.hosts.start import CONTROLLER_S_MAX
+    from flashblocks.actors.hosts.known_clusters import fetch_endpoints
     from flashblocks.actors.operations.host_traces import open_host_traces
 
     def fetch() -> tuple[dict[str, PeriodFiles], list[str]]:
         state = cluster.read_state()
-        urls = [f"{url}/{cluster.endpoints.name}" for url in state.keeper_urls] if state else []
-        current = asyncio.run(fetch_first(urls, CONTROLLER_S_MAX))  # it says which hosts are down
+        current = fetch_endpoints(state) if state else None  # it says which hosts are down
         endpoints = decode_endpoints(current) if current else read_endpoints(cluster.endpoints)
         if state is None or endpoints is None:
             raise ClusterError(f"cluster {cluster.name} is not running")

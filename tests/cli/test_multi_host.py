@@ -1,5 +1,6 @@
 """Output and requests of the CLI commands for a multi-host cluster."""
 
+import asyncio
 import os
 import socket
 import subprocess
@@ -9,7 +10,7 @@ from pathlib import Path
 import msgspec
 import orjson
 import pytest
-from aiohttp import web
+from aiohttp import test_utils, web
 
 from flashblocks.actors.cluster.placement import Host, describe_missing_hosts, place_components
 from flashblocks.actors.cluster.plan import ClusterOptions
@@ -22,6 +23,7 @@ from flashblocks.actors.cluster.run_directory import (
 )
 from flashblocks.actors.hosts.controller_client import fetch_first
 from flashblocks.actors.hosts.endpoints import describe_hosts
+from flashblocks.actors.hosts.known_clusters import remember_cluster
 from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec
 from flashblocks.actors.hosts.start import (
     MissingRayToken,
@@ -184,15 +186,57 @@ def test_down_without_ray_keeps_the_files_of_a_running_cluster(directory, monkey
     assert ("still running, and nothing was changed" in capsys.readouterr().out) == is_running
 
 
-def test_down_with_an_address_leaves_a_single_machine_cluster_of_that_name(directory, monkeypatch) -> None:
+def test_down_with_an_address_leaves_a_single_machine_cluster_of_that_name(directory, monkeypatch, capsys) -> None:
     done = subprocess.CompletedProcess([], 0, b"{}", b"")
     monkeypatch.setattr("flashblocks.actors.hosts.start.subprocess.run", lambda *_, **__: done)
     monkeypatch.setenv("RAY_AUTH_MODE", "disabled")
     directory.state.unlink()
     claim = claim_name("x")
-    assert main(["down", "--name", "x", "--address", "auto"]) == 0
+    assert main(["down", "--name", "x", "--address", "auto"]) == 1
+    assert "x is still running; stop it with: flashblocks down --name x\n" in capsys.readouterr().err
     assert directory.is_running()
     claim.release()
+
+
+@pytest.mark.parametrize(
+    ("options", "actors", "status"),
+    [([], 0, 1), ([], 3, 0), (["--all"], 3, 1), (["--name", "gone"], 0, 0)],
+)
+def test_down_with_an_address_names_the_cluster_that_it_missed(options, actors, status, directory, monkeypatch, capsys):
+    directory.state.unlink()
+    monkeypatch.setattr("flashblocks.cli.down.tear_down", lambda *_: TeardownResult(actors=actors, others=["named"]))
+    assert main(["down", "--address", "auto", *options]) == status
+    assert ("flashblocks down --name named --address auto" in capsys.readouterr().err) == bool(status)
+
+
+def test_down_that_only_cleans_up_after_a_crash_names_the_running_cluster(directory, capsys) -> None:
+    RunDirectory("default").create()
+    assert main(["down"]) == 1
+    assert "x is still running" in capsys.readouterr().err
+    assert directory.is_running()
+
+
+@pytest.mark.parametrize(
+    ("options", "served", "status"),
+    [([], "x", 1), (["--all"], "x", 1), (["--name", "x"], "x", 1), (["--name", "y"], "x", 0), ([], "another", 0)],
+)
+async def test_down_on_a_rebooted_host_without_ray_fails_while_the_cluster_responds(
+    options, served, status, directory, monkeypatch, tmp_path, capsys
+) -> None:
+    async def respond(_) -> web.Response:
+        return web.json_response({"name": served})
+
+    application = web.Application()
+    application.router.add_get("/endpoints.json", respond)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / ".flashblocks").mkdir()
+    (tmp_path / ".flashblocks/ray-10.0.0.1.log").touch()
+    directory.remove()
+    async with test_utils.TestServer(application) as server:
+        urls = (f"http://127.0.0.1:{server.port}",)
+        remember_cluster(msgspec.structs.replace(SPEC.run_state(), name="x", keeper_urls=urls))
+        assert await asyncio.to_thread(main, ["down", *options]) == status
+    assert ("x is still running; start Ray on this host" in capsys.readouterr().err) == bool(status)
 
 
 def two_edge_hosts(**counts) -> tuple[list[Host], ClusterSpec]:
@@ -227,7 +271,7 @@ def test_status_warns_of_public_keys_only_if_they_have_funds_on_several_hosts() 
 
 
 def test_status_warns_of_a_hung_head_and_of_the_last_edge_host(monkeypatch) -> None:
-    monkeypatch.setattr("flashblocks.cli.status.cluster_warnings.GCS_S_MAX", 0.01)
+    monkeypatch.setattr("flashblocks.actors.hosts.ray_probe.RESPONSE_S_MAX", 0.01)
     _, spec = two_edge_hosts(rpc_nodes=2, ingresses=2)
 
     def warnings(lost: set[str], ray_address: str = "") -> list[str]:

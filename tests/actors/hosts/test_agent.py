@@ -189,6 +189,18 @@ def test_persistent_data_directory_outlives_run(tmp_path: Path) -> None:
     assert not (tmp_path / "kept" / "order.json").exists()
 
 
+@pytest.mark.parametrize(
+    ("runs", "is_kept"), [(["failed"], False), (["crashed", "failed"], True), (["crashed", "down"], False)]
+)
+def test_temporary_chain_outlives_a_crash_and_a_failed_start_but_not_down(runs, is_kept, tmp_path: Path) -> None:
+    for marker in runs:
+        agent = HostAgent(str(tmp_path / "run"), str(tmp_path / "home/data"), marker)
+        agent.deliver({**FILES, "chain.json": b"{}", "state.json": encoded_state(marker)})
+    agent.undo_start() if marker == "failed" else agent.remove()
+    assert not (tmp_path / "run").exists()
+    assert (tmp_path / "home/data/chain.json").exists() == (tmp_path / "home/data").exists() == is_kept
+
+
 def test_reports_busy_port(agent: HostAgent) -> None:
     import socket
 

@@ -120,8 +120,9 @@ def test_cluster_runs_and_reports_its_endpoints(endpoints: dict[str, Any]) -> No
 def test_secrets_are_stored_in_private_files(endpoints: dict[str, Any]) -> None:
     directory = RunDirectory(NAME)
     assert directory.path.stat().st_mode & 0o077 == 0
+    assert Path(endpoints["data_dir"]) == Path.home() / ".flashblocks/temporary" / NAME
     for name in ("jwt.hex", "raft-password", "genesis.json", "accounts.json"):
-        assert (directory.temporary_data / name).stat().st_mode & 0o777 == 0o600
+        assert Path(endpoints["data_dir"], name).stat().st_mode & 0o777 == 0o600
 
 
 def test_trace_summary_asks_the_agent_of_every_host(endpoints: dict[str, Any]) -> None:
@@ -197,8 +198,12 @@ def test_rejects_second_cluster_with_same_name(endpoints: dict[str, Any], ray_ad
 
 def test_down_stops_actors_and_leaves_ray_running(endpoints: dict[str, Any], ray_address: str) -> None:
     before = orjson.loads(run_cli("status", "--name", NAME, "--json").stdout)
+    missed = run_cli("down", "--address", ray_address, check=False)
+    assert missed.returncode == 1
+    assert f"{NAME} is still running; stop it with: flashblocks down --name {NAME}" in missed.stderr
     done = run_cli("down", "--name", NAME)
     assert "Ray is still running" in done.stdout
+    assert not Path(endpoints["data_dir"]).exists()
     assert not RunDirectory(NAME).path.exists()
     pids = [entry["pid"] for group in before["groups"] for entry in group["actors"].values()]
     assert all(pids)
