@@ -11,6 +11,8 @@ TREE=~/flashblocks
 STAMP=$TREE/.stamp
 VENV=~/.flashblocks/venv
 INSTALLED_HASH=$VENV/tree
+# shellcheck disable=SC2088 # the shell that reads ~/.bashrc expands it
+TLS='~/.flashblocks/tls/variables.sh'
 STEPS=(check_python create_environment remove_stale_files install_dependencies install_package install_pytest set_up_shell)
 
 check_python() {
@@ -71,6 +73,10 @@ set_up_shell() {
     # Ray's own commands, such as `ray status`, send the token only in this mode.
     if ! grep -qs RAY_AUTH_MODE ~/.bashrc && ! printf '\nexport RAY_AUTH_MODE=token\n' >>~/.bashrc; then
         echo "flashblocks setup: ~/.bashrc is not writable; set RAY_AUTH_MODE=token for Ray's own commands" >&2
+    fi
+    # `flashblocks ray start` writes this file if the cluster uses TLS.
+    if ! grep -qs flashblocks/tls ~/.bashrc && ! printf '\n[ ! -f %s ] || . %s\n' "$TLS" "$TLS" >>~/.bashrc; then
+        echo "flashblocks setup: ~/.bashrc is not writable; source $TLS for Ray's own commands" >&2
     fi
 }
 

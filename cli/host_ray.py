@@ -19,12 +19,21 @@ from pathlib import Path
 import msgspec
 
 from flashblocks.actors.cluster.placement import EDGE, EDGE_HOSTS
-from flashblocks.actors.cluster.ray_environment import TOKEN_PATH_DEFAULT, missing_dashboard_extra, server_environment
+from flashblocks.actors.cluster.ray_environment import (
+    missing_dashboard_extra,
+    read_token,
+    server_environment,
+    token_path,
+)
+from flashblocks.actors.cluster.ray_nodes import TLS_VARIABLE, watched_addresses, without_generated_tls
 from flashblocks.actors.component.command_line import ArgumentParser
 from flashblocks.actors.component.own_programs import own_program
 from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts import ray_options, ray_watchdog
 from flashblocks.actors.hosts.aws_head import protect_head
+from flashblocks.actors.hosts.host_addresses import local_addresses
+from flashblocks.actors.hosts.ray_probe import Mode, has_plain_clients, probe_server
+from flashblocks.actors.hosts.ray_tls import NodeTls
 from flashblocks.actors.hosts.start import find_clusters
 from flashblocks.cli.launcher_file import TEMPLATE, write_launcher_file
 from flashblocks.cli.libraries import check_libraries
@@ -39,7 +48,6 @@ POLL_S = 0.2
 LOG_TAIL_BYTES = 3000
 REDIS_PASSWORD_VARIABLE = "RAY_REDIS_PASSWORD"
 OVERRIDE_VARIABLE = "RAY_OVERRIDE_RESOURCES"
-FIB_TRIE = Path("/proc/net/fib_trie")
 PROBE_ADDRESS = "192.0.2.1"
 PROBE_PORT = 9  # the discard port; nothing is sent, the kernel only selects a source address
 
@@ -77,6 +85,15 @@ def build_parser() -> argparse.ArgumentParser:
             help="address of the Ray node, if this machine runs several (default: this host's primary address)",
         )
     add_verb("token", _create_token, "create Ray's authentication token for a new cluster, unless it exists")
+    credentials = add_verb(
+        "credentials",
+        _write_credentials,
+        "write TLS credentials for a Ray node that another tool starts, such as KubeRay",
+    )
+    credentials.add_argument("file", type=Path, metavar="FILE", help="the file for all three RAY_TLS_* variables")
+    credentials.add_argument(
+        "names", nargs="*", metavar="NAME", help="a name or address of this node that is not one of the host's own"
+    )
     ports = add_verb("ports", _print_ports, "list the ports on which Ray listens, for configuring a firewall")
     ports.add_argument("--json", action="store_true", help="print the list of ports as JSON")
     return parser
@@ -182,9 +199,11 @@ def _start(options: argparse.Namespace) -> int:
         _keep_cluster_token(files)
         if warning := protect_head(Path(wanted.autoscaling_config)):
             print_notice(warning)
-    if options.restart and not options.foreground:
+    _record_mode_of_head(files, config)
+    restarts = options.restart or _has_head_begun_tls(files, config)
+    if restarts and not options.foreground:
         return _restart_watchdog(files, config, wanted.address)
-    if options.restart:
+    if restarts:
         _check_head_keeps_actors(files, config)
         stop_watchdog(files)
     if options.foreground:
@@ -205,6 +224,29 @@ def _keep_cluster_token(files: ray_watchdog.WatchdogFiles) -> None:
     elif (kept := files.token.read_bytes()) != token:
         write_file(token_path(), kept, private=True)
         print_notice(f"the cluster keeps its Ray token; to replace it, stop all hosts and delete {files.token}")
+
+
+def _record_mode_of_head(files: ray_watchdog.WatchdogFiles, config: ray_watchdog.WatchdogConfig) -> None:
+    """On a head, record TLS as the cluster's mode, unless the cluster is running without it."""
+    if "--head" not in config.command:
+        return
+    address = config.option("--node-ip-address")
+    tls = NodeTls(address)
+    running = files.read_config() if files.read_status() is not None else None
+    mode = (running and probe_server(f"{address}:{running.option('--port')}")) or tls.read_mode()
+    if mode is None:  # a new head, or one of 0.7.0 whose workers may be waiting for it
+        is_plain = files.config.exists() or (files.log.exists() and has_plain_clients(int(config.option("--port"))))
+        mode = Mode.PLAIN if is_plain else Mode.TLS
+    files.create_root()
+    tls.record_mode(mode)
+
+
+def _has_head_begun_tls(files: ray_watchdog.WatchdogFiles, config: ray_watchdog.WatchdogConfig) -> bool:
+    """Return whether this worker still runs without TLS, because it missed the stop after which the head began it."""
+    head = config.option("--address")
+    if not head or files.read_status() is None or TLS_VARIABLE in without_generated_tls(os.environ):
+        return False
+    return NodeTls(config.option("--node-ip-address")).read_mode() is not Mode.TLS and probe_server(head) is Mode.TLS
 
 
 def _restart_watchdog(files: ray_watchdog.WatchdogFiles, config: ray_watchdog.WatchdogConfig, address: str) -> int:
@@ -296,7 +338,7 @@ def _is_this_host(name: str, node_address: str) -> bool:
         raise CommandError(f"--edge {name}: cannot resolve this name ({error}); use the host's address", 2) from None
     if name not in found and any(map(is_loopback, found)):  # Debian maps a host's own names to 127.0.1.1
         return True
-    return bool(found & {node_address, *local_addresses(FIB_TRIE.read_text())})
+    return bool(found & {node_address, *local_addresses()})
 
 
 def own_address(destination: str = "") -> str:
@@ -318,28 +360,10 @@ def own_address(destination: str = "") -> str:
 
 def _only_address() -> str:
     """Return the single address of a host that has no default route."""
-    found = local_addresses(FIB_TRIE.read_text())
+    found = local_addresses()
     if len(found) != 1:
         raise CommandError(f"this host has {len(found)} addresses ({', '.join(found)}); specify --node-address")
     return found[0]
-
-
-def local_addresses(fib_trie: str) -> list[str]:
-    """Return this host's non-loopback IPv4 addresses from the content of /proc/net/fib_trie."""
-    found = []
-    address = ""
-    for line in fib_trie.splitlines():
-        words = line.split()
-        if words[:1] == ["|--"]:
-            address = words[1]
-        elif words[:3] == ["/32", "host", "LOCAL"] and not address.startswith("127."):
-            found.append(address)
-    return list(dict.fromkeys(found))
-
-
-def token_path() -> Path:
-    """Return the path at which Ray looks for its authentication token."""
-    return Path(os.environ.get("RAY_AUTH_TOKEN_PATH") or TOKEN_PATH_DEFAULT).expanduser()
 
 
 def _ray_program() -> str:
@@ -351,7 +375,7 @@ def _stop(options: argparse.Namespace) -> int:
     files = ray_watchdog.WatchdogFiles(address)
     if files.read_status() is None:
         print_line(f"no Ray watchdog is running on {address}")
-        if (others := ray_watchdog.watched_addresses()) and options.node_address is None:
+        if (others := watched_addresses()) and options.node_address is None:
             raise CommandError(f"Ray is still running on {', '.join(others)}; specify --node-address")
         return 0
     stop_watchdog(files)
@@ -367,6 +391,7 @@ def _restart(options: argparse.Namespace) -> int:
     if config is None:
         raise CommandError(f"no Ray watchdog is running on {address}; start one with: flashblocks ray start")
     config = msgspec.structs.replace(config, environment=config.environment | server_environment())
+    _record_mode_of_head(files, config)
     return _restart_watchdog(files, config, address)
 
 
@@ -399,6 +424,14 @@ def _create_token(options: argparse.Namespace) -> int:
         print_notice(f"{path} was readable by other users; changing its mode to 0600")
         path.chmod(0o600)
     print_line(f"{path}: {'exists' if existed else 'created'}; ray up copies it to every host (file_mounts)")
+    return 0
+
+
+def _write_credentials(options: argparse.Namespace) -> int:
+    from flashblocks.actors.hosts.ray_certificates import issue_credentials
+
+    write_file(options.file, issue_credentials(read_token(), options.names), private=True)
+    print_line(f"wrote {options.file}")
     return 0
 
 

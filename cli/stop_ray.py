@@ -8,11 +8,15 @@ import sys
 from collections.abc import Collection
 from pathlib import Path
 
+from flashblocks.actors.cluster.ray_nodes import watched_addresses
 from flashblocks.actors.cluster.run_directory import running_clusters
-from flashblocks.actors.hosts.ray_watchdog import WatchdogConfig, WatchdogFiles, stopped_addresses, watched_addresses
+from flashblocks.actors.hosts.ray_probe import Mode
+from flashblocks.actors.hosts.ray_tls import NodeTls
+from flashblocks.actors.hosts.ray_watchdog import WatchdogConfig, WatchdogFiles, stopped_addresses
 from flashblocks.actors.hosts.start import MissingRayToken, checked_driver_environment
 from flashblocks.cli.host_ray import stop_watchdog
 from flashblocks.cli.output import CommandError, print_line, print_notice
+from flashblocks.cli.status.cluster_warnings import REPLACE_SECRETS
 
 WORKERS_S_MAX = 180.0
 STOP_BY_HAND = "run on each: flashblocks ray stop"
@@ -52,8 +56,12 @@ def stop_ray(head: WatchdogConfig | None) -> int:
     workers = _stop_workers(f"{address}:{head.option('--port')}", _read_workers(head.option("--autoscaling-config")))
     print_notice("stopping Ray on the head …")
     stop_watchdog(WatchdogFiles(address))
+    was_plain = NodeTls(address).read_mode() is Mode.PLAIN
+    NodeTls(address).record_mode(Mode.TLS)
     count = len(workers["stopped"])
     print_line(f"Ray stopped on {count} worker{'s' * (count != 1)} and on the head; `ray up` starts it again")
+    if was_plain:
+        print_line(f"Ray will then use TLS. Its secrets have been exposed, so {REPLACE_SECRETS}")
     if workers["unreached"]:
         print_line(
             f"could not stop Ray on {', '.join(workers['unreached'])}; unless those hosts are off, {STOP_BY_HAND}"

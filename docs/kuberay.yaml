@@ -50,11 +50,28 @@ spec:
               - topologyKey: kubernetes.io/hostname
                 labelSelector: {matchLabels: *host}
         terminationGracePeriodSeconds: 30
+        volumes:
+          - &tls-volume {name: tls, emptyDir: {medium: Memory}}
+        initContainers:
+          - &credentials  # for Ray's TLS. The operator names the token's Secret and the head's Service after the cluster
+            name: credentials
+            image: &image registry.example/flashblocks:0.7.0
+            command: [flashblocks, ray, credentials, &pem /run/tls/ray.pem, "flashblocks-head-svc.$(NAMESPACE).svc.cluster.local"]
+            env:
+              - {name: RAY_AUTH_TOKEN, valueFrom: {secretKeyRef: {name: flashblocks, key: auth_token}}}
+              - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            volumeMounts:
+              - &tls-mount {name: tls, mountPath: /run/tls}
         containers:
           - &container
             name: ray
-            image: &image registry.example/flashblocks:0.7.0
+            image: *image
+            volumeMounts: [*tls-mount]
             env:
+              - {name: RAY_USE_TLS, value: "1"}
+              - {name: RAY_TLS_CA_CERT, value: *pem}
+              - {name: RAY_TLS_SERVER_CERT, value: *pem}
+              - {name: RAY_TLS_SERVER_KEY, value: *pem}
               - {name: RAY_USAGE_STATS_ENABLED, value: "0"}
               - {name: RAY_enable_autoscaler_v2, value: "0"}
               - {name: RAY_health_check_initial_delay_ms, value: "5000"}
@@ -111,12 +128,13 @@ spec:
           affinity: {podAntiAffinity: *apart}
           nodeSelector: {flashblocks: sequencer}
           initContainers:
+            - *credentials
             - name: own-data  # the kubelet creates the directory for root, and the image runs as another user
               image: *image
               command: [chown, -R, "10001:10001", /var/lib/flashblocks]
               securityContext: {runAsUser: 0}
-              volumeMounts: &mounts
-                - {name: data, mountPath: /var/lib/flashblocks}
+              volumeMounts:
+                - &data-mount {name: data, mountPath: /var/lib/flashblocks}
           containers:
             - &worker-container
               <<: *container
@@ -129,8 +147,9 @@ spec:
               readinessProbe:
                 {httpGet: {path: /healthz, port: 8547}, periodSeconds: 5, successThreshold: 3, failureThreshold: 1}
               livenessProbe: {tcpSocket: {port: 6380}, initialDelaySeconds: 30, periodSeconds: 10, failureThreshold: 12}
-              volumeMounts: *mounts
+              volumeMounts: [*tls-mount, *data-mount]
           volumes:
+            - *tls-volume
             - name: data
               hostPath: {path: /var/lib/flashblocks, type: DirectoryOrCreate}
 

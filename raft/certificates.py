@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
@@ -67,29 +68,33 @@ class _Authority:
 
     def certificate(self) -> bytes:
         """Return the authority's own certificate in DER."""
-        # An intermediate authority could take the name of the next password's, and so outlive a rotation.
-        constraints = x509.BasicConstraints(ca=True, path_length=0)
-        return self._sign(self.name, self._key, constraints).public_bytes(Encoding.DER)
+        certificate = build_certificate(self.name, self._key.public_key(), self.name, is_authority=True)
+        return certificate.sign(self._key, None).public_bytes(Encoding.DER)
 
     def issue(self, member: str) -> bytes:
         """Return a new private key and its certificate in PEM."""
         key = Ed25519PrivateKey.generate()
-        certificate = self._sign(member, key, x509.BasicConstraints(ca=False, path_length=None))
+        certificate = build_certificate(member, key.public_key(), self.name, is_authority=False).sign(self._key, None)
         private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         return private + certificate.public_bytes(Encoding.PEM)
 
-    def _sign(self, name: str, key: Ed25519PrivateKey, constraints: x509.BasicConstraints) -> x509.Certificate:
-        return (
-            x509.CertificateBuilder()
-            .subject_name(_distinguished_name(name))
-            .issuer_name(_distinguished_name(self.name))
-            .public_key(key.public_key())
-            .serial_number(x509.random_serial_number())
-            .not_valid_before(VALID_FROM)
-            .not_valid_after(VALID_UNTIL)
-            .add_extension(constraints, critical=True)
-            .sign(self._key, None)
-        )
+
+def build_certificate(
+    name: str, key: CertificatePublicKeyTypes, issuer: str, *, is_authority: bool
+) -> x509.CertificateBuilder:
+    """Return a certificate that does not expire, for *issuer* to sign."""
+    # An intermediate authority could take the name of the next password's, and so outlive a rotation.
+    constraints = x509.BasicConstraints(ca=is_authority, path_length=0 if is_authority else None)
+    return (
+        x509.CertificateBuilder()
+        .subject_name(_distinguished_name(name))
+        .issuer_name(_distinguished_name(issuer))
+        .public_key(key)
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(VALID_FROM)
+        .not_valid_after(VALID_UNTIL)
+        .add_extension(constraints, critical=True)
+    )
 
 
 def _distinguished_name(name: str) -> x509.Name:

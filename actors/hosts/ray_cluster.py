@@ -31,11 +31,13 @@ from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ClusterOptions, Compo
 from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.ray_actor import actor_class
 from flashblocks.actors.cluster.ray_environment import NAMESPACE, namespace_of
+from flashblocks.actors.cluster.ray_nodes import without_generated_tls
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY, RunDirectory
 from flashblocks.actors.cluster.storage.stored_cluster import StoredCluster, read_stored_cluster
 from flashblocks.actors.cluster.storage.stored_history import StoredHistory, announce_override, read_stored_history
 from flashblocks.actors.component.override_file import StoredOverride
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
+from flashblocks.actors.hosts.host_addresses import resolve
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, SPEC_FILE, ClusterSpec
 from flashblocks.actors.local.ray_cluster import component_job_config
 from flashblocks.tracing.cluster_variables import cluster_variables
@@ -63,6 +65,8 @@ def connect(address: str, name: str) -> Iterator[None]:
 
     Detached actors keep running after the context exits.
     """
+    if ":" in address and without_generated_tls(os.environ) != os.environ:
+        address = resolve(address)  # the head's certificate has its addresses, but not every name
     try:
         ray.init(
             address=address,

@@ -26,7 +26,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.ray_environment import GCS, RAY_PROCESSES
+from flashblocks.actors.cluster.ray_environment import GCS, HOST_DIRECTORY, RAY_PROCESSES
 from flashblocks.actors.cluster.ray_logs import TRIM_INTERVAL_S, record_session, session_of, trim_ray_logs
 from flashblocks.actors.cluster.reaper import (
     PR_SET_CHILD_SUBREAPER,
@@ -38,11 +38,11 @@ from flashblocks.actors.cluster.run_directory import is_locked
 from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE
 from flashblocks.actors.component.open_files import raise_open_files_limit
 from flashblocks.actors.hosts.ray_options import redact_command
+from flashblocks.actors.hosts.ray_tls import NodeTls
 from flashblocks.tracing.log_sinks import flush_logs, stream_queue
 from flashblocks.tracing.sink_queue import Sink
 from flashblocks.wire.durable import PRIVATE_MODE, make_directory, write_file
 
-ROOT = "~/.flashblocks"
 GRACEFUL_EXIT_STATUSES = (0, -signal.SIGTERM)
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 HEAD_ADDRESS_FILE = "ray_current_cluster"
@@ -70,12 +70,22 @@ class WatchdogConfig(msgspec.Struct, frozen=True, kw_only=True):
         """Return the value of the command's option *name*, or "" if it has none."""
         return next((word.partition("=")[2] for word in self.command if word.startswith(f"{name}=")), "")
 
+    def prepare_start(self) -> tuple[list[str], dict[str, str]]:
+        """Return the command and the environment that start Ray in the cluster's TLS mode. Raise `OSError`."""
+        tls = NodeTls(self.option("--node-ip-address"))
+        head = self.option("--address")
+        environment = tls.prepare_start({**os.environ, **self.environment}, head)
+        command = [
+            f"--address={tls.verify_head(head)}" if word == f"--address={head}" else word for word in self.command
+        ]
+        return command, environment
+
 
 class WatchdogFiles:
     """The lock, config and log files of one host address's watchdog, in the home directory like Ray's token."""
 
     def __init__(self, address: str) -> None:
-        root = Path(ROOT).expanduser()
+        root = Path(HOST_DIRECTORY).expanduser()
         self.root = root
         self.lock = root / f"ray-{address}.lock"
         self.config = root / f"ray-{address}.json"
@@ -137,15 +147,9 @@ class WatchdogFiles:
         return None
 
 
-def watched_addresses() -> list[str]:
-    """Return the addresses on this host for which this user runs a Ray watchdog."""
-    locks = sorted(Path(ROOT).expanduser().glob("ray-*.lock"))
-    return [lock.stem.removeprefix("ray-") for lock in locks if is_locked(lock)]
-
-
 def stopped_addresses() -> list[str]:
     """Return the addresses on this host at which Ray has run and does not run now, unless it runs at another."""
-    found = [log.stem.removeprefix("ray-") for log in sorted(Path(ROOT).expanduser().glob("ray-*.log"))]
+    found = [log.stem.removeprefix("ray-") for log in sorted(Path(HOST_DIRECTORY).expanduser().glob("ray-*.log"))]
     return [] if any(map(is_ray_running, found)) else found
 
 
@@ -202,10 +206,10 @@ class Watchdog:
     def _start_ray(self) -> bool:
         """Run the start command and return whether Ray is running."""
         _log(redact_command(self._config.command))
-        environment = {**os.environ, **self._config.environment}
         try:
+            command, environment = self._config.prepare_start()
             starting = subprocess.Popen(
-                self._config.command,
+                command,
                 env=environment,
                 stdin=subprocess.DEVNULL,
                 stdout=self._output,
@@ -356,7 +360,7 @@ def _write_when_space(write: Callable[[], object]) -> None:
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
-        _log(f"the disk of {ROOT} is full; waiting for space")
+        _log(f"the disk of {HOST_DIRECTORY} is full; waiting for space")
         time.sleep(RESTART_PAUSE_S)
 
 

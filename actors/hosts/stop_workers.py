@@ -7,10 +7,8 @@ The WORKERs are those of the launcher file. Prints one JSON object with the host
 
 from __future__ import annotations
 
-import contextlib
 import os
 import signal
-import socket
 import sys
 import time
 from collections.abc import Collection, Mapping, Sequence
@@ -21,6 +19,7 @@ import orjson
 from flashblocks.actors.cluster.placement import read_hosts
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.hosts import ray_cluster
+from flashblocks.actors.hosts.host_addresses import resolve
 from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles, kill_autoscaler
 
 RESPONSE_S_MAX = 30.0
@@ -78,17 +77,11 @@ def _live_workers(nodes: Nodes) -> set[str]:
     return {host.address for host in read_hosts(nodes) if not host.head}
 
 
-def _resolve(name: str) -> str:
-    with contextlib.suppress(OSError):
-        return socket.gethostbyname(name)
-    return name
-
-
 def main(arguments: list[str]) -> int:
     """Stop the workers of the Ray cluster at RAY, and print the summary."""
     address, *listed = arguments
     with ray_cluster.connect(address, ClusterOptions().name):
-        print(orjson.dumps(stop_workers([_resolve(each) for each in listed])).decode(), flush=True)
+        print(orjson.dumps(stop_workers([resolve(name) for name in listed])).decode(), flush=True)
     return 0
 
 

@@ -16,9 +16,14 @@ from flashblocks.actors.cluster.ray_environment import (
     LOCAL_CLIENT_ENVIRONMENT,
     NAMESPACE,
     TOKEN_FILE,
-    TOKEN_PATH_DEFAULT,
     driver_environment,
     namespace_of,
+    token_path,
+)
+from flashblocks.actors.cluster.ray_nodes import (
+    TLS_VARIABLES,
+    with_cluster_tls,
+    without_generated_tls,
 )
 from flashblocks.actors.cluster.run_directory import RunDirectory
 
@@ -68,6 +73,7 @@ def request_access(directory: RunDirectory) -> dict[str, str | None]:
         TOKEN_PATH_VARIABLE: str(directory.path / TOKEN_FILE),
         **LOCAL_CLIENT_ENVIRONMENT,
         "RAY_AUTH_TOKEN": None,  # it would override the file
+        **_tls_variables(without_generated_tls(os.environ)),
     }
 
 
@@ -79,8 +85,13 @@ def _multi_host_variables(name: str, address: str) -> dict[str, str | None]:
         **{variable: own.get(variable, default) for variable, default in driver_environment({}).items()},
         ADDRESS_VARIABLE: address,
         NAMESPACE_VARIABLE: namespace_of(name),
-        TOKEN_PATH_VARIABLE: os.path.expanduser(own.get(TOKEN_PATH_VARIABLE) or TOKEN_PATH_DEFAULT),
+        TOKEN_PATH_VARIABLE: str(token_path(own)),
+        **_tls_variables(with_cluster_tls(own)),
     }
+
+
+def _tls_variables(wanted: Mapping[str, str]) -> dict[str, str | None]:
+    return {name: wanted.get(name) for name in TLS_VARIABLES if name in wanted or name in os.environ}
 
 
 def forget_local_access(environment: MutableMapping[str, str]) -> None:

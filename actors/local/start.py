@@ -35,7 +35,12 @@ from flashblocks.actors.cluster.ports import (
     standard_ports,
 )
 from flashblocks.actors.cluster.progress import ProgressReader, ProgressWriter
-from flashblocks.actors.cluster.ray_environment import TOKEN_FILE, local_ray_environment, missing_dashboard_extra
+from flashblocks.actors.cluster.ray_environment import (
+    TOKEN_FILE,
+    local_ray_environment,
+    missing_dashboard_extra,
+)
+from flashblocks.actors.cluster.ray_nodes import without_generated_tls
 from flashblocks.actors.cluster.run_directory import (
     ENDPOINTS_FILE,
     MARKER_VARIABLE,
@@ -302,7 +307,7 @@ def launch(
     token = directory.path / TOKEN_FILE
     write_secret(token)
     environment = {
-        **os.environ,
+        **without_generated_tls(os.environ),
         **cluster_variables(os.environ, spec.options.name),
         **_jaeger_variables(spec),
         **local_ray_environment(len(spec.plan), token, dashboard=spec.options.dashboard),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import socket
 import tempfile
 from collections.abc import Iterator
 from contextlib import suppress
@@ -12,6 +11,9 @@ from typing import TYPE_CHECKING
 
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.hosts.host_addresses import split_address
+from flashblocks.actors.hosts.ray_probe import Mode, probe_server
+from flashblocks.wire.forwarded_for import is_loopback
 
 if TYPE_CHECKING:
     from flashblocks.actors.cluster.status import Status
@@ -19,9 +21,11 @@ if TYPE_CHECKING:
 
 CLOCK_WARNING_S = 0.5
 STALL_WARNING_MS = 150
-GCS_S_MAX = 3.0
-HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 PUBLIC_KEYS_NOTICE = "the funded accounts' keys are public; do not use them for anything of value"
+REPLACE_SECRETS = (
+    "replace Ray's token before `ray up`, and run `flashblocks rotate-secrets` after `flashblocks up`; "
+    "see docs/runbooks/maintenance.md#encrypt-rays-connections"
+)
 
 
 def describe_warnings(directory: RunDirectory, endpoints: Endpoints) -> list[str]:
@@ -30,13 +34,8 @@ def describe_warnings(directory: RunDirectory, endpoints: Endpoints) -> list[str
 
 
 def describe_host_warnings(endpoints: Endpoints) -> list[str]:
-    """Return a line for each failure that a multi-host cluster would not recover from. No disk is used."""
-    lines = []
-    if endpoints.ray_address and not _is_gcs_responding(endpoints.ray_address):
-        lines.append(
-            f"WARNING: the Ray head at {endpoints.ray_address} is not responding, so Ray cannot restart an actor that "
-            "fails; start Ray there with its systemd unit or with `ray up`"
-        )
+    """Return a line for each failure or leak that a multi-host cluster is open to. No disk is used."""
+    lines = _describe_ray_head(endpoints.ray_address) if endpoints.ray_address else []
     lost = {host.address for host in endpoints.hosts if not host.alive}
     for kind, effect, processes in (
         ("rpc-node", "all RPC", endpoints.rpc_nodes),
@@ -103,13 +102,19 @@ def describe_stay(status: Status) -> list[str]:
     return [f"it remains the leader, because {status.stays_because}"] if status.stays_because else []
 
 
-def _is_gcs_responding(address: str) -> bool:
-    """Return whether a gRPC server responds at *address*. The kernel accepts connections for a hung one too."""
-    host, _, port = address.rpartition(":")
-    with suppress(OSError), socket.create_connection((host.strip("[]"), int(port)), GCS_S_MAX) as connection:
-        connection.sendall(HTTP2_PREFACE)
-        return bool(connection.recv(1))
-    return False
+def _describe_ray_head(address: str) -> list[str]:
+    mode = probe_server(address)
+    if mode is None:
+        return [
+            f"WARNING: the Ray head at {address} is not responding, so Ray cannot restart an actor that fails; "
+            "start Ray there with its systemd unit or with `ray up`"
+        ]
+    if mode is Mode.PLAIN and not is_loopback(split_address(address)[0]):
+        return [
+            "WARNING: Ray's connections are not encrypted, so its token, jwt.hex and raft-password cross the network "
+            f"in clear text. To encrypt them, run `flashblocks down --stop-ray`. Then {REPLACE_SECRETS}"
+        ]
+    return []
 
 
 def _find_warnings(directory: RunDirectory, endpoints: Endpoints) -> Iterator[str]:

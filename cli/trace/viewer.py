@@ -18,11 +18,11 @@ from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.jaeger import JAEGER, JaegerError, choose_jaeger_ports, find_jaeger, jaeger_program
 from flashblocks.actors.cluster.placement import LOOPBACK
 from flashblocks.actors.cluster.ports import can_listen
+from flashblocks.actors.cluster.ray_nodes import watched_addresses
 from flashblocks.actors.cluster.run_directory import ports_of_running_clusters, running_clusters
 from flashblocks.actors.component.process import CannotStart
 from flashblocks.actors.external.actor import ExternalBinary, ProgramSpec, Settings
 from flashblocks.actors.external.jaeger_failovers import KeeperSpec, send_traces
-from flashblocks.actors.hosts.ray_watchdog import watched_addresses
 from flashblocks.chaos.drill_cluster import sigterm_as_sigint
 from flashblocks.cli.output import CommandError, print_notice
 from flashblocks.cli.trace.jaeger import Jaeger

@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from flashblocks.actors.hosts.ray_probe import Mode
+from flashblocks.actors.hosts.ray_tls import NodeTls
 from tests.support.installations import check_out_release
 
 pytestmark = [pytest.mark.extended, pytest.mark.skipif(shutil.which("rsync") is None, reason="needs rsync")]
@@ -104,6 +106,21 @@ def test_only_the_head_gets_pytest_and_is_set_up_without_it_too(failing: str, tm
     assert host.update("b", failing=failing)
     assert (host.home / "pytest").exists() == (failing != "pytest.lock")
     assert host.run(". ~/.bashrc && printenv RAY_AUTH_MODE") == "token\n"
+
+
+def test_shells_get_the_tls_variables_once_ray_has_written_them(tmp_path: Path, monkeypatch) -> None:
+    host = Host(tmp_path)
+    host.update("a")
+    host.update("b")
+    show = ". ~/.bashrc && echo ${RAY_USE_TLS-unset} ${RAY_TLS_CA_CERT-}"
+    assert host.run(show) == "unset\n"
+    monkeypatch.setenv("HOME", str(host.home))
+    node = NodeTls("127.0.0.1")
+    node.record_mode(Mode.TLS)
+    node.prepare_start({"RAY_AUTH_TOKEN": "ab"}, "")
+    assert host.run(show) == f"1 {node.credentials}\n"
+    assert host.run(f"export RAY_USE_TLS=0; {show}") == "0\n"
+    assert (host.home / ".bashrc").read_text().count("|| .") == 1
 
 
 def test_last_line_of_the_users_bashrc_stays_intact_without_a_newline(tmp_path: Path) -> None:

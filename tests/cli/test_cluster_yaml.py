@@ -7,7 +7,10 @@ from importlib.metadata import version
 from typing import Any
 
 import pytest
+from cryptography import x509
 
+from flashblocks.actors.cluster.ray_nodes import TLS_FILE_VARIABLES
+from flashblocks.cli.main import main
 from tests.actors.hosts.example_spec import cluster_spec
 from tests.chaos.simulation.scenario import DefaultScenario
 from tests.cli.cluster_files import ROOT, load, yaml
@@ -150,7 +153,29 @@ def test_kuberay_settings_match_flashblocks_ray_start(name: str) -> None:
     assert drain_s < group["template"]["spec"]["terminationGracePeriodSeconds"] / 2
     site_directory = found.pop("PYTHONPATH").partition("site-packages")[2]
     assert wanted.pop("PYTHONPATH").split(":")[0].endswith(site_directory)
+    wanted |= {"RAY_USE_TLS": "1", **dict.fromkeys(TLS_FILE_VARIABLES, "/run/tls/ray.pem")}
     assert found == {key: value for key, value in wanted.items() if key != "RAY_AUTH_MODE"}
+
+
+@pytest.mark.parametrize("name", ["head", "sequencer", "edge"])
+def test_kuberay_pods_get_a_certificate_for_the_heads_service(name: str, tmp_path, monkeypatch) -> None:
+    """The names are those of KubeRay 1.7's `SetContainerTokenAuthEnvVars` and `GenerateFQDNServiceName`."""
+    cluster = load("docs/kuberay.yaml")["metadata"]["name"]
+    pod = kuberay_groups()[name]["template"]["spec"]
+    issuer = pod["initContainers"][0]
+    (mount,) = issuer["volumeMounts"]
+    assert mount in pod["containers"][0]["volumeMounts"]
+    assert {"name": mount["name"], "emptyDir": {"medium": "Memory"}} in pod["volumes"]
+    assert {variable["name"]: variable["valueFrom"] for variable in issuer["env"]} == {
+        "RAY_AUTH_TOKEN": {"secretKeyRef": {"name": cluster, "key": "auth_token"}},
+        "NAMESPACE": {"fieldRef": {"fieldPath": "metadata.namespace"}},
+    }
+    monkeypatch.setenv("RAY_AUTH_TOKEN", "ab" * 32)
+    words = [word.replace("$(NAMESPACE)", "chains") for word in issuer["command"][1:]]
+    assert main([word.replace(mount["mountPath"], str(tmp_path)) for word in words]) == 0
+    certificate = x509.load_pem_x509_certificate((tmp_path / "ray.pem").read_bytes())
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert x509.DNSName(f"{cluster}-head-svc.chains.svc.cluster.local") in names
 
 
 def test_kuberay_pods_use_host_network_and_persist_data() -> None:
@@ -165,7 +190,7 @@ def test_kuberay_pods_use_host_network_and_persist_data() -> None:
         (apart,) = pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
         assert apart["labelSelector"]["matchLabels"].items() <= group["template"]["metadata"]["labels"].items()
         mounts = pod["containers"][0].get("volumeMounts", [])
-        assert [mount["mountPath"] for mount in mounts] == ([] if name == "head" else ["/var/lib/flashblocks"])
+        assert [mount["mountPath"] for mount in mounts[1:]] == ([] if name == "head" else ["/var/lib/flashblocks"])
 
 
 def test_kuberay_image_is_the_newest_release() -> None:

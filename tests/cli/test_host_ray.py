@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from flashblocks.actors.hosts.host_addresses import local_addresses
 from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles
-from flashblocks.cli.host_ray import app, local_addresses
+from flashblocks.cli.host_ray import app
 from flashblocks.cli.main import main
 from flashblocks.cli.output import CommandError
 
@@ -27,9 +28,11 @@ Local:
 """
 
 
-def test_reads_local_addresses_from_routing_table() -> None:
-    assert local_addresses(FIB_TRIE) == ["10.77.3.11"]
-    assert local_addresses("") == []
+def test_reads_local_addresses_from_routing_table(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("flashblocks.actors.hosts.host_addresses.FIB_TRIE", routes := tmp_path / "routes")
+    for text, addresses in ((FIB_TRIE, ["10.77.3.11"]), ("", [])):
+        routes.write_text(text)
+        assert local_addresses() == addresses
 
 
 def test_a_dry_run_prints_environment_and_command(capsys: pytest.CaptureFixture[str]) -> None:
@@ -118,7 +121,7 @@ def test_edge_host_is_found_by_any_name_or_address(edge, resources, tmp_path, mo
         return [(0, 0, 0, "", ({"edge-1": "10.0.0.21", "alias": "127.0.1.1", "other": "10.0.0.22"}.get(name, name), 0))]
 
     (tmp_path / "routes").write_text(FIB_TRIE)
-    monkeypatch.setattr("flashblocks.cli.host_ray.FIB_TRIE", tmp_path / "routes")
+    monkeypatch.setattr("flashblocks.actors.hosts.host_addresses.FIB_TRIE", tmp_path / "routes")
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
     start = ["start", "--head-address", "10.0.0.1", "--node-address", "10.0.0.21", "--dry-run", "--edge"]
     assert app([*start, edge]) == 0

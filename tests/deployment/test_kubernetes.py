@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
@@ -30,6 +31,7 @@ HEAD_GROUP = RAY_CLUSTER["spec"]["headGroupSpec"]
 WORKERS = {f"{role}-{index}": role for role, group in WORKER_GROUPS.items() for index in range(group["replicas"])}
 ADDRESSES = {name: f"192.0.2.{10 + index}" for index, name in enumerate(WORKERS)}
 DATA_DIR = "/var/lib/flashblocks"
+HEAD_SERVICE = "flashblocks-head-svc.default.svc.cluster.local"
 
 
 def pod(name: str, template: dict[str, Any]) -> dict[str, Any]:
@@ -120,16 +122,20 @@ def start_pod(
     """Run a pod's init containers, and then `ray start` in the way of KubeRay 1.7, but without Redis."""
     spec = group["template"]["spec"]
     volumes = {} if data is None else {DATA_DIR: data}
-    for each in spec.get("initContainers", ()):
-        user = str(each["securityContext"]["runAsUser"])
-        with image.start(network, each["command"], volumes=volumes, user=user) as container:
+    volumes["/run/tls"] = Path(pods.enter_context(TemporaryDirectory()))
+    volumes["/run/tls"].chmod(0o777)  # as an emptyDir
+    token = {"RAY_AUTH_TOKEN": "ab" * 32}
+    for each in spec["initContainers"]:
+        user = {"user": str(each["securityContext"]["runAsUser"])} if "securityContext" in each else {}
+        words = [word.replace("$(NAMESPACE)", "default") for word in each["command"]]
+        with image.start(network, words, volumes=volumes, variables=token, **user) as container:
             assert container.engine.wait() == 0, container.output()
-    address = "127.0.0.1:6379" if group is HEAD_GROUP else "head:6379"
+    address = "127.0.0.1:6379" if group is HEAD_GROUP else f"{HEAD_SERVICE}:6379"
     options = [f"--{key}={value}" for key, value in group["rayStartParams"].items()]
     command = ["ray start --block", "--head" if group is HEAD_GROUP else f"--address={address}", *options]
     variables = {each["name"]: each["value"] for each in spec["containers"][0]["env"]}
-    variables |= {"RAY_ADDRESS": address, "RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": "ab" * 32}
-    hosts = {"head": MACHINE_ADDRESS, "worker": NEIGHBOUR_ADDRESS}
+    variables |= {"RAY_ADDRESS": address, "RAY_AUTH_MODE": "token", **token}
+    hosts = {"head": MACHINE_ADDRESS, HEAD_SERVICE: MACHINE_ADDRESS, "worker": NEIGHBOUR_ADDRESS}
     words = ["/bin/bash", "-c", "--", f"ulimit -n 65536; {' '.join(command)}"]
     container = pods.enter_context(
         image.start(network, words, hostname=name, hosts=hosts, variables=variables, volumes=volumes)

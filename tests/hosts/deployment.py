@@ -18,6 +18,7 @@ from typing import Any
 import yaml
 
 from flashblocks.chaos.target import DrillTarget
+from tests.hosts.capture import Capture
 from tests.hosts.machine import HOME, Machine, MachineError
 from tests.hosts.machines import Machines
 from tests.hosts.network import REPOSITORY
@@ -47,6 +48,7 @@ SOURCE_PATHS = (
     "README.md",
     "cluster-setup.sh",
 )
+TLS_VARIABLES_FILE = "~/.flashblocks/tls/variables.sh"
 NODES_S_MAX = 240.0
 RAY_S_MAX = 240.0
 INSTALL_S_MAX = 1200.0
@@ -80,7 +82,11 @@ class Deployment:
         for machine in machines if installs else ():  # the hosts cannot reach a package index
             (directory := machine.file(f"{HOME}/.config/pip")).mkdir(parents=True)
             (directory / "pip.conf").write_text(f"[global]\nno-index = true\nfind-links = {download_packages()}\n")
+        for machine in () if installs else machines:  # in place of cluster-setup.sh
+            with machine.file(f"{HOME}/.bashrc").open("a") as file:
+                file.write(f"[ ! -f {TLS_VARIABLES_FILE} ] || . {TLS_VARIABLES_FILE}\n")
         self.took_s: dict[str, float] = {}
+        self.capture: Capture | None = None
         self.edge = EDGE
         """The name of the controller's host. One test replaces it."""
 
@@ -151,7 +157,7 @@ class Deployment:
         """Wait until the Ray head lists every sequencer and edge host. Raise MachineError on timeout."""
         deadline = time.monotonic() + (INSTALL_S_MAX if self._installs else NODES_S_MAX)
         while True:
-            done = self.machines[HEAD].run("ray", "status", check=False, RAY_AUTH_MODE="token")
+            done = self.machines[HEAD].run_in_shell("ray", "status", check=False)
             if (
                 f"/{len(self._sequencers)}.0 sequencer" in done.stdout
                 and f"/{len(self._edges)}.0 edge\n" in done.stdout
@@ -248,6 +254,7 @@ def deployed(
     """Deploy a cluster and tear it down on exit. Raise MachineError if a host has leftover files or processes."""
     with Machines((OPERATOR, HEAD, *sequencers, *edges, *others), seed) as machines:
         deployment = Deployment(machines, sequencers, edges, installs=installs)
+        deployment.capture = Capture(machines) if installs else None
         deployment.ray_up()
         deployment.up(*options)
         yield deployment

@@ -154,6 +154,10 @@ class Machine:
             raise MachineError(f"{self.name}: {' '.join(words)}: {done.returncode}\n{done.stdout}{done.stderr}")
         return done
 
+    def run_in_shell(self, *words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Run a command with the variables of the host's shells, which Ray's own commands and drivers need."""
+        return self.run("bash", "-c", '. ~/.bashrc; exec "$@"', "bash", *words, check=check, RAY_AUTH_MODE="token")
+
     def wrap_command(self, *words: str, **environment: str) -> list[str]:
         """Return a command line for `subprocess` that runs *words* on the host."""
         if not self.is_up:

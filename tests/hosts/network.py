@@ -18,6 +18,7 @@ from tests.hosts.switch_process import (
     GetCounts,
     Link,
     Plug,
+    Record,
     Response,
     SetConditions,
     Unplug,
@@ -118,6 +119,10 @@ class Network:
         """Remove every condition."""
         self._conditions = {}
         self._send_conditions()
+
+    def record(self, path: Path) -> None:
+        """Write all further frames to *path*, one after the other."""
+        self._send_command(Record(str(path)))
 
     def counts(self) -> dict[str, float]:
         """Return the switch's frame counters (passed, cut, lost, …) and its CPU time as `cpu_s`."""

@@ -54,7 +54,7 @@ def wait_until_whole(deployment: Deployment) -> dict:
 
     def read() -> dict | None:
         code, status = read_status(deployment.machines[HEAD])
-        is_ray_lost = any("Ray" in each for each in status.get("warnings", ()))
+        is_ray_lost = any("Ray cannot restart" in each for each in status.get("warnings", ()))
         return status if code == 0 and all(host["alive"] for host in status["hosts"]) and not is_ray_lost else None
 
     deadline = time.monotonic() + RECOVERY_S_MAX
@@ -199,7 +199,7 @@ def roll_out_and_back(deployment: Deployment) -> None:
         assert json.loads(head.run(*words, timeout_s=ROLLOUT_S_MAX).stdout)["version"]["release"] == version.release
         (running,) = {each.version for each in make_snapshot(wait_until_whole(deployment)).statuses.values()}
         assert version.matches(running)
-        listed = head.run(f"{VENV}/bin/python", "-c", LIST_ENVIRONMENTS, NAME, RAY_AUTH_MODE="token")
+        listed = head.run_in_shell(f"{VENV}/bin/python", "-c", LIST_ENVIRONMENTS, NAME)
         assert set(listed.stdout.split()) == {installation}
 
 

@@ -62,6 +62,12 @@ class SetConditions(msgspec.Struct, frozen=True, tag="conditions"):
     links: tuple[Link, ...]
 
 
+class Record(msgspec.Struct, frozen=True, tag="record"):
+    """Write every frame that a host sends to a file."""
+
+    path: str
+
+
 class GetCounts(msgspec.Struct, frozen=True, tag="counts"):
     """Request the counts of passed, cut, lost and overflowed frames, and the CPU time used."""
 
@@ -73,7 +79,7 @@ class Response(msgspec.Struct, frozen=True):
     error: str = ""
 
 
-Command = Plug | Unplug | SetConditions | GetCounts
+Command = Plug | Unplug | SetConditions | Record | GetCounts
 
 
 class SwitchProcess:
@@ -84,6 +90,7 @@ class SwitchProcess:
         self._switch = switch
         self._devices: dict[str, int] = {}  # port to file descriptor
         self._ports: dict[int, str] = {}
+        self._capture: int | None = None
         self._decoder = msgspec.json.Decoder(Command)
 
     def run(self) -> None:
@@ -114,6 +121,8 @@ class SwitchProcess:
                     raise
                 self._unplug(port)
                 return
+            if self._capture is not None:
+                os.write(self._capture, frame)
             self._deliver(self._switch.on_frame(port, frame, time.monotonic()))
 
     def _deliver(self, deliveries: list[Delivery]) -> None:
@@ -139,6 +148,8 @@ class SwitchProcess:
             self._plug(command)
         elif isinstance(command, Unplug):
             self._unplug(command.port)
+        elif isinstance(command, Record):
+            self._capture = os.open(command.path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
         elif isinstance(command, SetConditions):
             self._switch.set_conditions({(link.source, link.to): link.condition for link in command.links})
         return Response({**self._switch.counts, "cpu_s": time.process_time()})

@@ -39,6 +39,11 @@ SECOND_OPERATOR = "operator-2"
 SETTING = "builder.max_gas_per_txn=5000000"
 API_KEY = "key-of-the-collector"
 RAY_LOGS = "/tmp/ray/session_latest/logs"
+DRIVER = f"""
+import ray
+ray.init(namespace="flashblocks/{NAME}")
+assert ray.get(ray.get_actor("sequencer-0/conductor").status.remote())["component"] == "conductor"
+"""
 UP = ("up", "--address", "auto", "--detach", "--data-dir", DATA_DIRECTORY)
 FAILING_COMMANDS = [
     (HEAD, (*UP, "--name", NAME)),
@@ -77,6 +82,14 @@ def test_actors_run_from_the_installation_of_ray_up(site: Deployment) -> None:
     (rpc, stream) = steps.wait_until_whole(site)["warnings"]
     assert rpc.startswith(f"losing {site.machines.address(EDGE)} would end all RPC")
     assert "stream" in stream
+
+
+@pytest.mark.extended
+def test_no_secret_crosses_the_network_and_rays_own_tools_work(site: Deployment) -> None:
+    site.run_as_operator("ray", "exec", "cluster.yaml", "ray status")
+    site.machines[EDGE].run("sh", "-c", 'eval "$(flashblocks env)" && python -c "$0"', DRIVER)
+    site.capture.add_secrets(SEQUENCER, DATA_DIRECTORY)
+    assert site.capture.exposed_secrets() == set()
 
 
 @pytest.mark.extended

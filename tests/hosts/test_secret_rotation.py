@@ -26,7 +26,7 @@ def test_restarted_controller_continues_a_rotation_on_every_host(deployment: Dep
     old = read_secrets(sequencers[0])
     new = {name: digit * 64 for name, digit in zip(SECRET_NAMES, (b"a", b"b"), strict=True)}
     write_secrets(sequencers[0], old | {f"{name}.next": content for name, content in new.items()})
-    head.run(sys.executable, "-c", RESTART_CONTROLLER, NAME, RAY_AUTH_MODE="token")
+    head.run_in_shell(sys.executable, "-c", RESTART_CONTROLLER, NAME)
     deadline = time.monotonic() + CONTROLLER_S_MAX
     while "jwt.hex.next" not in read_secrets(sequencers[-1]):
         assert time.monotonic() < deadline, "the controller did not deliver the secrets"

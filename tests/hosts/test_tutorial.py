@@ -16,6 +16,7 @@ from flashblocks.actors.cluster.jaeger import JAEGER, JaegerError, find_jaeger
 from tests.clients.first_transaction import first_transactions
 from tests.docs.pages import ROOT, code_blocks, examples
 from tests.hosts import operator_steps as steps
+from tests.hosts.capture import Capture
 from tests.hosts.deployment import (
     EDGE,
     HEAD,
@@ -38,6 +39,7 @@ pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(3600)]
 PAGE = ROOT / "docs/tutorials/many-hosts.md"
 ENVIRONMENT = f"{HOME}/my tools"
 DIRECTORY = f"{HOME}/work"
+DATA_DIRECTORY = "/var/lib/flashblocks"
 OLD_MODULE, NEW_MODULE = "only_in_the_first_release.py", "only_in_the_second_release.py"
 
 
@@ -111,6 +113,7 @@ def test_the_tutorial_deploys_tests_traces_upgrades_and_stops(tmp_path: Path) ->
         shutil.move(build_wheel(tmp_path, version="90.0.0", module=OLD_MODULE), directory)
         shutil.move(build_wheel(tmp_path, version="91.0.0", module=NEW_MODULE), directory / "new")
         reader = Reader(machines)
+        capture = Capture(machines)
 
         reader.run_through("ray config")
         enter_addresses(site)
@@ -145,7 +148,12 @@ def test_the_tutorial_deploys_tests_traces_upgrades_and_stops(tmp_path: Path) ->
         assert re.findall(r"version (\S+) ", reader.run_through("status")) == ["91.0.0"]
         assert first_transactions(url, count=3, key=steps.read_first_key(head))["transfers"] == 3
 
+        capture.add_secrets(SEQUENCERS[0], DATA_DIRECTORY)
+        head.run("flashblocks", "rotate-secrets", timeout_s=INSTALL_S_MAX)
+        capture.add_secrets(SEQUENCERS[0], DATA_DIRECTORY)
+
         reader.run_through("down")
+        assert capture.exposed_secrets() == set()
         assert not reader.remaining
         for name in (HEAD, *site.workers):
             wait_until(lambda name=name: not ray_processes(machines[name]), f"Ray has stopped on {name}")

@@ -56,7 +56,7 @@ def roll_out(site: Deployment, line: str) -> Version:
     """Run `ray up`, and the rollout *line* before the edge host has installed anything. Return the one version."""
 
     def list_processes() -> set[str]:
-        listed = site.machines[HEAD].run(f"{VENV}/bin/python", "-c", LIST_PROCESSES, NAME, RAY_AUTH_MODE="token")
+        listed = site.machines[HEAD].run_in_shell(f"{VENV}/bin/python", "-c", LIST_PROCESSES, NAME)
         return set(listed.stdout.splitlines())
 
     file = site.machines[OPERATOR].file(f"{SOURCES}/cluster.yaml")

@@ -194,7 +194,7 @@ def test_head_without_storage_is_not_restarted(tmp_path: Path, monkeypatch: pyte
 
 
 def test_status_is_none_if_watchdog_exits_during_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ray_watchdog, "ROOT", str(tmp_path))
+    monkeypatch.setattr(ray_watchdog, "HOST_DIRECTORY", str(tmp_path))
     # The watchdog removes its lock right after this check.
     monkeypatch.setattr(ray_watchdog, "is_locked", lambda path: True)
     assert WatchdogFiles("127.0.0.9").read_status() is None
