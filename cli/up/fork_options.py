@@ -147,6 +147,8 @@ def prepare_fork(options: argparse.Namespace) -> ForkSetup | None:
         raise CommandError(f"--fork: {wanted.directory}: {error.strerror}") from None
     if forked.single_flashblock and options.block_time is None:
         print_notice("the live chain has a block every 200 ms, and so has the fork (see --block-time)")
+    if forked.single_flashblock and "lagoon" in forked.block.forks:
+        print_notice("the live chain is at Lagoon, but a fork with 200 ms blocks stays at Karst")
     accounts = generated if len(forked.usable_accounts) < len(generated) else ()
     return ForkSetup(int(forked.genesis["config"]["chainId"]), forked, accounts, urls, host_rate)
 

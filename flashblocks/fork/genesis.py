@@ -142,7 +142,8 @@ def _op_fields(block: PinnedBlock, base: dict[str, Any]) -> dict[str, Any]:
     elif block.single_flashblock and not single_flashblock:
         gas_limit = gas_limit * GAS_LIMIT_DIVISOR
         denominator = max(1, denominator // GAS_LIMIT_DIVISOR)
-    times = {f"{fork}Time": 0 for fork in block.forks}
+    # 200 ms blocks need Denim, which excludes Lagoon.
+    times = {f"{fork}Time": 0 for fork in block.forks if fork != "lagoon" or not single_flashblock}
     dropped = ("isthmusTime", "pragueTime", "jovianTime", "osakaTime", "karstTime")
     config = {name: value for name, value in base["config"].items() if name not in dropped} | times
     config["pragueTime"] = config.get("isthmusTime")

@@ -16,6 +16,12 @@ from flashblocks.wire.base_time import SET_MILLIS_PART_SELECTOR
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 
 OP_MAINNET: Final = 10
+OP_SEPOLIA: Final = 11_155_420
+SHARED_SCHEDULES: Final = {
+    **dict.fromkeys((130, 57_073, 1_868), OP_MAINNET),
+    **dict.fromkeys((1_301, 763_373, 1_946), OP_SEPOLIA),
+}
+"""Unichain, Ink and Soneium, and their testnets. Lagoon is scheduled per chain, and only these have it besides OP's."""
 
 
 class PinnedBlock(msgspec.Struct, frozen=True, kw_only=True):
@@ -115,15 +121,18 @@ def _l1_attributes(block: Mapping[str, Any]) -> L1Info | None:
 def _active_forks(chain_id: int, timestamp: int, block: Mapping[str, Any], extra_data: bytes) -> tuple[str, ...]:
     """Return the hard forks active in the block.
 
-    Isthmus and Jovian are visible in the header. Later forks use the chain's known schedule, or else OP Mainnet's.
+    Isthmus and Jovian are visible in the header. Later forks use the chain's known schedule, or else OP Mainnet's up
+    to Karst.
     """
     found = []
     if block.get("requestsHash") is not None:
         found.append("isthmus")
     if len(extra_data) == JOVIAN_EXTRA_DATA_BYTES:
         found.append("jovian")
-        times = KNOWN_FORK_TIMES.get(chain_id, KNOWN_FORK_TIMES[OP_MAINNET])
-        known = dict(zip(FORK_TIMES, times, strict=True))
+        times = KNOWN_FORK_TIMES.get(SHARED_SCHEDULES.get(chain_id, chain_id))
+        known = dict(zip(FORK_TIMES, times or KNOWN_FORK_TIMES[OP_MAINNET], strict=True))
+        if times is None:
+            known["lagoon_time"] = None
         later = [fork for fork in ("osaka", "karst", "lagoon") if (known[f"{fork}_time"] or timestamp + 1) <= timestamp]
         if "karst" in later and "osaka" not in later:
             later.insert(0, "osaka")
