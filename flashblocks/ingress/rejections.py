@@ -15,6 +15,7 @@ TRANSIENT_TEXTS = (
     "account limit exceeded",
     "authority already reserved",
     "base fee",
+    "below minimum",
     "busy",
     "gapped-nonce",
     "in-flight transaction limit",

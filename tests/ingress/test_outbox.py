@@ -661,6 +661,8 @@ def test_revert_forgets_sealed_and_unincludable_transactions() -> None:
         "nonce too high",
         "txpool is full",
         "transaction underpriced",
+        "transaction gas price below minimum: gas tip cap 1, minimum needed 2",
+        "transaction priority fee below minimum required priority fee 2",
         "AlreadyKnown",
         "transaction already imported",
         "known transaction",
