@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.hosts.signalling import record_process_fault
 from flashblocks.actors.local.firewall import delete_table, new_table_name, remove_stale_tables, run_nft
@@ -213,4 +214,8 @@ def partition_skip_reason(target: DrillTarget) -> str | None:
     """Return why network partitions cannot be injected on this machine, or None if they can."""
     if os.geteuid() != 0 or shutil.which("nft") is None:
         return "network partitions require root and the nft command (apt-get install nftables)"
+    try:
+        run_nft("list tables\n")
+    except ClusterError as error:
+        return f"network partitions require the capability NET_ADMIN (docker run --cap-add NET_ADMIN); {error}"
     return None

@@ -131,3 +131,11 @@ async def test_edge_partition_cuts_the_edge_but_no_peer(target, monkeypatch, kin
     await fault.lift()
     assert "cut { 9500 . 40001, 40001 . 9500 }" in scripts[0]
     assert "tcp dport { 9003, 9004, 9500 }" in scripts[0]
+
+
+@pytest.mark.extended
+@pytest.mark.skipif(network.partition_skip_reason(None) is not None, reason="needs root and nft")
+def test_partitions_are_skipped_for_root_without_net_admin():
+    code = "from flashblocks.chaos.faults.network import partition_skip_reason as reason; print(reason(None))"
+    as_in_docker = ["setpriv", "--bounding-set=-net_admin", "--inh-caps=-net_admin", sys.executable, "-c", code]
+    assert "--cap-add NET_ADMIN" in subprocess.run(as_in_docker, capture_output=True, text=True, check=True).stdout
