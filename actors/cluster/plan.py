@@ -32,6 +32,7 @@ from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE
 from flashblocks.actors.component.log_levels import LOG_LEVELS
 from flashblocks.actors.component.trusted_proxies import LOCAL
 from flashblocks.actors.external.programs import (
+    DEPENDENCY_SET_FILE,
     L1_CHAIN_FILE,
     ROLLUP_FILE,
     ExternalBinaryError,
@@ -674,6 +675,7 @@ class _PlanBuilder:
             "chain_id": self.options.chain_id,
             "rollup_config": str(self.data_dir / ROLLUP_FILE),
             "l1_chain_config": str(self.data_dir / L1_CHAIN_FILE),
+            "dependency_set": str(self.data_dir / DEPENDENCY_SET_FILE),
             "l1_url": self.options.l1 or http_url(self._l1_host, self.ports.l1),
         }
         if plan.component == "op-node":

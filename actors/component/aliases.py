@@ -285,6 +285,7 @@ _IGNORED_FLAGS: Mapping[str, Mapping[str, str]] = {
         "rpc.enable-admin": "the admin methods are always served",
         "rpc.admin-state": "an operator's stop or start is always kept in --data-dir",
         "safedb.path": "this op-node does not derive from L1, so there are no safe heads to store",
+        "interop.dependency-set": "interop is not supported, so the chain depends on no other",
         "syncmode": "missing blocks are fetched from the conductors and the other groups' execution clients",
         "l2.enginekind": "all kinds of execution client are treated the same",
         **dict.fromkeys(("metrics.enabled", "metrics.addr", "metrics.port"), _METRICS_ALWAYS_SERVED),

@@ -1,7 +1,7 @@
 """Command lines for external binaries, derived without I/O from the settings of the components that they replace.
 
 A command's placeholders are the replaced component's settings (`{rpc_port}`, `{engine_url}`, `{jwt_secret_path}`) and
-chain-wide values (`{rollup_config}`, `{l1_chain_config}`, `{l1_url}`, `{chain_id}`).
+chain-wide values (`{rollup_config}`, `{l1_chain_config}`, `{dependency_set}`, `{l1_url}`, `{chain_id}`).
 
 For a binary that the operator runs, the spec has URLs instead of a command, and the cluster runs a TCP relay to them.
 
@@ -22,6 +22,7 @@ import msgspec
 
 ROLLUP_FILE: Final = "rollup.json"
 L1_CHAIN_FILE: Final = "l1-chain.json"
+DEPENDENCY_SET_FILE: Final = "dependency-set.json"
 GROUP_PREFIX_PATTERN: Final = re.compile(r"(\d+(?:,\d+)*)=(.+)", re.DOTALL)
 
 
@@ -54,8 +55,9 @@ KNOWN_PROGRAMS: Final[Mapping[str, Mapping[str, Program]]] = {
             --rpc.port={rpc_port} --rpc.enable-admin --metrics.enabled=false --p2p.disable={p2p_disabled}
             --p2p.listen.ip={host} --p2p.listen.tcp={p2p_port} --p2p.no-discovery --p2p.bootnodes=,
             --p2p.peerstore.path=memory --p2p.discovery.path=memory --p2p.priv.raw={p2p_key} --p2p.static={p2p_peers}
-            --p2p.sequencer.key={p2p_sequencer_key}""",
+            --p2p.sequencer.key={p2p_sequencer_key} --interop.dependency-set={dependency_set}""",
             after="eth_chainId {engine_url}",
+            if_known=("--interop.dependency-set",),  # required once Lagoon is scheduled
         ),
     },
     "conductor": {

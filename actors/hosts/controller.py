@@ -42,6 +42,7 @@ from flashblocks.actors.cluster.storage.stored_secrets import (
 )
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.component.options import DataDir, Group, LogLevel, Name
+from flashblocks.actors.external.programs import DEPENDENCY_SET_FILE
 from flashblocks.actors.hosts.endpoints import describe_hosts, listen_addresses
 from flashblocks.actors.hosts.lease import OperationLease
 from flashblocks.actors.hosts.registry import HostRegistry, HostReport, ProgressEvent
@@ -593,5 +594,6 @@ def complete_files(
         secrets = merge_secrets(files_by_host)
         chain = data_directory.prepare_data_directory(directory, spec.options, int(time.time()), is_multi_host=True)
         # Hosts write the files in this order, so that none has a genesis without the keys of its accounts.
-        names = (*(file for file in OPTIONAL_FILES if (directory / file).exists()), *DATA_FILES)
+        names = [*(file for file in OPTIONAL_FILES if (directory / file).exists()), *DATA_FILES]
+        names += [DEPENDENCY_SET_FILE] if spec.options.seats.get("op-node") else []
         return {file: (directory / file).read_bytes() for file in names} | secrets, chain

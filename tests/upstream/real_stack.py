@@ -11,7 +11,7 @@ from collections import defaultdict
 from pathlib import Path
 
 from flashblocks.actors.external.gossip import SEQUENCER, gossip_flags
-from flashblocks.actors.external.programs import KNOWN_PROGRAMS, expand_placeholders
+from flashblocks.actors.external.programs import DEPENDENCY_SET_FILE, KNOWN_PROGRAMS, expand_placeholders
 from flashblocks.actors.links.platform import REAL_PLATFORM
 from flashblocks.chaos.simulation.kernel import NULL_LOGGER
 from flashblocks.execution.block.genesis import DEFAULT_CHAIN_ID
@@ -117,6 +117,7 @@ class RealStack(Stack):
         first = await self.call(L1, "eth_getBlockByNumber", "latest", False)
         self.create_chain(to_int(first["timestamp"]), BlockId(to_int(first["number"]), to_bytes(first["hash"])))
         (self.directory / "l1.json").write_text(json.dumps(chain_config()))
+        (self.directory / DEPENDENCY_SET_FILE).write_text(json.dumps({"dependencies": {DEFAULT_CHAIN_ID: {}}}))
         await super().start_all()
         if self.options.has_batcher:
             self.run_in_background(self._send_deposits())
@@ -288,6 +289,7 @@ class RealStack(Stack):
         values = gossip_flags(addresses, owners.index(owner), disabled=False) | {
             "l1_url": self.url(L1),
             "l1_chain_config": str(self.directory / "l1.json"),
+            "dependency_set": str(self.directory / DEPENDENCY_SET_FILE),
             "engine_url": self.url(f"{owner}/client", "engine")
             if owner == VERIFIER
             else self.url(f"{owner}/rollup-boost"),

@@ -28,7 +28,7 @@ from flashblocks.actors.cluster.plan import (
     OptionsError,
 )
 from flashblocks.actors.component.chain_files import CHAIN_FILE, RUN_ID_BYTES, read_cluster_identity
-from flashblocks.actors.external.programs import L1_CHAIN_FILE, ROLLUP_FILE
+from flashblocks.actors.external.programs import DEPENDENCY_SET_FILE, L1_CHAIN_FILE, ROLLUP_FILE
 from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
 from flashblocks.execution.block.genesis_files import (
     GENESIS_FORMAT,
@@ -116,6 +116,8 @@ def prepare_data_directory(
     chain, files, imported = _existing_chain(data_dir, options, now, custom) or _new_chain(
         data_dir, options, now, custom, generated or read_generated_accounts(data_dir), progress
     )
+    if CHAIN_FILE in files or not (data_dir / DEPENDENCY_SET_FILE).exists():  # without interop, it is the chain alone
+        files = {DEPENDENCY_SET_FILE: {"dependencies": {str(chain["chain_id"]): {}}}} | files
     make_directory(data_dir)
     with suppress(OSError):  # the chain runs without logs, and `up` says so
         make_directory(data_dir / LOG_DIRECTORY)

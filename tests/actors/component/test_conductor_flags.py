@@ -144,6 +144,12 @@ def test_ignored_flag_is_accepted_with_a_warning(
     assert [" has no effect: " in warning for warning in warnings] == [True]
 
 
+def test_op_node_ignores_its_dependency_set(started: list[dict[str, Any]], capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["run", "op-node", "--interop.dependency-set=set.json"]) == 0
+    assert len(started) == 1
+    assert "--interop.dependency-set has no effect: interop is not supported" in capsys.readouterr().err
+
+
 async def test_disabling_the_rpc_proxy_leaves_only_conductor_methods(tmp_path: Path) -> None:
     group = Cluster(tmp_path, 1).groups[0]
     conductor = Conductor(msgspec.structs.replace(group.settings, rpc_enable_proxy=False), group.log)

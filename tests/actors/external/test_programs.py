@@ -1,5 +1,6 @@
 """Command lines for external binaries: templates for known binaries, and custom commands with placeholders."""
 
+import json
 import shutil
 import subprocess
 from pathlib import Path
@@ -8,6 +9,7 @@ import pytest
 
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, OptionsError, build_plan
 from flashblocks.actors.cluster.ports import cluster_ports
+from flashblocks.actors.cluster.storage.data_directory import prepare_data_directory
 from flashblocks.actors.external.gossip import node_key, peer_id
 from flashblocks.actors.external.programs import KNOWN_PROGRAMS, executable_in_spec, program_for, spec_for_group
 from flashblocks.actors.local.start import start
@@ -38,6 +40,18 @@ def test_custom_command_placeholders_are_expanded() -> None:
         *("/opt/boost", "--l2", "http://127.0.0.1:8551", "--port", "8081"),
     ]
     assert "l1/l1" not in plan
+
+
+@pytest.mark.parametrize("spec", ["/opt/op-node", "/opt/op-node --interop.dependency-set={dependency_set}"])
+def test_op_node_gets_a_dependency_set_also_in_a_directory_that_lacks_one(spec: str, tmp_path: Path) -> None:
+    options = ClusterOptions(chain_id=77, seats={"op-node": [spec]}, upgrades={"lagoon": 2_000})
+    plan = build_plan(options, cluster_ports(**options.counts), tmp_path)
+    command = next(each for each in plan if each.component == "op-node").settings["program"]["command"]
+    path = Path(dict(word.split("=", 1) for word in command if "=" in word)["--interop.dependency-set"])
+    for _ in ("new", "existing"):
+        prepare_data_directory(tmp_path, options, 1_000)
+        assert json.loads(path.read_bytes()) == {"dependencies": {"77": {}}}
+        path.unlink()
 
 
 def test_remote_program_gets_a_relay_and_a_suggested_command() -> None:
