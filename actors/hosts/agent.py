@@ -34,6 +34,7 @@ from flashblocks.actors.cluster.requests import respond
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
 from flashblocks.actors.cluster.size import SIZE_FILE, encode_settings, encode_size
 from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE, describe_needed_restore
+from flashblocks.actors.cluster.storage.failed_start import SavedOptions
 from flashblocks.actors.cluster.storage.stored_secrets import SECRET_NAMES, read_secrets, without_secrets, write_secrets
 from flashblocks.actors.component.address_updates import SETTINGS_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE
@@ -60,6 +61,8 @@ class HostAgent:
         self._marker = marker
         self._has_found_chain = (self._data_dir / CHAIN_FILE).exists()
         self._spec: ClusterSpec | None = self._read_spec()
+        # An agent that restarts after a delivery cannot know the earlier options.
+        self._saved = SavedOptions(self._data_dir) if self._read_spec(self._data_dir) is None else None
         self._memory_kills = MemoryKills()
         self._live_pids: set[int] = set()
         self._killed_for_memory: deque[int] = deque(maxlen=KILLS_MAX)
@@ -197,6 +200,17 @@ class HostAgent:
                     with contextlib.suppress(OSError):  # the disk is full
                         traceback.print_exc()
 
+    def check_undo(self) -> tuple[bool, bool]:
+        """After a failed start, return whether this host had a chain, and whether it must keep the new genesis."""
+        if self._saved is None:
+            return False, True
+        return self._saved.has_chain, self._spec is not None and self._saved.needs_new_rules(self._spec.options)
+
+    def restore_options(self, keep_rules: bool) -> None:
+        """Restore the options that the data directory had before this run. The components must have stopped."""
+        if self._saved is not None:
+            self._saved.restore(keep_rules=keep_rules)
+
     def remove(self, keeps_chain: bool = False) -> None:
         """Remove this run's files. A persistent data directory and its logs are kept."""
         state = self._read_state()
@@ -255,10 +269,10 @@ class HostAgent:
             if spec is not None and is_complete and not self._delivered_path.exists():
                 self.deliver({SPEC_FILE: msgspec.json.encode(spec), STATE_FILE: msgspec.json.encode(spec.run_state())})
 
-    def _read_spec(self) -> ClusterSpec | None:
-        """Return the newest spec of this run that is stored on this host, if any."""
+    def _read_spec(self, *directories: Path) -> ClusterSpec | None:
+        """Return the newest spec of this run in *directories*, or else on this host, if there is one."""
         found = []
-        for directory in (self._run_dir, self._data_dir):
+        for directory in directories or (self._run_dir, self._data_dir):
             try:
                 found.append(msgspec.json.decode((directory / SPEC_FILE).read_bytes(), type=ClusterSpec))
             except (OSError, msgspec.DecodeError):

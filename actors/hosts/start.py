@@ -66,7 +66,7 @@ class MultiHostClusterHandle:
         """Return whether the start failed or the cluster has been torn down."""
         return self._process.poll() not in (None, 0) or not self.directory.state.exists()
 
-    def stop(self) -> None:
+    def stop(self, *, undo: bool = False) -> None:
         """Abort any start in progress and remove what it created. Another run of this name is left alone."""
         if self._process.poll() is None:
             self._process.terminate()
@@ -75,7 +75,7 @@ class MultiHostClusterHandle:
         if state is None or state.marker != self._marker:
             return
         if (self.directory.path / SPEC_FILE).exists():  # written just before the first actor is created
-            tear_down(self.directory, marker=self._marker)
+            tear_down(self.directory, marker=self._marker, undo=undo)
         else:
             self.directory.remove()
 
@@ -176,18 +176,19 @@ class TeardownResult(msgspec.Struct, frozen=True, kw_only=True):
     is_still_running: bool = False  # the cluster runs, but Ray could not stop it
 
 
-def tear_down(directory: RunDirectory, address: str = "", marker: str = "") -> TeardownResult:
+def tear_down(directory: RunDirectory, address: str = "", marker: str = "", undo: bool = False) -> TeardownResult:
     """Tear down the cluster of *directory* on all its hosts, and remove the local run directory.
 
     If Ray does not respond, the result has an `error`, and the local files are removed only if the cluster is gone too.
 
     Args:
         marker: If given, no other run of the cluster is torn down.
+        undo: Whether that run has failed to start, so that the options which it stored must not stay.
     """
     state = directory.read_state()
     address = address or (state.ray_address if state is not None else "auto")
     command = [sys.executable, "-P", "-m", "flashblocks.actors.hosts.teardown", directory.name, address, marker]
-    if marker and not directory.endpoints.exists():
+    if undo or (marker and not directory.endpoints.exists()):
         command.append("--failed-start")
     try:
         done = subprocess.run(

@@ -9,6 +9,7 @@ other clusters.
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
 from typing import Any
 
 import orjson
@@ -20,13 +21,14 @@ from flashblocks.actors.hosts.spec import decode_specs
 
 STOP_S_MAX = 6.0
 STOP_WATCHING_S_MAX = 2.0
+UNDO_S_MAX = 15.0
 
 
 def tear_down(name: str, marker: str = "", *, is_failed_start: bool = False) -> dict[str, Any]:
     """Stop all actors of the cluster *name*, remove its files from reachable hosts, and return a summary.
 
     With a *marker*, do nothing if the actors belong to another run of the cluster. A failed start keeps
-    the chain that it has found in a temporary data directory.
+    the chain that it has found in a temporary data directory, and restores the stored options.
     """
     controller, agents, components = ray_cluster.actors_by_role(name)
     if marker:
@@ -43,6 +45,8 @@ def tear_down(name: str, marker: str = "", *, is_failed_start: bool = False) -> 
         ray_cluster.kill_actor(handle)
     ray_cluster.remove_placement_groups(name)
     ray_cluster.wait_until_gone(name, components)
+    if is_failed_start:
+        restore_options(agents)
     cleaned = ray_cluster.call_all(
         agents, "undo_start" if is_failed_start else "remove", timeout_s=ray_cluster.REMOVE_S_MAX
     )
@@ -59,6 +63,14 @@ def tear_down(name: str, marker: str = "", *, is_failed_start: bool = False) -> 
         "silent": sorted(agents.keys() - cleaned.keys()),
         "others": sorted(ray_cluster.cluster_names() - {name}),
     }
+
+
+def restore_options(agents: Mapping[str, Any]) -> None:
+    """Restore the stored options on the hosts. They must all have the same genesis, so all restore it or none does."""
+    answers = ray_cluster.call_all(agents, "check_undo", timeout_s=UNDO_S_MAX)
+    if any(had_chain for had_chain, _ in answers.values()):
+        keep_rules = len(answers) < len(agents) or any(needs_rules for _, needs_rules in answers.values())
+        ray_cluster.call_all(agents, "restore_options", keep_rules, timeout_s=UNDO_S_MAX)
 
 
 def main(arguments: list[str]) -> int:

@@ -25,6 +25,7 @@ from flashblocks.actors.cluster.progress import WARNING_EVENT
 from flashblocks.actors.cluster.reaper import raylet_gcs_addresses
 from flashblocks.actors.cluster.run_directory import MARKER_VARIABLE, AlreadyRunning
 from flashblocks.actors.cluster.storage.data_directory import ChainMismatch, CustomGenesis, read_custom_genesis
+from flashblocks.actors.cluster.storage.failed_start import undone_unless_started
 from flashblocks.actors.cluster.storage.own_files import own_paths
 from flashblocks.actors.cluster.storage.preflight import DirectoryInUse
 from flashblocks.actors.cluster.storage.stored_cluster import undo_first_start
@@ -412,9 +413,8 @@ def run(options: argparse.Namespace) -> int:
         os.environ.update(collector_variables(os.environ, options.otlp))  # every actor's process inherits them
     check_variables()
     resumed = options.data_dir is not None and (options.data_dir / CHAIN_FILE).exists()
-    # The stores of external execution clients do not show whether they hold a block.
-    can_undo = not resumed and options.address is None and not (options.builder and options.fallback_el)
-    with _undone_if_start_fails(options.data_dir if can_undo else None):
+    started = asyncio.Event()
+    with _undone_if_start_fails(options, wanted, resumed, started):
         try:
             cluster = _start(wanted, omitted, options, command_at, custom, fork)
         except START_ERRORS as error:
@@ -424,14 +424,17 @@ def run(options: argparse.Namespace) -> int:
             signal.signal(number, _interrupt)
         status = 1
         try:
-            status = asyncio.run(cancel_on_signal(_run_cluster(cluster, options, command_at, resumed)))
+            status = asyncio.run(cancel_on_signal(_run_cluster(cluster, options, command_at, resumed, started)))
         except (KeyboardInterrupt, asyncio.CancelledError):
             print_notice("stopping the cluster …")
             status = INTERRUPTED_STATUS if options.detach else 0
         finally:
             if not cluster.detached:
                 limit_shutdown_time(status)
-                cluster.stop()
+                if isinstance(cluster, MultiHostClusterHandle) and not started.is_set():
+                    cluster.stop(undo=True)
+                else:
+                    cluster.stop()
         return status
 
 
@@ -447,15 +450,24 @@ def _with_overrides(wanted: ClusterOptions, assignments: list[str]) -> ClusterOp
 
 
 @contextmanager
-def _undone_if_start_fails(data_dir: Path | None) -> Iterator[None]:
-    """Remove the new chain from *data_dir* after `StartFailed`, so that the next start may have other options."""
-    paths_before = [] if data_dir is None else [*data_dir.glob("*"), *own_paths(data_dir)]
-    try:
+def _undone_if_start_fails(
+    options: argparse.Namespace, wanted: ClusterOptions, resumed: bool, started: asyncio.Event
+) -> Iterator[None]:
+    """Undo a failed start on this machine: restore a *resumed* chain's options, or remove a new chain."""
+    data_dir = options.data_dir
+    if data_dir is None or options.address is not None:
         yield
-    except StartFailed:
-        if data_dir is not None:
-            undo_first_start(data_dir, paths_before)
-        raise
+    elif resumed:
+        with undone_unless_started(data_dir, wanted, started.is_set, print_notice):
+            yield
+    else:
+        paths_before = [*data_dir.glob("*"), *own_paths(data_dir)]
+        try:
+            yield
+        except StartFailed:
+            if not (options.builder and options.fallback_el):  # their stores do not show whether they hold a block
+                undo_first_start(data_dir, paths_before)
+            raise
 
 
 def _start(
@@ -548,7 +560,11 @@ def _process_started_at() -> float:
 
 
 async def _run_cluster(
-    cluster: LocalClusterHandle | MultiHostClusterHandle, options: argparse.Namespace, command_at: float, resumed: bool
+    cluster: LocalClusterHandle | MultiHostClusterHandle,
+    options: argparse.Namespace,
+    command_at: float,
+    resumed: bool,
+    started: asyncio.Event,
 ) -> int:
     from flashblocks.cli.status.view import StreamView
     from flashblocks.cli.stream import follow_stream
@@ -562,6 +578,7 @@ async def _run_cluster(
     if first_at is not None and isinstance(cluster, LocalClusterHandle):
         for node in endpoints.rpc_nodes:
             await wait_for_rpc_node(node.name, node.http, endpoints.log_dir)
+    started.set()
     if first_at is not None:
         ready_s = time.time() - command_at
         show(f"{ready_s:6.1f} s  ready; first flashblock {first_at - command_at:.1f} s after the command")

@@ -164,7 +164,7 @@ def test_failed_start_removes_only_what_it_created(
     directory, monkeypatch, marker, has_created_actors, is_torn_down, is_kept
 ) -> None:
     calls = []
-    monkeypatch.setattr("flashblocks.actors.hosts.start.tear_down", lambda _, marker: calls.append(marker))
+    monkeypatch.setattr("flashblocks.actors.hosts.start.tear_down", lambda _, marker, undo: calls.append(marker))
     if has_created_actors:
         (directory.path / SPEC_FILE).touch()
     MultiHostClusterHandle(directory, subprocess.Popen(["true"]), marker).stop()

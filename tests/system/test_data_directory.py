@@ -57,6 +57,18 @@ def test_failed_first_start_leaves_nothing_in_the_way(tmp_path):
 
 
 @pytest.mark.release
+def test_failed_restart_changes_no_stored_option(tmp_path):
+    with cluster(tmp_path, "--groups", 1, "--proxies", 1):
+        pass
+    before = {path: path.read_bytes() for path in tmp_path.glob("*.json")}
+    options = ("--upgrade", "lagoon@+1h", "--keep-blocks", 1000, "--proxies", 2, "--op-node", "/bin/false")
+    assert "exited with status 1" in run("up", "--data-dir", tmp_path, "--detach", *options, check=False).stderr
+    assert {path: path.read_bytes() for path in tmp_path.glob("*.json")} == before
+    with cluster(tmp_path) as (endpoints, _):
+        assert call(endpoints["rpc"]["http"], "eth_config")["next"] is None
+
+
+@pytest.mark.release
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounting a file system needs root")
 def test_cluster_outlasts_a_full_disk_that_also_holds_its_run_directory(monkeypatch):
     disk = Path(f"/tmp/fbd{os.getpid()}")  # short, because Ray's socket paths are limited to 107 bytes

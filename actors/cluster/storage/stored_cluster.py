@@ -19,7 +19,7 @@ import msgspec
 from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE
 from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, OptionsError
 from flashblocks.actors.cluster.size import ClusterSize, StoredSize, read_stored_size, with_stored_size
-from flashblocks.actors.cluster.storage.own_files import own_paths, remove_tree
+from flashblocks.actors.cluster.storage.own_files import remove_added_paths
 from flashblocks.actors.cluster.storage.preflight import DirectoryInUse, lock_data_directory
 from flashblocks.actors.component.chain_files import read_block_time_s, read_chain_id, read_genesis_number
 from flashblocks.actors.component.dev_chain import is_dev_genesis
@@ -294,14 +294,8 @@ def undo_first_start(data_dir: Path, paths_before: Collection[Path]) -> None:
     with suppress(DirectoryInUse, OptionsError), ExitStack() as stack:
         if (lock := lock_data_directory(data_dir)) is not None:
             stack.callback(os.close, lock)
-        if not all(map(_ends_with_genesis, data_dir.glob(f"*/*/chain/{SEGMENT_PATTERN}"))):
-            return
-        added = [path for path in own_paths(data_dir) if path not in paths_before]
-        for path in added:
-            remove_tree(path)
-        for instance in {path.parent for path in added} - {data_dir, *paths_before}:
-            with suppress(OSError):  # another program has a file in it
-                instance.rmdir()
+        if all(map(_ends_with_genesis, data_dir.glob(f"*/*/chain/{SEGMENT_PATTERN}"))):
+            remove_added_paths(data_dir, paths_before)
 
 
 def _ends_with_genesis(block_log: Path) -> bool:

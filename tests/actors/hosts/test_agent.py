@@ -11,10 +11,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.ray_actor import format_pid_file
 from flashblocks.actors.cluster.run_directory import RunState
 from flashblocks.actors.cluster.storage.stored_secrets import read_secrets
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
+from flashblocks.actors.hosts.controller import complete_files
 from flashblocks.actors.hosts.registry import HostReport
 from flashblocks.actors.hosts.spec import ClusterSpec
 from flashblocks.wire.durable import write_file
@@ -247,3 +249,21 @@ async def test_delivery_to_a_full_disk_is_not_reported_as_done(agent: HostAgent,
     assert await version() == 1
     agent.deliver(newer)
     assert await version() == 2
+
+
+def test_failed_start_is_undone_unless_the_agent_has_restarted(tmp_path: Path) -> None:
+    arguments = str(tmp_path / "run"), str(tmp_path / "data"), MARKER
+    stored, _ = complete_files([], cluster_spec())
+    earlier = HostAgent(*arguments)
+    earlier.deliver({**stored, "order.json": SPEC, "state.json": encoded_state(temporary=False)})
+    earlier.remove()
+    before = {path: path.read_bytes() for path in (tmp_path / "data").glob("*.json")}
+    spec = cluster_spec(options=ClusterOptions(name="x", upgrades={"lagoon": 2**40}, keep_blocks=1_000))
+    (tmp_path / "run").mkdir()
+    (tmp_path / "run/order.json").write_bytes(msgspec.json.encode(spec))  # as on the host on which `up` runs
+    agent = HostAgent(*arguments)
+    agent.deliver({**complete_files([stored], spec)[0], "order.json": msgspec.json.encode(spec)})
+    assert HostAgent(*arguments).check_undo() == (False, True)
+    assert agent.check_undo() == (True, False)
+    agent.restore_options(keep_rules=False)
+    assert {path: path.read_bytes() for path in before} == before
