@@ -27,8 +27,8 @@ from flashblocks.chaos.simulation.raft_node import raft_overrides
 T = TypeVar("T")
 
 LOCALHOST = "127.0.0.1"
-START_UNIX_S = 1_800_000_000
-"""`platform.schedule_time()` when a test starts."""
+START_UNIX_S = 1_710_000_000
+"""`platform.schedule_time()` when a test starts. It is in the past, so it is before the real time on every day."""
 START_MONOTONIC_S = 1024.0
 """Not zero, which code may use to mean "never"."""
 TEST_S_MAX = 900.0

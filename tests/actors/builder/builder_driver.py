@@ -32,7 +32,7 @@ class Driver:
     """A builder with an op-node's calls to it and a binary-frame subscriber. Blocks take one second by default."""
 
     def __init__(self, directory: Path, platform: Platform, **settings: Any) -> None:
-        self.files = files = ChainFiles(directory)
+        self.files = files = ChainFiles(directory, platform)
         self.platform = platform
         fields = {"engine_port": 0, "rpc_port": 0, "ws_port": 0, "block_time_s": 1, **settings}
         self.builder = Builder(
