@@ -102,7 +102,7 @@ async def measure_flashblocks(exchange: Exchange, meter: Meter, directory: Path,
     cache = str(directory / "cache")
     environment = {**os.environ, "FLASHBLOCKS_RUN_ROOT": str(directory)}
     up = [str(FLASHBLOCKS), "up", "--name", NAME, "--groups", str(groups), "--no-page", "--detach", "--json"]
-    up += ["--fork", exchange.live.url, "--fork-cache", cache]
+    up += ["--fork", exchange.live.url, "--fork-cache", cache, "--chain-id", str(exchange.live.chain_id)]  # as anvil
 
     async def start() -> dict[str, Any]:
         process = await asyncio.create_subprocess_exec(*up, env=environment, stdout=asyncio.subprocess.PIPE)

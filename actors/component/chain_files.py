@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from flashblocks.actors.component.secret_files import follow_secret
-from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
+from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity, LiveChain
 from flashblocks.wire.files import FileError, parse_uint, read_json, read_text, with_canonical_keys
 from flashblocks.wire.genesis_outline import read_json_outline
 from flashblocks.wire.hexadecimal import data, to_bytes
@@ -140,6 +140,16 @@ def read_cluster_identity(directory: Path) -> ChainIdentity:
         return ChainIdentity(str(parse_chain_id(chain) or ""), genesis_hash, str(chain.get("run", "")))
     except (OSError, ValueError, KeyError, TypeError):
         return UNKNOWN_CHAIN
+
+
+def read_live_chain(genesis_path: str, data_dir: str = "") -> LiveChain | None:
+    """Return the chain that a genesis was forked from, if any. Without one, use the cluster's above `data_dir`."""
+    if not genesis_path and data_dir:
+        genesis_path = str(Path(data_dir).parent.parent / CHAIN_FILE)
+    for path in _chain_file_paths(genesis_path):
+        with suppress(OSError, ValueError, AttributeError):
+            return LiveChain.from_genesis(read_json_outline(path))
+    return None
 
 
 def read_cluster_run_id(directory: Path) -> bytes:

@@ -17,9 +17,18 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import load_genesis
 from flashblocks.execution.state.block_state import HISTORY_ADDRESS
 from flashblocks.execution.state.fork_import import FetchedState
+from flashblocks.execution.state.fork_markers import FORK_ADDRESS
 from flashblocks.fork.dry_run import dry_run
 from flashblocks.fork.failures import redact_secrets
-from flashblocks.fork.genesis import fork_genesis, initial_keys, system_transactions, usable_accounts
+from flashblocks.fork.genesis import (
+    FORK_CHAIN_IDS,
+    HARD_FORKS_SLOT,
+    fork_genesis,
+    initial_keys,
+    system_transactions,
+    usable_accounts,
+    with_stored_hard_forks,
+)
 from flashblocks.fork.pinned_block import CannotFork, PinnedBlock, parse_pinned_block
 from flashblocks.fork.queries import FirstQuery
 from flashblocks.fork.requests import RpcRequest, StateKey
@@ -34,6 +43,7 @@ class ForkOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         block: A number, a hash, a tag, or empty for the latest block.
+        chain_id: The fork's id, or None for one that differs from the live chain's.
         single_flashblock: Whether the fork has a block every 200 ms, or None to do as the live chain does.
         needs_secret_keys: Whether anvil's accounts must have no ether, even if they have some on the live chain.
         directory: The root of the cache for fetched state.
@@ -90,6 +100,11 @@ async def prepare_fork(
     )
     reader = ForkReader(file, transport, observer)
     try:
+        if block.chain_id in FORK_CHAIN_IDS:  # the live chain may be a fork, whose id says nothing of its rules
+            keys = [StateKey(FORK_ADDRESS, HARD_FORKS_SLOT)]
+            if not (options.offline and reader.load_from_disk(keys)):
+                await reader.read(keys)
+                block = with_stored_hard_forks(block, reader.cache.slot(FORK_ADDRESS, HARD_FORKS_SLOT))
         # A cache that only ever served 2 s blocks may lack the contract that holds the milliseconds.
         has_millis = block.single_flashblock and not (
             options.offline and reader.load_from_disk(initial_keys(single_flashblock=True))

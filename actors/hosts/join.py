@@ -11,6 +11,7 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -24,13 +25,14 @@ from flashblocks.actors.cluster.placement import (
     read_hosts,
     resize_placement,
 )
-from flashblocks.actors.cluster.plan import JWT_FILE, ClusterOptions, OptionsError
+from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, ClusterOptions, OptionsError
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT, INGRESSES_MAX, PROXIES_MAX, RPC_NODES_MAX, can_listen
 from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.size import StoredSize
 from flashblocks.actors.cluster.storage.stored_cluster import NOTE_EVENT, StoredCluster, merge_hosts, reconcile
 from flashblocks.actors.cluster.storage.stored_history import check_history
+from flashblocks.actors.component.chain_files import read_live_chain
 from flashblocks.actors.component.override_file import StoredOverride
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.endpoints import parse_host_port
@@ -99,6 +101,16 @@ def find_stored_cluster(request: JoinRequest, hosts: Sequence[Host]) -> StoredCl
     addresses = [host.address for host in hosts if host.sequencer or host.edge]
     is_dev = request.options.rewindable
     return merge_hosts(ray_cluster.read_stored_clusters(addresses, request.data_dir, is_dev, STORED_SIZE_S_MAX))
+
+
+def check_same_live_chain(stored: StoredCluster, seed_directory: Path) -> None:
+    """Raise `OptionsError` if ``--fork`` was given, but the hosts have a chain that is no fork of that live chain."""
+    live = read_live_chain(str(seed_directory / GENESIS_FILE))
+    if live is not None and stored.chain_id and stored.live_chain_id != live.chain_id:
+        raise OptionsError(
+            f"the hosts hold a chain that is not a fork of chain {live.chain_id}; "
+            "start it without --fork or use another --data-dir"
+        )
 
 
 def check_stored_history(spec: ClusterSpec, hosts: Sequence[Host]) -> list[str]:
@@ -217,6 +229,7 @@ def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter
     check_name_is_free(request)
     hosts = wait_for_hosts(request, progress)
     stored = find_stored_cluster(request, hosts)
+    check_same_live_chain(stored, directory.path / SEED_FILES_DIRECTORY)
     options = request.options if stored.size or stored.found else with_every_edge_host(request, hosts)
     options, notes = reconcile(options, request.omitted, stored)
     for note in notes:

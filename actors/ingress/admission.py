@@ -14,6 +14,7 @@ from typing import NamedTuple
 import msgspec
 from prometheus_client import CollectorRegistry, Counter
 
+from flashblocks.actors.component.chain_files import read_live_chain
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.component.trusted_proxies import trusted_proxies
 from flashblocks.actors.ingress.chain_tracker import ChainTracker
@@ -24,6 +25,7 @@ from flashblocks.actors.links.platform import Platform
 from flashblocks.admission.backlog import Candidate
 from flashblocks.admission.core import Admission, Admit, Hold, Reject
 from flashblocks.execution.errors import InvalidTransaction
+from flashblocks.execution.pool.validation import validate_not_for_live_chain
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress import validation
 from flashblocks.ingress.actions import ReportRemovalAction
@@ -85,6 +87,7 @@ class AdmissionController:
         self._now = platform.monotonic
         self._settings = settings
         self._chain = chain
+        self._live_chain = read_live_chain(settings.genesis_path, settings.data_dir)
         self._outbox = outbox
         self._pools = pools
         self.core = Admission[_Held]()
@@ -259,6 +262,7 @@ class AdmissionController:
                 min(tx.nonce, table.nonce_after_preconfirmed(tx.sender, account.nonce)), account.balance
             )
         try:
+            validate_not_for_live_chain(tx, parameters.chain_id, self._live_chain)
             validation.validate_transaction(tx, parameters, account, table.queued_cost(tx.sender, tx.nonce))
         except InvalidTransaction as error:
             return self._reply(request, self._reject_invalid(tx.hash, request.started_at, request.traceparent, error))

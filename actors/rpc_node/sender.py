@@ -26,7 +26,7 @@ from flashblocks.actors.rpc_node.overload import OverloadGuard
 from flashblocks.actors.rpc_node.pool_lookup import PoolLookup
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import authorities_of
-from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, decode_for_pool
+from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, decode_for_pool, validate_not_for_live_chain
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.serialization import receipt_json
 from flashblocks.fork.requests import StateKey
@@ -262,6 +262,7 @@ class RpcSender:
         try:
             transaction = decode_for_pool(encoded)
             _ = transaction.sender
+            validate_not_for_live_chain(transaction, self._view.spec.chain_id, self._view.spec.live_chain)
         except InvalidTransaction as rejected:
             self._trace.on_rejected_early(b"", time.time(), CALLER.get().traceparent, str(rejected))
             raise RpcError(SERVER_ERROR, str(rejected)) from None

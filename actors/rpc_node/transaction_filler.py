@@ -10,7 +10,9 @@ import orjson
 from flashblocks.actors.execution.rpc.calls import RpcCalls
 from flashblocks.actors.execution.rpc.reads import RpcReads
 from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import InvalidTransaction
+from flashblocks.execution.pool.validation import describe_live_chain_id
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import (
     DYNAMIC_FEE_TYPE,
@@ -38,8 +40,9 @@ class FilledTransaction(msgspec.Struct, frozen=True):
 class TransactionFiller:
     """Fills in gas, fees and nonce, for `eth_fillTransaction` and for signing with the node's keys."""
 
-    def __init__(self, chain_id: int, reads: RpcReads, calls: RpcCalls) -> None:
-        self._chain_id = chain_id
+    def __init__(self, spec: ChainSpec, reads: RpcReads, calls: RpcCalls) -> None:
+        self._chain_id = spec.chain_id
+        self._live_chain = spec.live_chain
         self._reads = reads
         self._calls = calls
 
@@ -66,10 +69,11 @@ class TransactionFiller:
             raise RpcError(SERVER_ERROR, "oversized data")
         fields = parse_call_arguments(transaction)
         sender = fields.pop("sender", default_sender)
-        if given.get("chainId") is not None and to_int(given["chainId"], "chainId") != self._chain_id:
-            raise RpcError(
-                INVALID_PARAMS, f"chainId does not match node's (have={given['chainId']}, want={self._chain_id})"
-            )
+        if given.get("chainId") is not None and (chain_id := to_int(given["chainId"], "chainId")) != self._chain_id:
+            text = f"chainId does not match node's (have={given['chainId']}, want={self._chain_id})"
+            if self._live_chain is not None and self._live_chain.chain_id == chain_id:
+                text += f"; {describe_live_chain_id(self._chain_id, self._live_chain)}"
+            raise RpcError(INVALID_PARAMS, text)
         price = fields.pop("gas_price", None)
         wanted_tip = fields.pop("tip", None)
         kind = DYNAMIC_FEE_TYPE

@@ -191,7 +191,8 @@ def _add_chain_options(group: argparse._ArgumentGroup, defaults: ClusterOptions)
         "--chain-id",
         type=int,
         metavar="ID",
-        help=f"chain id of a new chain (default: that of the genesis or forked chain, else {defaults.chain_id})",
+        help="chain id of a new chain; on a fork with the live chain's id, what you sign is also valid there "
+        f"(default: that of the genesis; for a fork 31337, or 1337 if that is the live id; else {defaults.chain_id})",
     )
     group.add_argument(
         "--genesis",
@@ -363,7 +364,7 @@ def run(options: argparse.Namespace) -> int:
         setattr(options, field, getattr(ClusterOptions(), field))
     jaeger, jaeger_version = _find_jaeger(options)
     fork = fork_options.prepare_fork(options)
-    if options.chain_id is None and options.genesis is None and fork is None:
+    if options.chain_id is None and options.genesis is None:
         omitted.append("chain_id")
     if options.block_time is None:
         omitted.append("block_time_s")

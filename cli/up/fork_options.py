@@ -114,7 +114,7 @@ def prepare_fork(options: argparse.Namespace) -> ForkSetup | None:
     if existing is not None:
         if options.address is not None:
             raise CommandError(f"--fork: {options.data_dir} already holds a chain; start it without --fork")
-        return ForkSetup(int(existing["config"]["chainId"]), urls=urls, calls_per_s=host_rate)
+        return ForkSetup(options.chain_id or int(existing["config"]["chainId"]), urls=urls, calls_per_s=host_rate)
     try:
         directory = (options.fork_cache or default_directory()).absolute()
     except RuntimeError:
@@ -168,6 +168,9 @@ def format_fork_summary(endpoints: Endpoints) -> list[str]:
     if endpoints.chain_id == forked.chain_id:
         lines.append("  warning    same id as the live chain: what you sign here is valid there too")
         lines.append("             (see --chain-id)")
+    else:
+        lines.append(f"  chain id   {endpoints.chain_id}; to have the live id, fork with --chain-id {forked.chain_id}")
+        lines.append("  warning    a permit that you sign here may also be valid on the live chain")
     return lines
 
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
+import msgspec
+
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block import fees
 from flashblocks.execution.block.base_time import IMPLEMENTATION as BASE_TIME_CODE
@@ -22,7 +24,7 @@ from flashblocks.execution.primitives.transaction import Transaction, decode_tra
 from flashblocks.execution.state.block_state import HISTORY_ADDRESS
 from flashblocks.execution.state.fork_import import FetchedAccount, FetchedState
 from flashblocks.execution.state.fork_markers import FORK_ADDRESS
-from flashblocks.fork.pinned_block import CannotFork, PinnedBlock
+from flashblocks.fork.pinned_block import LATER_FORKS, CannotFork, PinnedBlock
 from flashblocks.fork.requests import IMPLEMENTATION_SLOT, StateKey, history_slot
 from flashblocks.op_node.deposits import L1_INFO_DEPOSITOR, encode_l1_info
 from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY as BASE_TIME
@@ -40,6 +42,10 @@ SYSTEM_CONTRACTS: Final = (
 )
 ADMIN_SLOT: Final = 0xB53127684A568B3173AE13B9F8A6016E243E63B6E8EE1178D6A717850B5D6103
 L1_BLOCK_SLOTS: Final = 10
+FORK_CHAIN_IDS: Final = (31_337, 1_337)
+"""By default, a fork has the first of these that is not the live id, so that its transactions are invalid there."""
+HARD_FORKS_SLOT: Final = 3
+"""The slot of `FORK_ADDRESS` that holds one more than the number of a fork's `LATER_FORKS`, for a fork of that fork."""
 
 
 def initial_keys(*, single_flashblock: bool = False) -> list[StateKey]:
@@ -61,6 +67,14 @@ def usable_accounts(parts: FetchedState) -> tuple[bytes, ...]:
     return tuple(each.address for each in TEST_ACCOUNTS if not parts.accounts[each.address].code)
 
 
+def with_stored_hard_forks(block: PinnedBlock, stored: int) -> PinnedBlock:
+    """Return `block` with the hard forks that its chain's `HARD_FORKS_SLOT` names. It is 0 unless that is a fork."""
+    if not stored:
+        return block
+    earlier = (fork for fork in block.forks if fork not in LATER_FORKS)
+    return msgspec.structs.replace(block, forks=(*earlier, *LATER_FORKS[: stored - 1]))
+
+
 def fork_genesis(
     block: PinnedBlock,
     parts: FetchedState,
@@ -76,6 +90,7 @@ def fork_genesis(
     Args:
         parts: The fetched state.
         now: The genesis timestamp, in seconds.
+        chain_id: The id that the user chose, or None for one of `FORK_CHAIN_IDS`.
         funded: Accounts whose balance is set to 10,000 ether.
         emptied: Accounts whose balance is set to zero.
         single_flashblock: Whether the fork has a block every 200 ms, with a tenth of the gas.
@@ -83,11 +98,11 @@ def fork_genesis(
     Raises:
         CannotFork: If the block's rules do not allow 200 ms blocks.
     """
-    new_chain_id = chain_id or block.chain_id
+    new_chain_id = chain_id or next(each for each in FORK_CHAIN_IDS if each != block.chain_id)
     base = default_genesis(
         new_chain_id, now, funded=(), jovian_time=0, karst_time=0, denim_time=0 if single_flashblock else None
     )
-    alloc = {data(FORK_ADDRESS): _fork_marker_account(block)} | dict(_alloc_entries(parts))
+    alloc = {data(FORK_ADDRESS): _fork_marker_account(block, single_flashblock)} | dict(_alloc_entries(parts))
     default_contracts = {
         name: base["alloc"][name] for name in map(data, SYSTEM_CONTRACTS if block.l1 is None else (HISTORY_ADDRESS,))
     }
@@ -114,6 +129,7 @@ def fork_genesis(
             "number": block.number,
             "hash": data(block.hash),
             "time": block.timestamp,
+            "requiresReplayProtection": not chain_id,
         },
     }
     return genesis | ({"baseFeePerGas": quantity(block.base_fee)} if block.l1 is None else _op_fields(block, base))
@@ -142,8 +158,7 @@ def _op_fields(block: PinnedBlock, base: dict[str, Any]) -> dict[str, Any]:
     elif block.single_flashblock and not single_flashblock:
         gas_limit = gas_limit * GAS_LIMIT_DIVISOR
         denominator = max(1, denominator // GAS_LIMIT_DIVISOR)
-    # 200 ms blocks need Denim, which excludes Lagoon.
-    times = {f"{fork}Time": 0 for fork in block.forks if fork != "lagoon" or not single_flashblock}
+    times = {f"{fork}Time": 0 for fork in _hard_forks(block, single_flashblock)}
     dropped = ("isthmusTime", "pragueTime", "jovianTime", "osakaTime", "karstTime")
     config = {name: value for name, value in base["config"].items() if name not in dropped} | times
     config["pragueTime"] = config.get("isthmusTime")
@@ -178,6 +193,11 @@ def _op_fields(block: PinnedBlock, base: dict[str, Any]) -> dict[str, Any]:
     }
 
 
+def _hard_forks(block: PinnedBlock, single_flashblock: bool) -> list[str]:
+    """Return the hard forks that a fork inherits. 200 ms blocks need Denim, which excludes Lagoon."""
+    return [fork for fork in block.forks if fork != "lagoon" or not single_flashblock]
+
+
 def _spec(block: PinnedBlock, denominator: int, elasticity: int) -> ChainSpec:
     return ChainSpec(
         chain_id=block.chain_id,
@@ -203,9 +223,12 @@ def _header(block: PinnedBlock) -> Header:
     )
 
 
-def _fork_marker_account(block: PinnedBlock) -> dict[str, Any]:
-    """Return the account that marks the state as forked. Its slots hold the block's hash, number and chain id."""
-    words = (int.from_bytes(block.hash, "big"), block.number, block.chain_id)
+def _fork_marker_account(block: PinnedBlock, single_flashblock: bool) -> dict[str, Any]:
+    """Return the account that marks the state as forked. Its slots hold the block's hash, number and chain id, and
+    then `HARD_FORKS_SLOT`.
+    """
+    later_forks = sum(fork in LATER_FORKS for fork in _hard_forks(block, single_flashblock))
+    words = (int.from_bytes(block.hash, "big"), block.number, block.chain_id, later_forks + 1)
     return {
         "balance": "0x0",
         "nonce": "0x1",

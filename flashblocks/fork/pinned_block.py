@@ -22,6 +22,8 @@ SHARED_SCHEDULES: Final = {
     **dict.fromkeys((1_301, 763_373, 1_946), OP_SEPOLIA),
 }
 """Unichain, Ink and Soneium, and their testnets. Lagoon is scheduled per chain, and only these have it besides OP's."""
+LATER_FORKS: Final = ("osaka", "karst", "lagoon")
+"""The hard forks that a header does not show, in order."""
 
 
 class PinnedBlock(msgspec.Struct, frozen=True, kw_only=True):
@@ -133,7 +135,7 @@ def _active_forks(chain_id: int, timestamp: int, block: Mapping[str, Any], extra
         known = dict(zip(FORK_TIMES, times or KNOWN_FORK_TIMES[OP_MAINNET], strict=True))
         if times is None:
             known["lagoon_time"] = None
-        later = [fork for fork in ("osaka", "karst", "lagoon") if (known[f"{fork}_time"] or timestamp + 1) <= timestamp]
+        later = [fork for fork in LATER_FORKS if (known[f"{fork}_time"] or timestamp + 1) <= timestamp]
         if "karst" in later and "osaka" not in later:
             later.insert(0, "osaka")
         found += later

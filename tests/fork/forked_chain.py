@@ -71,6 +71,7 @@ async def forked_cluster(
         directory=directory / "cache",
         offline=offline,
         block=block,
+        chain_id=options.get("chain_id"),
         single_flashblock=single_flashblock,
     )
     prepared = await prepare_fork(wanted, now)

@@ -80,7 +80,7 @@ async def test_storage_and_delegation_results_match_the_live_chain(tmp_path: Pat
     ]
     reference = chain.open()
     expected = [reference.append(raw) for raw in raws]
-    async with live, forked_cluster(live, tmp_path) as user:
+    async with live, forked_cluster(live, tmp_path, chain_id=live.chain_id) as user:
         hashes = [await user.call("eth_sendRawTransaction", data(raw)) for raw in raws]
         for tx_hash, receipt in zip(hashes, expected, strict=True):
             found = await user.receipt(tx_hash)

@@ -148,7 +148,7 @@ async def test_contracts_of_a_recorded_block_of_op_sepolia(block_vectors: list[P
         FakeEndpoint.from_fixture(load_fixture(block_vectors[0])) as live,
         forked_cluster(live, tmp_path) as user,
     ):
-        assert await user.call_int("eth_chainId") == 11_155_420
+        assert await user.call_int("eth_chainId") == 31_337
         assert await user.call_int("eth_getBalance", data(SEQUENCER_FEE_VAULT), "latest") >= live.state.balance(
             SEQUENCER_FEE_VAULT
         )

@@ -160,7 +160,7 @@ async def test_sender_is_told_if_a_transaction_cannot_be_served(tmp_path):
     async with live, forked_cluster(live, tmp_path, block_time_s=SINGLE_FLASHBLOCK_BLOCK_TIME_S) as user:
         live.error_for = lambda method: (-32000, "missing trie node ab (path )")
         fees = {"max_fee_per_gas": 10**11, "max_priority_fee_per_gas": 10**5, "gas_limit": 200_000, "nonce": 0}
-        fields = {"chain_id": live.chain_id, "to": bytes.fromhex(counter[2:]), **fees}
+        fields = {"chain_id": await user.call_int("eth_chainId"), "to": bytes.fromhex(counter[2:]), **fees}
         raw = data(sign_transaction(TEST_ACCOUNTS[5].private_key, **fields))
         with pytest.raises(RpcRejected, match=r"could not be fetched.*archive"):
             await user.receipt(await user.call("eth_sendRawTransaction", raw))

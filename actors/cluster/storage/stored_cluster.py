@@ -21,7 +21,12 @@ from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, Option
 from flashblocks.actors.cluster.size import ClusterSize, StoredSize, read_stored_size, with_stored_size
 from flashblocks.actors.cluster.storage.own_files import remove_added_paths
 from flashblocks.actors.cluster.storage.preflight import DirectoryInUse, lock_data_directory
-from flashblocks.actors.component.chain_files import read_block_time_s, read_chain_id, read_genesis_number
+from flashblocks.actors.component.chain_files import (
+    read_block_time_s,
+    read_chain_id,
+    read_genesis_number,
+    read_live_chain,
+)
 from flashblocks.actors.component.dev_chain import is_dev_genesis
 from flashblocks.actors.component.restored_data import RESTORED_DIRECTORY
 from flashblocks.execution.chain.store import SEGMENT_MAGIC, SEGMENT_PATTERN, StoreError, read_frame
@@ -49,6 +54,8 @@ class StoredCluster(msgspec.Struct, frozen=True, kw_only=True):
     last_groups: int = 0
     """The number of groups at the last start on a single machine; 0 on several hosts."""
     chain_id: int = 0
+    live_chain_id: int = 0
+    """That of the chain which this one was forked from, if any."""
     block_time_s: int | float = 0
     is_dev_chain: bool = False
     keep_blocks: int | None = None
@@ -77,6 +84,7 @@ def read_stored_cluster(data_dir: Path, wants_dev_chain: bool = False) -> Stored
         ),
         last_groups=_groups_of_last_start(data_dir) or max(groups, default=-1) + 1,
         chain_id=read_chain_id(str(data_dir / GENESIS_FILE)),
+        live_chain_id=live.chain_id if (live := read_live_chain(str(data_dir / GENESIS_FILE))) else 0,
         block_time_s=read_block_time_s(data_dir) or 0,
         is_dev_chain=is_dev_chain,
         keep_blocks=keep_blocks,
@@ -130,6 +138,7 @@ def merge_hosts(hosts: Sequence[StoredCluster]) -> StoredCluster:
         found={field: max(each.found.get(field, 0) for each in hosts) for host in hosts for field in host.found},
         joined_groups=frozenset(group for each in hosts for group in each.joined_groups),
         chain_id=max((each.chain_id for each in hosts), default=0),
+        live_chain_id=max((each.live_chain_id for each in hosts), default=0),
         block_time_s=max((each.block_time_s for each in hosts), default=0),
         is_dev_chain=any(each.is_dev_chain for each in hosts),
         keep_blocks=backed_up if size is None else size.keep_blocks,

@@ -134,7 +134,8 @@ class PreForkProxy:
             match route:
                 case ByBlock(position) if position < len(arguments):
                     if (block := await self._pre_fork_block(arguments[position])) is not None:
-                        return await self._forward(name, *arguments[:position], block, *arguments[position + 1 :])
+                        before = map(_without_chain_id, arguments[:position])
+                        return await self._forward(name, *before, block, *arguments[position + 1 :])
                 case ByTransaction() if arguments:
                     if await self._is_pre_fork_transaction(arguments[0]):
                         return await self._forward(name, *arguments)
@@ -240,6 +241,11 @@ class PreForkProxy:
             return await self._reader.forward_request(name, list(arguments))
         except ForkFetchError as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
+
+
+def _without_chain_id(call: Any) -> Any:
+    """Remove the `chainId` of a call object. A client gives the fork's, which the live chain would reject."""
+    return {key: each for key, each in call.items() if key != "chainId"} if isinstance(call, dict) else call
 
 
 def _join_fee_histories(older: Any, newer: dict[str, Any]) -> dict[str, Any]:

@@ -21,6 +21,7 @@ from flashblocks.execution.pool.validation import (
     DROPPED_PREFIX,
     FORK_STATE_UNAVAILABLE,
     PoolHead,
+    validate_not_for_live_chain,
     validate_sender,
     validate_size,
     validate_stateless,
@@ -165,6 +166,7 @@ class TransactionPool:
     def validate_stateless(self, tx: Transaction) -> None:
         """Run the checks that do not depend on the sender's account or on the pool. Raises InvalidTransaction."""
         validate_size(tx.raw, self.limits.transaction_size_bytes_max)
+        validate_not_for_live_chain(tx, self._spec.chain_id, self._spec.live_chain)
         validate_stateless(tx, self._spec.chain_id, self.head, self.limits.tip_wei_min)
 
     def best(

@@ -17,6 +17,7 @@ from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.transaction import BLOB_TYPE, Transaction, decode_transaction
 from flashblocks.execution.state.journal import Journal
 from flashblocks.execution.state.world import Account, WorldState
+from flashblocks.wire.chain_identity import LiveChain
 from flashblocks.wire.sizes import TRANSACTION_SIZE_BYTES_MAX
 
 INITCODE_SIZE_BYTES_MAX = 49_152  # EIP-3860
@@ -26,6 +27,8 @@ DEVELOPMENT_CHAIN_IDS = frozenset({901, 1337, 31337})
 They accept transactions without replay protection, such as those that deploy CreateX at the same address on every
 chain.
 """
+WRONG_CHAIN_ID = "invalid sender: invalid chain id for signer"
+UNPROTECTED = "only replay-protected (EIP-155) transactions allowed over RPC"
 NONCE_END = (1 << 64) - 1  # EIP-2681
 DROPPED_PREFIX = "transaction dropped: "  # followed by the reason why the transaction can never be included
 FORK_STATE_UNAVAILABLE = "the transaction's state could not be fetched from the forked chain: "
@@ -73,6 +76,31 @@ def decode_for_pool(raw: bytes, size_bytes_max: int = TRANSACTION_SIZE_BYTES_MAX
     return tx
 
 
+def validate_not_for_live_chain(tx: Transaction, chain_id: int, live: LiveChain | None) -> None:
+    """On a fork with its own id, raise InvalidTransaction if a signature would take effect on the live chain."""
+    if live is None or live.chain_id == chain_id:
+        return
+    advice = describe_live_chain_id(chain_id, live)
+    if tx.chain_id == live.chain_id:
+        raise InvalidTransaction(f"{WRONG_CHAIN_ID}: have {tx.chain_id} want {chain_id}; {advice}")
+    if any(each.chain_id == live.chain_id for each in tx.authorization_list):
+        raise InvalidTransaction(
+            f"invalid chain id in an authorization: have {live.chain_id} want {chain_id}; {advice}"
+        )
+    if tx.chain_id is None and live.requires_replay_protection:
+        raise InvalidTransaction(
+            f"{UNPROTECTED}: this one would also be valid on the live chain; sign it for chain {chain_id}, or start a "
+            f"new fork with --chain-id {chain_id} to accept it"
+        )
+
+
+def describe_live_chain_id(chain_id: int, live: LiveChain) -> str:
+    """Return the advice for a client that uses the live chain's id on a fork."""
+    return (
+        f"this fork has its own id, so sign for chain {chain_id}, or start a new fork with --chain-id {live.chain_id}"
+    )
+
+
 def validate_stateless(tx: Transaction, chain_id: int, head: PoolHead, tip_wei_min: int) -> None:
     """Run the checks that do not depend on the sender's account. Raises InvalidTransaction."""
     if not tx.is_signed:
@@ -88,9 +116,9 @@ def validate_stateless(tx: Transaction, chain_id: int, head: PoolHead, tip_wei_m
         raise InvalidTransaction("max priority fee per gas higher than max fee per gas")
     if tx.chain_id is None:
         if chain_id not in DEVELOPMENT_CHAIN_IDS:
-            raise InvalidTransaction("only replay-protected (EIP-155) transactions allowed over RPC")
+            raise InvalidTransaction(UNPROTECTED)
     elif tx.chain_id != chain_id:
-        raise InvalidTransaction(f"invalid sender: invalid chain id for signer: have {tx.chain_id} want {chain_id}")
+        raise InvalidTransaction(f"{WRONG_CHAIN_ID}: have {tx.chain_id} want {chain_id}")
     if tx.nonce >= NONCE_END:
         raise InvalidTransaction("nonce has max value")
     if tx.gas_limit < tx.intrinsic_gas:

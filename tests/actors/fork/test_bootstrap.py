@@ -39,7 +39,8 @@ async def test_genesis_inherits_rules_fees_and_l1_attributes(recorded, tmp_path:
     async with FakeEndpoint.from_fixture(recorded) as live:
         forked = await prepare_fork(options(live, tmp_path), NOW)
         spec, block, state = load_genesis(forked.genesis)
-        assert spec.chain_id == 11_155_420
+        assert spec.chain_id == 31_337
+        assert Path(forked.file.directory).parent == tmp_path / "11155420"
         assert (block.header.number, block.header.parent_hash) == (live.header.number + 1, live.header.hash)
         assert block.header.timestamp == NOW
         assert block.header.base_fee_per_gas == next_base_fee(recorded.spec, live.header)

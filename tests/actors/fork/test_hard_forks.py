@@ -59,3 +59,17 @@ async def test_chain_before_jovian_gets_no_later_fork_and_no_200_ms_blocks(tmp_p
         assert await rules_of_fork(live, tmp_path) == "isthmus"
         with pytest.raises(CannotFork, match="older than Jovian"):
             await rules_of_fork(live, tmp_path, is_fast=True)
+
+
+@pytest.mark.parametrize(
+    ("chain_id", "is_fast", "rules"), [(10, False, "lagoon"), (10, True, "karst"), (8_453, False, "osaka")]
+)
+async def test_fork_of_a_fork_has_its_rules_and_another_id(chain_id: int, is_fast: bool, rules: str, tmp_path: Path):
+    async with live_chain(chain_id, MAINNET_LAGOON) as live:
+        options = ForkOptions(urls=(live.url,), directory=tmp_path / "first", single_flashblock=is_fast)
+        spec, block, state = load_genesis((await prepare_fork(options, MAINNET_LAGOON)).genesis)
+    async with FakeEndpoint(spec.chain_id, block.header, state, live.l1) as fork:
+        for offline in (False, True):
+            options = ForkOptions(urls=(fork.url,), directory=tmp_path / "second", offline=offline)
+            second = load_genesis((await prepare_fork(options, MAINNET_LAGOON)).genesis)[0]
+            assert (spec.chain_id, second.chain_id, second.rules(MAINNET_LAGOON).name) == (31_337, 1_337, rules)

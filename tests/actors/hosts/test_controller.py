@@ -56,7 +56,7 @@ async def test_includes_fork_files_for_forked_chain(tmp_path: Path) -> None:
     accounts = generate_accounts()
     async with live_exchange().live as live:
         live.codes[TEST_ACCOUNTS[0].address] = b"\xef\x01\x00" + b"\x66" * 20  # makes the generated accounts necessary
-        wanted = ForkOptions(urls=(live.url,), directory=tmp_path / "cache")
+        wanted = ForkOptions(urls=(live.url,), chain_id=901, directory=tmp_path / "cache")
         forked = await prepare_fork(wanted, int(time.time()), [account.address for account in accounts])
         install_fork(tmp_path / "brought", forked, accounts)
     seed_files = {path.name: path.read_bytes() for path in (tmp_path / "brought").iterdir()}

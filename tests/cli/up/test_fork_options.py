@@ -2,11 +2,17 @@
 
 import argparse
 import asyncio
+import os
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
+from flashblocks.actors.cluster.storage.data_directory import prepare_data_directory
+from flashblocks.actors.cluster.storage.stored_cluster import StoredCluster, read_stored_cluster
+from flashblocks.actors.hosts.join import check_same_live_chain
+from flashblocks.cli.main import main
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.up import command as up
 from flashblocks.cli.up.fork_options import format_fork_summary, prepare_fork
@@ -118,3 +124,29 @@ async def test_anvils_accounts_have_no_ether_on_an_exposed_fork(arguments: str, 
     _, _, state = load_genesis(fork.forked.genesis)
     assert {state.balance(each.address) for each in TEST_ACCOUNTS} == {0 if is_exposed else FUNDED_BALANCE_WEI}
     assert [state.balance(each.address) for each in fork.accounts] == [FUNDED_BALANCE_WEI] * (10 if is_exposed else 0)
+
+
+def test_fork_with_its_own_id_names_the_option_and_warns_about_permits():
+    forked = {"number": 7, "hash": BLOCK, "chainId": 10, "time": 0, "endpoints": [], "directory": "/tmp/x"}
+    printed = "\n".join(format_fork_summary(make_endpoints(chain_id=31_337, forked=forked)))
+    assert "--chain-id 10" in printed
+    assert "permit" in printed
+
+
+@pytest.mark.parametrize(("stored_id", "other_id"), [(None, 901), (901, 31_337)])
+async def test_stored_fork_keeps_its_id_and_refuses_another(stored_id, other_id, tmp_path: Path, capsys: Any):
+    async with live_exchange().live as live:
+        words = ("--fork", live.url, "--fork-cache", str(tmp_path / "cache"), "--data-dir", str(tmp_path / "data"))
+        first = await asyncio.to_thread(prepare_fork, options(*words, *(f"--chain-id={stored_id}",) * bool(stored_id)))
+    first.install(tmp_path / "data")
+    prepare_data_directory(tmp_path / "data", ClusterOptions(chain_id=first.chain_id), 0)
+    assert prepare_fork(options(*words)).chain_id == first.chain_id == (stored_id or 31_337)
+    before = (tmp_path / "data/fork.json").read_bytes()
+    assert main(["up", *words, "--fork-rate=5", f"--chain-id={other_id}", f"--name=refused-{os.getpid()}"]) == 1
+    assert f"holds a chain with chain_id {first.chain_id}, not {other_id}" in capsys.readouterr().err
+    assert (tmp_path / "data/fork.json").read_bytes() == before
+
+    stored = read_stored_cluster(tmp_path / "data")  # as on hosts whose head has no copy
+    check_same_live_chain(stored, tmp_path / "data")
+    with pytest.raises(OptionsError, match="not a fork of chain 901"):
+        check_same_live_chain(StoredCluster(chain_id=901), tmp_path / "data")
