@@ -64,6 +64,7 @@ async def follow_stream(
     A proxy replays earlier rewinds to every new connection. Only those after the last flashblock seen are yielded.
     """
     epoch: int | None = None
+    rewind_epoch = 0
     async with aclosing(stream_messages(urls, resume=True, on_error=on_error)) as messages:
         async for message in messages:
             if isinstance(message, FlashblockFrame | ExternalFlashblock):
@@ -74,9 +75,10 @@ async def follow_stream(
                     yield SeenGap(time.time(), message.number, message.index, message.index)
             elif isinstance(message, AnnounceGapFrame):
                 yield SeenGap(time.time(), message.number, message.index_from, message.index_to)
-            elif isinstance(message, RewindFrame) and epoch is not None and message.epoch > epoch:
-                epoch = message.epoch
-                yield SeenRewind(time.time(), message.number, message.reason)
+            elif isinstance(message, RewindFrame) and message.epoch > rewind_epoch:
+                rewind_epoch = message.epoch
+                if epoch is not None and message.epoch >= epoch:  # an outvoted override may have the quorum's epoch
+                    yield SeenRewind(time.time(), message.number, message.reason)
 
 
 def summarize_flashblock(message: FlashblockFrame | ExternalFlashblock, at: float) -> SeenFlashblock:

@@ -27,7 +27,7 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.wire.external_stream import decompress_message
 from flashblocks.wire.flashblock import Flashblock, decode_body
 from flashblocks.wire.flashblock_json import decode_json
-from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame, SealedFrame
+from flashblocks.wire.frames import OUTVOTED_REASON, FlashblockFrame, Frame, RewindFrame, SealedFrame
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
@@ -62,6 +62,9 @@ class ChainListener(Protocol):
 
     def on_rewind(self, number: int) -> None:
         """Handle a rewind of the chain to block `number`."""
+
+    def on_override_outvoted(self, number: int) -> None:
+        """Handle a rewind to block `number` with which a quorum replaces an override's blocks."""
 
     def on_reorg(self, number: int) -> None:
         """Handle the discovery that the sealed blocks reported after `number` are not canonical."""
@@ -288,7 +291,10 @@ class ChainTracker:
         if self._tracker.on_rewind(self._now(), rewind):  # a repeated rewind may have a higher `highest_head`
             self.stream_number = min(self.stream_number, rewind.number)
             self._forget_blocks_after(rewind.number)
-            self._listener.on_rewind(rewind.number)
+            if rewind.reason == OUTVOTED_REASON:
+                self._listener.on_override_outvoted(rewind.number)
+            else:
+                self._listener.on_rewind(rewind.number)
 
     def _forget_blocks_after(self, number: int) -> None:
         if self.sealed_number is not None:
@@ -382,7 +388,7 @@ class ChainTracker:
     async def _detect_reorg(self, url: str, number: int, block_hash: Any) -> bool:
         """If another block was reported at this height, go back to the common ancestor and return True.
 
-        No rewind announces that on a third party's stream, or when a quorum replaces the blocks of a leader override.
+        No rewind announces that on a third party's stream, or when a leader override replaces sealed blocks.
         The client at `url` may be the only one that has the other branch.
         """
         ancestor = number

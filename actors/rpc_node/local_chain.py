@@ -139,6 +139,8 @@ class LocalChain:
         known = [self._known_transaction(tx_hash) for tx_hash in arrival.transactions]
 
         def work() -> tuple[ValidationResult, PendingSnapshot | None]:
+            if flashblock.index == 0:  # a quorum builds an outvoted override's block again under the same payload id
+                self._payloads.forget(flashblock.payload_id)
             decoded = _decode_transactions(flashblock.diff.transactions, known)
             result = run_to_completion(
                 self._payloads.apply_steps(

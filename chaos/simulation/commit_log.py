@@ -58,8 +58,9 @@ class CommitLog:
         self._network = network
         self._history = history
         self._blocks = blocks
-        self._commits: dict[tuple[int, int, int | None], Commit] = {}  # by epoch, number and index
-        self._flashblocks: dict[tuple[int, int], tuple[str, ...]] = {}  # the newest at each position
+        # An override and a quorum may commit at the same time, and in the same epoch.
+        self._commits: dict[tuple[int, bytes, int | None], Commit] = {}  # by epoch, digest or block hash, and index
+        self._flashblocks: dict[tuple[bytes, int], tuple[str, ...]] = {}  # the newest, by payload id and index
         self._received: dict[object, int] = {}  # the newest rewind's epoch, by process
         self._rejoin_epochs: set[int] = set()
 
@@ -115,14 +116,15 @@ class CommitLog:
 
     def _record_seal(self, epoch: int, number: int, block_hash: bytes) -> None:
         seal = Commit(self._network.clock.now, epoch, number, (), data(block_hash))
-        self._commits.setdefault((epoch, number, None), seal)
+        self._commits.setdefault((epoch, block_hash, None), seal)
 
     def _record_flashblock(self, frame: FlashblockFrame) -> None:
         now = self._network.clock.now
-        if (frame.epoch, *frame.key) not in self._commits:
-            before = self._flashblocks.get((frame.number, frame.index - 1), ())
-            self._flashblocks[frame.key] = transactions = before + to_seen_event(now, "", frame, False).transactions
-            self._commits[frame.epoch, *frame.key] = Commit(now, frame.epoch, frame.number, transactions)
+        if (key := (frame.epoch, frame.digest, frame.index)) not in self._commits:
+            before = self._flashblocks.get((frame.payload_id, frame.index - 1), ())
+            transactions = before + to_seen_event(now, "", frame, False).transactions
+            self._flashblocks[frame.payload_id, frame.index] = transactions
+            self._commits[key] = Commit(now, frame.epoch, frame.number, transactions)
 
     def commits(self) -> Iterator[Commit]:
         """Yield the flashblocks and the seals, oldest first."""

@@ -36,7 +36,7 @@ class Subscribers:
         options: ServingOptions,
         greeting: InitialMessages,
         resume_waiter: ResumeWaiter,
-        lineage_frames: Callable[[], Sequence[AnnouncementFrame]],
+        lineage_frames: Callable[[Query], Sequence[AnnouncementFrame]],
         routes: Any,
     ) -> None:
         self.port = port
@@ -73,7 +73,7 @@ class Subscribers:
         self._process.spawn(self._replay_and_subscribe(peer, query))
 
     async def _replay_and_subscribe(self, peer: Connection, query: Query) -> None:
-        for frame in self._lineage_frames():
+        for frame in self._lineage_frames(query):
             peer.to_client(frame)
         self._waiting.append(peer)
         await self._resume_waiter(query)

@@ -18,6 +18,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, Rp
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.links.jsonrpc.nonce_queries import POOL_QUERY_S_MAX
 from flashblocks.actors.links.platform import Platform
+from flashblocks.actors.rpc_node.divergence_guard import DIVERGED
 from flashblocks.chaos import history
 from flashblocks.chaos.checking.checker import Violation
 from flashblocks.chaos.simulation.commit_log import CommitLog
@@ -370,6 +371,9 @@ class Wallets:
                 process = slot.process
                 self._record(history.ConnectionChanged(now, name, False))
             latest, pending = [response and response[0] for response in responses]
+            if not latest and DIVERGED in str(responses[0]):  # no fault of a schedule may cause that
+                self._record(history.PendingRead(now, name, 0, None, ()))
+                continue
             assert latest, f"{name} returned no latest block: {responses[0]}"
             number = to_int(pending["number"]) if pending else None
             hashes = tuple(pending["transactions"]) if pending else ()

@@ -153,14 +153,16 @@ class ClusterMonitor:
             # The position may have expired during a reconnect, so the checker treats it as a new subscriber.
             self._connections += up
 
+        rewind_epoch = 0
         async for frame in stream_messages(streams, resume=True, on_link=on_link, platform=self._platform):
             at = self._clock()
             if isinstance(frame, AnnounceGapFrame):
                 self._publish(events.GapEvent(at, frame.number, frame.index_from, frame.index_to))
-            # Rewinds from older epochs are only replays.
-            elif isinstance(frame, RewindFrame) and 0 < self._epoch < frame.epoch:
-                self._publish(events.RewindEvent(at, frame.number, frame.reason))
-                self._guarantees.reset()
+            elif isinstance(frame, RewindFrame) and frame.epoch > rewind_epoch:
+                rewind_epoch = frame.epoch
+                if 0 < self._epoch <= frame.epoch:  # rewinds from older epochs are only replays
+                    self._publish(events.RewindEvent(at, frame.number, frame.reason))
+                    self._guarantees.reset()
             elif isinstance(frame, FlashblockFrame):
                 self._on_flashblock(at, frame)
 

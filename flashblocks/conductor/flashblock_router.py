@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import reduce
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -54,6 +54,8 @@ from flashblocks.wire.payload_id import is_earlier_era, payload_era
 
 APPEND_S_MAX: Final = 2.0
 
+PublicFrame = TypeVar("PublicFrame", FlashblockFrame, SealedFrame)
+
 
 class FlashblockRouter:
     """Propose or reject submitted flashblocks, publish committed ones, and keep rollup-boost informed."""
@@ -96,7 +98,7 @@ class FlashblockRouter:
             self._replaying = False
             self.send_full_state()
             self._announce_rewinds(state.rewinds)
-            self._context.emit(AnnounceHeadAction(_head_frame(state)))
+            self._context.emit(AnnounceHeadAction(self._mark(_head_frame(state))))
         if isinstance(change, ChainRewound):
             rewinds = [each for each in state.rewinds if each.epoch >= change.epoch]  # the state can be ahead
             self._announce_rewinds(rewinds)
@@ -113,7 +115,7 @@ class FlashblockRouter:
         elif not isinstance(change, SnapshotRestored):
             head = SealedFrame(change.number, change.block_hash, change.epoch)
             self._send_to_rollup_boost(head)
-            self._context.emit(AnnounceHeadAction(head))
+            self._context.emit(AnnounceHeadAction(self._mark(head)))
 
     def _announce_rewinds(self, rewinds: Sequence[RewindFrame]) -> None:
         """Announce rewinds. Every node does so, in case the leader dies before its subscribers are notified."""
@@ -199,7 +201,7 @@ class FlashblockRouter:
             flashblocks = frames_from(state, *start)
         else:
             flashblocks = open_block_frames(state) if self.publisher.epoch is not None else []
-        return [*self._with_highest_head(rewinds), *flashblocks, _head_frame(state)]
+        return [*self._with_highest_head(rewinds), *map(self._mark, flashblocks), self._mark(_head_frame(state))]
 
     def send_full_state(self) -> None:
         """Send rollup-boost the rewinds, the leadership status and the open block's committed flashblocks."""
@@ -222,7 +224,15 @@ class FlashblockRouter:
         self._context.emit(SendToRollupBoostAction(frame))
 
     def _publish(self, publish: PublishAction) -> None:
-        self._context.emit(publish)
+        frame = self._mark(publish.frame)
+        self._context.emit(publish if frame is publish.frame else msgspec.structs.replace(publish, frame=frame))
+
+    def _mark(self, frame: PublicFrame) -> PublicFrame:
+        """Mark a frame of an override, so that its readers can announce a rewind if a quorum replaces it."""
+        raft_status = self._context.raft_status
+        standalone = raft_status.standalone_chain if raft_status.overridden else None
+        base = None if standalone is None else standalone.committed_head
+        return frame if base is None or frame.number <= base[0] else msgspec.structs.replace(frame, override_base=base)
 
 
 def _head_frame(state: ReplicatedState) -> SealedFrame:

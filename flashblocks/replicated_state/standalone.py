@@ -40,6 +40,8 @@ class StandaloneChain(msgspec.Struct, frozen=True):
     first_block: SealedBlock | None
     claimant: str = ""
     """The node that began the state's epoch according to this node's log. A quorum may not have seen that entry."""
+    committed_head: tuple[int, bytes] | None = None
+    """The number and hash of the newest block of this chain that a quorum is known to have sealed."""
 
     def sealed_block(self, number: int) -> SealedBlock | None:
         """Return a sealed block, or None if it was evicted.
@@ -85,6 +87,7 @@ class StandaloneStateMachine:
         self.node = node
         self.base_number = state.head_number
         """Number of the newest block known to be sealed by a quorum."""
+        self._committed_head = state.head
         self._first_block: SealedBlock | None = None
         self._state_machine = StateMachine(*(genesis or state.head))
         self._state_machine.continue_from(state)
@@ -103,7 +106,7 @@ class StandaloneStateMachine:
     @property
     def chain(self) -> StandaloneChain:
         """The blocks that a quorum has yet to commit (immutable)."""
-        return StandaloneChain(self.state, self.base_number, self._first_block, self._claimant)
+        return StandaloneChain(self.state, self.base_number, self._first_block, self._claimant, self._committed_head)
 
     def apply(self, command: Command) -> ApplyResult:
         """Apply a command under this machine's epoch and node instead of its own. Claims are ignored."""
@@ -113,6 +116,7 @@ class StandaloneStateMachine:
 
     def _apply(self, command: Command) -> ApplyResult:
         outcome = self._state_machine.apply(command)
+        self._committed_head = min(self._committed_head, self.state.head)
         if self.state.head_number <= self.base_number:  # a rewind may have discarded the first block, or the base
             self.base_number = self.state.head_number
             self._first_block = None

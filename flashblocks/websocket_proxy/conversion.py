@@ -23,6 +23,7 @@ def event_from_frame(upstream: int, frame: FlashblockFrame, *, replay: bool = Fa
         frame,
         replay,
         previous=frame.previous,
+        override_base=frame.override_base,
     )
 
 

@@ -3,7 +3,7 @@
 from typing import Any
 
 from flashblocks.core_types import BaseEvent
-from flashblocks.wire.frames import RewindFrame, SealedFrame
+from flashblocks.wire.frames import OverrideBase, RewindFrame, SealedFrame
 
 Key = tuple[int, int]
 """A flashblock's position in the stream: (block number, flashblock index)."""
@@ -35,11 +35,25 @@ class FlashblockEvent(BaseEvent, frozen=True):
 
     A block in between may never be streamed: the first block of a fork, which holds only deposits.
     """
+    override_base: OverrideBase | None = None
+    """Set if a leader override has published it."""
 
     @property
     def key(self) -> Key:
         """The flashblock's position in the stream."""
         return self.number, self.index
+
+
+def is_same_flashblock(known: FlashblockEvent, arrival: FlashblockEvent) -> bool:
+    """Return whether two events at one position are the same flashblock, regardless of their dialects.
+
+    Native and third-party flashblocks have different digests, so for such a pair the payload id and block hash decide.
+    """
+    if known.payload_id != arrival.payload_id:
+        return False
+    if known.block_hash and arrival.block_hash and known.block_hash != arrival.block_hash:
+        return False
+    return known.digest == arrival.digest or known.foreign != arrival.foreign
 
 
 class UpstreamUpEvent(BaseEvent, frozen=True):

@@ -16,8 +16,9 @@ from flashblocks.websocket_proxy.actions import (
     RestartAction,
     RewindAction,
 )
-from flashblocks.websocket_proxy.events import FlashblockEvent, Key
-from flashblocks.wire.frames import RewindFrame, SealedFrame
+from flashblocks.websocket_proxy.events import FlashblockEvent, Key, is_same_flashblock
+from flashblocks.websocket_proxy.overrides import DeliveredOverride, contradicts_override
+from flashblocks.wire.frames import OUTVOTED_REASON, OverrideBase, RewindFrame, SealedFrame
 from flashblocks.wire.lineage import Lineage
 from flashblocks.wire.restart_detector import RestartDetector
 
@@ -87,13 +88,22 @@ class StreamMerger:
         self._resumable: dict[int, bool] = {}
         self._gap: _Gap | None = None
         self._restart_detector = RestartDetector(self.settings.restart_wait_s)
+        self._override: DeliveredOverride | None = None
+        """The override that has published `last`, until a quorum confirms or replaces that flashblock."""
+        self._outvoted: DeliveredOverride | None = None
+        """An override whose frames are dropped. Its epoch alone may not tell them from the quorum's."""
 
     @property
     def next_position(self) -> Key | None:
-        """The position at which a reconnecting upstream should resume; `start` before the first delivery."""
+        """The position after the last delivered flashblock; `start` before the first delivery."""
         if self.last is not None:
             return self.last.number, self.last.index + 1
         return self._start if self._rewound_to is None else (self._rewound_to + 1, 0)
+
+    @property
+    def resume_position(self) -> Key | None:
+        """Where an upstream should resume. It repeats an override's last block, to show whether the quorum has it."""
+        return (self.last.number, 0) if self._override and self.last else self.next_position
 
     @property
     def gap_open(self) -> bool:
@@ -122,6 +132,11 @@ class StreamMerger:
 
     def on_flashblock(self, arrival: FlashblockEvent, now: float) -> list[Action]:
         """Handle one flashblock from one upstream."""
+        if self._outvotes_override(arrival):
+            actions = self._rewind_override(arrival.epoch or 0)
+            if self._can_replay:  # any other reader resumes on a new connection
+                actions += self.on_flashblock(arrival, now)
+            return actions + self._advance(now)
         exhausted = self._record_exhausted_replay(arrival)
         if self._admit(arrival):
             self._restart_detector.clear()
@@ -143,7 +158,10 @@ class StreamMerger:
         """Handle a rewind, after which positions may repeat. Only the first copy from any upstream has an effect."""
         if not self.lineage.is_new(rewind):
             return []
-        self.lineage = self.lineage.after(rewind)
+        return [self._rewind(self._extend_over_override(rewind)), *self._advance(now)]
+
+    def _rewind(self, rewind: RewindFrame) -> RewindAction:
+        self.lineage = self.lineage.after(rewind).without_override()
         self.counters.rewinds += 1
         self._restart_detector.clear()
         self._buffered = {key: buffered for key, buffered in self._buffered.items() if not self._is_rewound(buffered)}
@@ -158,10 +176,18 @@ class StreamMerger:
             self._rewound_to = rewind.number if self.last is None else None
         elif self.last is None and self._rewound_to is not None:
             self._rewound_to = min(self._rewound_to, rewind.number)
-        return [RewindAction(rewind), *self._advance(now)]
+        if self._override and rewind.number <= self._override.base[0]:
+            self._override = None
+        return RewindAction(rewind)
 
     def on_head(self, head: SealedFrame) -> list[Action]:
         """Handle an upstream's committed head. It is relayed at once, even ahead of buffered flashblocks."""
+        if self._is_outvoted(head.epoch, head.override_base):
+            return []
+        if self._override and self.last and not head.override_base:
+            self._override.on_committed_block(head.number, head.block_hash, self._delivered)
+            if head.number < self.last.number:
+                return []  # with its epoch, a reader would take the override's later blocks for the quorum's
         if not self.lineage.is_new(head):
             return []
         self.lineage = self.lineage.after(head)
@@ -179,6 +205,86 @@ class StreamMerger:
             assert all(key > self.last.key for key in self._buffered)
             assert max(self._delivered) == self.last.key
             assert min(self._delivered)[0] >= self.last.number - self.settings.window_blocks
+
+    # Overrides
+
+    @property
+    def _can_replay(self) -> bool:
+        """Whether the upstreams can be asked for the quorum's blocks. Otherwise only a contradiction is evidence."""
+        return any(self._resumable.values())
+
+    def _outvotes_override(self, arrival: FlashblockEvent) -> bool:
+        """Compare a flashblock with an override's, and return whether a quorum has replaced delivered ones."""
+        epoch = arrival.epoch or 0
+        if not epoch or epoch < self.epoch or self._is_rewound(arrival):
+            return False
+        override, last = self._override, self.last
+        if arrival.override_base:
+            if override and contradicts_override(arrival, self._delivered):
+                override.is_replaced = True
+            return False
+        self._drop_buffered_override(arrival)
+        if override is None or last is None or arrival.number <= override.base[0]:
+            return False
+        override.on_committed_block(arrival.number - 1, arrival.parent_hash, self._delivered)
+        # A leader that has adopted the override's blocks republishes only the newest ones.
+        is_far_behind = self._can_replay and arrival.number < last.number - self.settings.window_blocks
+        is_replaced = override.is_replaced and epoch > override.epoch
+        if is_far_behind or is_replaced or contradicts_override(arrival, self._delivered):
+            return True
+        if arrival.key == last.key and not override.is_replaced:
+            self._override = None
+        return False
+
+    def _drop_buffered_override(self, arrival: FlashblockEvent) -> None:
+        """Prefer a quorum's flashblock to a different one that an override in the same epoch has sent first."""
+        rival = self._buffered.get(arrival.key)
+        if rival is not None and rival.override_base and not is_same_flashblock(rival, arrival):
+            self._drop_frames_of(DeliveredOverride(rival.epoch or 0, rival.override_base))
+
+    def _drop_frames_of(self, override: DeliveredOverride) -> None:
+        self._outvoted = override
+        self._buffered = {key: buffered for key, buffered in self._buffered.items() if not self._is_rewound(buffered)}
+        if not self._buffered:
+            self._gap = None
+
+    def _is_outvoted(self, epoch: int, base: OverrideBase | None) -> bool:
+        return base is not None and self._outvoted is not None and self._outvoted.covers(epoch, base)
+
+    def _rewind_override(self, epoch: int) -> list[Action]:
+        """Rewind to the override's base in the quorum's epoch, which keeps all of the quorum's blocks."""
+        override, last, lineage = self._override, self.last, self.lineage
+        assert override is not None and last is not None
+        self._drop_frames_of(override)
+        highest_head = max([last.number, *(each.highest_head for each in lineage.rewinds)])
+        return [self._rewind(RewindFrame(epoch, *override.base, lineage.era, OUTVOTED_REASON, highest_head))]
+
+    def _extend_over_override(self, rewind: RewindFrame) -> RewindFrame:
+        """Lower a rewind's target to the override's base, unless the override has that block too."""
+        override = self._override
+        if override is None or rewind.number <= override.base[0]:
+            return rewind
+        # Readers apply one rewind per epoch, so a second announcement cannot follow.
+        child = self._delivered.get((rewind.number + 1, 0))
+        target = child.parent_hash if child else self.last and self.last.block_hash
+        if target == rewind.block_hash and not override.is_replaced:
+            self._override = None
+            return rewind
+        if child is None and not self._can_replay:
+            return rewind
+        return msgspec.structs.replace(rewind, number=override.base[0], block_hash=override.base[1])
+
+    def _track_override(self, delivered: FlashblockEvent) -> None:
+        base, override = delivered.override_base, self._override
+        if base is None:
+            self._override = None
+        elif override is None:
+            self._override = DeliveredOverride(delivered.epoch or 0, base)
+        else:
+            override.epoch = delivered.epoch or 0
+            override.base = min(override.base, base)
+
+    # Ordering
 
     def _record_exhausted_replay(self, arrival: FlashblockEvent) -> bool:
         """Mark an upstream as exhausted if its replay has moved past the gap, and return whether it has."""
@@ -204,7 +310,7 @@ class StreamMerger:
             self._enter_epoch(arrival.epoch)
         known = self._delivered.get(arrival.key) or self._buffered.get(arrival.key)
         if known is not None:
-            if _is_same_flashblock(known, arrival):
+            if is_same_flashblock(known, arrival):
                 self.counters.duplicates += 1
             else:
                 self.counters.equivocations += 1
@@ -220,13 +326,14 @@ class StreamMerger:
         return True
 
     def _is_rewound(self, arrival: FlashblockEvent) -> bool:
-        return self.lineage.is_discarded(arrival.epoch or 0, arrival.number)
+        epoch = arrival.epoch or 0
+        return self.lineage.is_discarded(epoch, arrival.number) or self._is_outvoted(epoch, arrival.override_base)
 
     def _detect_restart(self, arrival: FlashblockEvent, now: float) -> bool:
         """Return whether a dropped flashblock belongs to a restarted chain that should be followed."""
         last = self.last
         known = self._delivered.get(arrival.key)
-        if last is None or arrival.replay or (known is not None and _is_same_flashblock(known, arrival)):
+        if last is None or arrival.replay or (known is not None and is_same_flashblock(known, arrival)):
             return False
         confirmed = self._restart_detector.observe(arrival.epoch or 0, arrival.key, now)
         return confirmed and (arrival.key > last.key or arrival.index == 0)
@@ -237,6 +344,7 @@ class StreamMerger:
         """
         self._restart_detector.clear()
         self.counters.restarts += 1
+        self._override = self._outvoted = None
         self.epoch = arrival.epoch or 0
         self.lineage = self.lineage.restarted_in(self.epoch)
         self._buffered = {arrival.key: arrival}
@@ -268,8 +376,12 @@ class StreamMerger:
         """Deliver the flashblocks that are next in order. If others remain buffered, open, retry or abandon the gap."""
         actions: list[Action] = self._drain()
         while self._buffered and self._should_abandon_gap(now):
-            actions += self._abandon_gap()
-            actions += self._drain(skip=True)
+            first = self._buffered[min(self._buffered)]
+            if self._override and self.last and self._can_replay and first.epoch and not first.override_base:
+                # No replay has led from the override's flashblocks to the quorum's.
+                actions += self._rewind_override(self.epoch) + self._drain()
+            else:
+                actions += self._abandon_gap() + self._drain(skip=True)
         if not self._buffered:
             self._gap = None
         elif self._gap is None:
@@ -321,6 +433,7 @@ class StreamMerger:
         if self.last is not None and arrival.number != self.last.number:
             oldest = arrival.number - self.settings.window_blocks
             self._delivered = {key: seen for key, seen in self._delivered.items() if key[0] >= oldest}
+        self._track_override(arrival)
         arrival = _with_monotonic_epoch(arrival, self.last)
         self.last = arrival
         self._delivered[arrival.key] = msgspec.structs.replace(arrival, item=None)
@@ -417,19 +530,7 @@ class StreamMerger:
             return []
         gap.requested_at = now
         gap.requested = [*gap.requested, upstream]
-        return [RequestReplayAction(upstream, self.next_position or (min(self._buffered)[0], 0))]
-
-
-def _is_same_flashblock(known: FlashblockEvent, arrival: FlashblockEvent) -> bool:
-    """Return whether two events at one position are the same flashblock, regardless of their dialects.
-
-    Native and third-party flashblocks have different digests, so for such a pair the payload id and block hash decide.
-    """
-    if known.payload_id != arrival.payload_id:
-        return False
-    if known.block_hash and arrival.block_hash and known.block_hash != arrival.block_hash:
-        return False
-    return known.digest == arrival.digest or known.foreign != arrival.foreign
+        return [RequestReplayAction(upstream, self.resume_position or (min(self._buffered)[0], 0))]
 
 
 def _with_monotonic_epoch(arrival: FlashblockEvent, last: FlashblockEvent | None) -> FlashblockEvent:

@@ -19,6 +19,11 @@ from flashblocks.wire.sizes import FRAME_SIZE_BYTES_MAX
 FRAME_SUBPROTOCOLS = Subprotocols("flashblocks.frame")
 SUBPROTOCOL = FRAME_SUBPROTOCOLS.names[0]  # the newest
 REWINDS_KEPT_MAX = 32
+OUTVOTED_REASON = "a quorum has replaced the blocks of a leader override"
+"""The reason of the one rewind that a reader of the stream derives, and that no Raft log has."""
+
+OverrideBase = tuple[int, bytes]
+"""The number and hash of the newest block that a quorum had sealed, as far as an override's conductor knows."""
 
 # Extra HTTP paths on the Engine port of our execution clients: execute a flashblock frame or a candidate frame, fetch a
 # payload as flashblock frames, and build a flashblock in place of the builder.
@@ -39,6 +44,7 @@ class FlashblockFrame(msgspec.Struct, frozen=True, array_like=True):
         previous: Position of the preceding flashblock. Set at index 0 if the previous block had no flashblocks, like
             the first block of a fork.
         single_flashblock: Whether the producer declares this flashblock to be an entire block.
+        override_base: Set if a leader override has published it, so that no quorum has committed it.
     """
 
     epoch: int
@@ -52,6 +58,7 @@ class FlashblockFrame(msgspec.Struct, frozen=True, array_like=True):
     body: bytes
     previous: tuple[int, int] | None = None
     single_flashblock: bool = False
+    override_base: OverrideBase | None = None
 
     @property
     def key(self) -> tuple[int, int]:
@@ -92,12 +99,14 @@ class SealedFrame(msgspec.Struct, frozen=True, array_like=True):
     """The committed head: as of leader epoch `epoch`, block `number` is sealed with this hash.
 
     Every conductor sends it to its rollup-boost and its subscribers, and proxies relay the newest. Conductors of
-    protocol versions 1 and 2 send it only to rollup-boost, and without an epoch.
+    protocol versions 1 and 2 send it only to rollup-boost, and without an epoch. `override_base` is as in
+    `FlashblockFrame`.
     """
 
     number: int
     block_hash: bytes
     epoch: int = 0
+    override_base: OverrideBase | None = None
 
 
 class LeadershipFrame(msgspec.Struct, frozen=True, array_like=True):
@@ -177,7 +186,13 @@ FRAME_TYPES: dict[str, type[Frame]] = {
     "gap": AnnounceGapFrame,
 }
 FRAME_TAGS = {kind: name for name, kind in FRAME_TYPES.items()}
-OPTIONAL_FIELD_COUNTS: dict[type[Frame], int] = {FlashblockFrame: 2, CommittedFrame: 2, RewindFrame: 1, HealthFrame: 1}
+OPTIONAL_FIELD_COUNTS: dict[type[Frame], int] = {
+    FlashblockFrame: 3,
+    CommittedFrame: 2,
+    SealedFrame: 1,
+    RewindFrame: 1,
+    HealthFrame: 1,
+}
 """Number of optional trailing fields per frame type. They are omitted from the encoding when unset."""
 
 

@@ -38,8 +38,12 @@ class Lineage(msgspec.Struct, frozen=True):
             return self
         if isinstance(frame, SealedFrame):
             return Lineage(self.rewind_epoch, self.era, self.rewinds, frame)
-        rewound = Lineage(frame.epoch, frame.era, merge_rewind(self.rewinds, frame), self.head)
+        rewound = Lineage(frame.epoch, frame.era, merge_rewind(self.rewinds, frame), self.without_override().head)
         return rewound.after(SealedFrame(frame.number, frame.block_hash, frame.epoch))
+
+    def without_override(self) -> Lineage:
+        """Return the lineage without an override's head, which may have the epoch of the quorum that outvotes it."""
+        return msgspec.structs.replace(self, head=None) if self.head and self.head.override_base else self
 
     def is_discarded(self, epoch: int, number: int) -> bool:
         """Return whether a rewind has discarded the block that had this number in `epoch`."""
@@ -73,7 +77,8 @@ class LineageTracker:
     def on_rewind(self, now: float, rewind: RewindFrame) -> bool:
         """Record a rewind, and return whether the component's data is known to predate it."""
         head = self.lineage.head
-        is_missed = self._advance(now, rewind) and (head is None or head.epoch < rewind.epoch)
+        is_earlier = head is None or head.epoch < rewind.epoch or head.override_base is not None
+        is_missed = self._advance(now, rewind) and is_earlier
         seen = head.number if is_missed and head is not None else 0  # releases up to 0.6.0 send no `highest_head`
         self._highest_head = max(self._highest_head, rewind.highest_head, seen)
         return is_missed and self.is_dated

@@ -169,6 +169,8 @@ FRAME = FlashblockFrame(3, 100, 0, b"\1" * 8, b"\2" * 32, b"\3" * 32, body_diges
         HealthFrame(206, "builder down"),
         HealthFrame(200, "", stream_idle=True),
         AnnounceGapFrame(100, 3, 5),
+        msgspec.structs.replace(FRAME, override_base=(99, b"\3" * 32)),
+        SealedFrame(100, b"\3" * 32, 7, (99, b"\2" * 32)),
     ],
 )
 def test_frames_round_trip(frame):
@@ -178,7 +180,9 @@ def test_frames_round_trip(frame):
 def test_frames_tolerate_fields_that_a_later_release_appends():
     fields = msgspec.structs.astuple(FRAME)
     assert decode_frame(msgpack.packb(["committed", [*fields, "new"], b"", [], "new"])) == CommittedFrame(FRAME)
-    assert decode_frame(msgpack.packb(["sealed", 100, b"\3" * 32, 7, {"new": 1}])) == SealedFrame(100, b"\3" * 32, 7)
+    assert decode_frame(msgpack.packb(["sealed", 100, b"\3" * 32, 7, None, {"new": 1}])) == SealedFrame(
+        100, b"\3" * 32, 7
+    )
 
 
 @pytest.mark.extended

@@ -26,7 +26,7 @@ from flashblocks.actors.links.websocket.dial import connect_websocket
 from flashblocks.actors.links.websocket.frame_client import RETRY_FIRST_S
 from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS
 from flashblocks.actors.links.websocket.stream_sources import Progress, StreamSources
-from flashblocks.websocket_proxy.actions import Action, AnnounceGapAction, DeliverAction, RestartAction
+from flashblocks.websocket_proxy.actions import Action, AnnounceGapAction, DeliverAction, RestartAction, RewindAction
 from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
 from flashblocks.websocket_proxy.events import FlashblockEvent
 from flashblocks.websocket_proxy.filters import has_filter, with_progress
@@ -83,8 +83,8 @@ async def stream(
         url: WebSocket URL of the stream, or those of several proxies, to resume at another if one fails or stalls.
         from_: The (block number, index) to start at; by default index 0 of the open block.
         on_gap: Called with (block number, first index, last index) for flashblocks that the server no longer has.
-        on_rewind: Called with (block number, reason) when the chain is rewound or restored from a backup. All later
-            blocks are discarded, and their heights are streamed again.
+        on_rewind: Called with (block number, reason) when the chain is rewound or restored from a backup, or a quorum
+            replaces an override's blocks. All later blocks are discarded, and their heights are streamed again.
 
     Raises:
         StreamRefused: If the server rejects the client permanently, for example for an invalid key or path.
@@ -107,6 +107,8 @@ async def stream(
                 async for message in messages:
                     for flashblock in reader.read(message, loop.time()):
                         yield flashblock
+                    if reader.must_resume:
+                        break
         except InvalidStatus as error:
             status = error.response.status_code
             if 400 <= status < 500 and status != 429:
@@ -167,7 +169,7 @@ def _find_preconfirmation(flashblock: Flashblock, wanted: bytes) -> Preconfirmat
 
 
 def _resume_url(url: str, ordering: StreamMerger) -> str:
-    start = ordering.next_position
+    start = ordering.resume_position
     if start is not None:
         parameters = {"from": f"{start[0]}.{start[1]}"}
         if ordering.counters.delivered:  # the caller's own start position refers to the current chain
@@ -195,6 +197,8 @@ class _MessageReader:
         self._ordering = ordering
         self._on_gap = on_gap
         self._on_rewind = on_rewind
+        self.must_resume = False
+        """Whether the ordering has gone further back than the server announced, so that it needs a new connection."""
 
     def read(self, message: str | bytes, now: float) -> list[Flashblock]:
         try:
@@ -220,15 +224,21 @@ class _MessageReader:
         return flashblocks
 
     def _apply_ordering(self, arrival: FlashblockEvent | RewindFrame | None, now: float) -> list[Action]:
-        if not isinstance(arrival, RewindFrame):
-            return self._ordering.on_flashblock(arrival, now) if arrival is not None else []
+        if arrival is None:
+            return []
         ordering = self._ordering
         position = ordering.next_position
-        actions = ordering.on_rewind(arrival, now)
+        actions = (
+            ordering.on_rewind(arrival, now)
+            if isinstance(arrival, RewindFrame)
+            else ordering.on_flashblock(arrival, now)
+        )
         # An earlier rewind may have discarded all remembered flashblocks, and this one may go further back.
         is_affected = ordering.counters.delivered and (ordering.last is not None or ordering.next_position != position)
-        if actions and is_affected and self._on_rewind is not None:
-            self._on_rewind(arrival.number, arrival.reason)
+        for rewind in (action.rewind for action in actions if isinstance(action, RewindAction)):
+            self.must_resume = rewind != arrival
+            if is_affected and self._on_rewind is not None:
+                self._on_rewind(rewind.number, rewind.reason)
         return actions
 
     def _decode(self, message: str | bytes) -> FlashblockEvent | RewindFrame | None:

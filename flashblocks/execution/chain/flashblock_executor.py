@@ -360,6 +360,10 @@ class FlashblockExecutor:
         self.chain.add(copy(followed.block(index)))  # the chain may release the state of its copy
         return True
 
+    def forget(self, payload_id: bytes) -> None:
+        """Drop a followed block, so that other committed flashblocks can take its payload id."""
+        self._followed.pop(payload_id, None)
+
     def prune_below(self, number: int) -> None:
         """Drop the followed blocks below `number`, which the chain has passed."""
         for payload_id in [each.payload_id for each in self._followed.values() if each.number < number]:

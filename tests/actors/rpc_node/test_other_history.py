@@ -143,10 +143,12 @@ def request(method: str, *params: object) -> dict[str, object]:
     return {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
 
 
-def transfer(node: RpcNode, nonce: int) -> bytes:
+def transfer(node: RpcNode, value: int = 0) -> bytes:
     account = TEST_ACCOUNTS[0]
     fields = {"to": account.address, "max_fee_per_gas": 10**10, "max_priority_fee_per_gas": 10**6}
-    return sign_transaction(account.private_key, chain_id=node.driver.chain.spec.chain_id, nonce=nonce, **fields)
+    return sign_transaction(
+        account.private_key, chain_id=node.driver.chain.spec.chain_id, nonce=0, value=value, **fields
+    )
 
 
 async def ask(node: RpcNode, calls: list[dict[str, object]], path: str = "") -> list[str]:
@@ -167,7 +169,7 @@ async def ask(node: RpcNode, calls: list[dict[str, object]], path: str = "") -> 
 async def test_diverged_node_serves_only_its_status_and_its_sealed_blocks(sequencer, tmp_path):
     async with following_rpc_node(sequencer, data_dir=str(tmp_path / "rpc")) as node:
         common = await sequencer.build(1)
-        raw, address = transfer(node, 0), data(TEST_ACCOUNTS[0].address)
+        raw, address = transfer(node), data(TEST_ACCOUNTS[0].address)
         sequencer.start_block()
         sequencer.publish_flashblock(raw)
         await sequencer.seal()
@@ -209,7 +211,7 @@ async def test_divergence_ends_subscriptions_and_fails_a_waiting_call(sequencer,
     async with following_rpc_node(sequencer, data_dir=str(tmp_path / "rpc")) as node:
         common = await sequencer.build(1)
         kept = await build_protected(sequencer, tmp_path / "rpc", 2)
-        url, client, raw = f"ws://127.0.0.1:{node.server.port}", RpcClient(node.server.url), transfer(node, 0)
+        url, client, raw = f"ws://127.0.0.1:{node.server.port}", RpcClient(node.server.url), transfer(node)
         waiting = asyncio.create_task(client.call("eth_sendRawTransactionSync", data(raw), timeout_s=600))
         await until(lambda: node._sent.get(keccak256(raw)), "the call waits for a receipt")
         async with connect(url) as socket:
@@ -227,3 +229,16 @@ async def test_divergence_ends_subscriptions_and_fails_a_waiting_call(sequencer,
         with pytest.raises(RpcRejected, match=f"may have been sent, but {DIVERGED}"):
             await waiting
         await client.close()
+
+
+async def test_node_executes_the_block_that_replaces_an_overrides_under_the_same_payload_id(sequencer):
+    async with following_rpc_node(sequencer) as node:
+        base = await sequencer.build(1)
+        await wait_for_head(node, base)
+        for raw in transfer(node), transfer(node, value=1):
+            sequencer.start_block()
+            sequencer.publish_flashblock(raw, from_pool=False)
+            await until(
+                lambda raw=raw: (block := node.driver.pending()) and block.find(keccak256(raw)), "it is pending"
+            )
+            sequencer.rewind_to(base)

@@ -30,3 +30,20 @@ def override_the_leader_of_dead_peers(s):
     s.wait(0.5)
     lead_alone(s, leader)
     return leader, others
+
+
+def cut_all_links(s, paused=()):
+    s.isolate(*s.groups)
+    s.wait(1.0)
+    call_all(s, paused, "conductor_pause")
+
+
+def restore(s, paths):
+    with s.clock.as_running_loop():
+        for path in paths:
+            s.network.restore_path(*path)
+
+
+def propose(s, group, command):
+    with s.clock.as_running_loop():
+        s.operator.start(s.conductor(group).raft.propose(command, 1.0), lambda: None)

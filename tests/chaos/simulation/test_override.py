@@ -4,46 +4,27 @@ from itertools import cycle, islice, permutations
 
 import pytest
 
-from flashblocks.chaos.history import GapAnnounced, PendingRead
+from flashblocks.chaos.history import RewindAnnounced
 from flashblocks.chaos.simulation.schedule import INGRESS
 from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
 from flashblocks.conductor.override import OverrideState
 from flashblocks.conductor.rejoin import CONFLICT_REASON, REFUSED_REASON, REFUSED_S_MAX
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.replicated_state.commands import Append, Claim, Rejected, RejectionReason, Rewind, UnknownOutcome
-from flashblocks.wire.hexadecimal import data, quantity, to_bytes
+from flashblocks.wire.hexadecimal import quantity, to_bytes
 from tests.chaos.simulation.overrides import (
     assert_chain_continues,
     call_all,
+    cut_all_links,
     lead_alone,
     override_the_leader_of_dead_peers,
+    propose,
+    restore,
     state_of,
 )
 from tests.chaos.simulation.scenario import DefaultScenario, Scenario, among_upstreams_programs, require
 
 pytestmark = pytest.mark.extended
-
-RULES_OF_REPLACED_BLOCKS = {
-    *("equivocation", "stale epoch", "lost flashblock", "lost transaction", "came later", "reordered"),
-    *("discarded block served", "stale pending"),
-}
-
-
-def cut_all_links(s, paused=()):
-    s.isolate(*s.groups)
-    s.wait(1.0)
-    call_all(s, paused, "conductor_pause")
-
-
-def restore(s, paths):
-    with s.clock.as_running_loop():
-        for path in paths:
-            s.network.restore_path(*path)
-
-
-def propose(s, group, command):
-    with s.clock.as_running_loop():
-        s.operator.start(s.conductor(group).raft.propose(command, 1.0), lambda: None)
 
 
 def await_end(s, group, seconds=6.0):
@@ -59,6 +40,8 @@ def assert_adopted(s, group, rewinds=(), seconds=6.0):
     assert [each.reason for each in state_of(s, group).rewinds] == list(rewinds)
     call_all(s, s.groups, "conductor_resume")
     assert_chain_continues(s, group, seconds)
+    announced = {each.epoch for each in s.cluster.history if isinstance(each, RewindAnnounced)}
+    assert rewinds or not announced
     assert s.finish() == {}
 
 
@@ -422,32 +405,6 @@ def test_blocks_survive_a_restart_of_the_standalone_conductor():
         assert_adopted(s, leader, [CONFLICT_REASON])
 
 
-@pytest.mark.parametrize("was_rewound", [False, True])
-def test_readers_leave_the_blocks_of_an_outvoted_override(was_rewound):
-    """No rewind announces them. Once a chain has been rewound, its readers trust only the announced heads."""
-    with Scenario() as s:
-        leader, others = s.leader, s.followers
-        if was_rewound:
-            s.call(leader, "conductor_rewind", quantity(s.head(leader)), None, "a test")
-            s.wait(1.0)
-            require(state_of(s, leader).rewinds, "the chain was rewound")
-        cut_all_links(s)
-        lead_alone(s, leader)
-        restore(s, permutations(others))
-        s.wait(4.0)
-        since = len(s.cluster.history)
-        s.wait(2.0)
-        reads = [each for each in s.cluster.history[since:] if isinstance(each, PendingRead)]
-        assert reads and all(each.latest_hash == data(state_of(s, others[0]).hash_at(each.latest)) for each in reads)
-        assert any(isinstance(each, GapAnnounced) for each in s.cluster.history)
-        # Earlier reads may have seen the override's first block as `pending`. The checker still gets the later ones.
-        s.cluster.history[:since] = [each for each in s.cluster.history[:since] if not isinstance(each, PendingRead)]
-        s.reconnect()
-        head = await_end(s, leader)
-        require(not state_of(s, leader).is_canonical(*head), "the override was outvoted")
-        assert s.finish().keys() <= RULES_OF_REPLACED_BLOCKS, "all nodes agree, and every transaction is mined"
-
-
 @pytest.mark.parametrize("client", ["op-geth", "op-reth"])
 def test_upstreams_op_node_leaves_the_blocks_of_an_outvoted_override(client):
     """It drops the pushed blocks, because they do not extend its head."""
@@ -462,7 +419,7 @@ def test_upstreams_op_node_leaves_the_blocks_of_an_outvoted_override(client):
         require(not state_of(s, leader).is_canonical(*head), "the override was outvoted")
         op_node = s.slot(leader, "op-node").component
         assert s.until(lambda: op_node.head and op_node.head.hash == state_of(s, others[0]).head_hash, 20.0)
-        assert s.finish().keys() <= RULES_OF_REPLACED_BLOCKS, "all nodes agree, and every transaction is mined"
+        assert s.finish() == {}
 
 
 def test_quorum_that_never_stopped_outvotes_an_override_in_its_own_epoch():
