@@ -64,7 +64,13 @@ def describe_group(core: ConductorCore, unhealthy_s: float, repair_failure: str,
             "rollup-boost reports that the builder is down or behind; set the conductor's --builder-url, because "
             "op-rbuilder without peers never catches up by itself"
         )
-    if strategy.withholds_flashblocks:
+    if strategy.is_builder_faulty:
+        if core.control.leader:  # only a leader can see that its builder works again
+            yield (
+                "only sealed blocks are published, because the execution client has contradicted the builder's "
+                "flashblocks; check the builder's version and state, or transfer leadership"
+            )
+    elif strategy.withholds_flashblocks:
         cause = f"its execution mode is {strategy.execution_mode}"
         if strategy.execution_mode in ("", "enabled"):
             cause = "it prefers the fallback EL's blocks, as it does in dry_run or with --block-selection-policy"

@@ -11,10 +11,10 @@ from flashblocks.actors.conductor.actor import RAFT_DIRECTORY, Conductor
 from flashblocks.chaos.checking.checker import Violation
 from flashblocks.chaos.simulation.components import head_of
 from flashblocks.chaos.simulation.network import Network
-from flashblocks.chaos.simulation.schedule import L1_REORG
+from flashblocks.chaos.simulation.schedule import L1_REORG, WRONG_ROOTS
 from flashblocks.conductor.catch_up import envelope_of
 from flashblocks.conductor.reorgs import ORPHANED_ORIGIN_REASON
-from flashblocks.conductor.sealing import WITHDRAWAL_REASON
+from flashblocks.conductor.sealing import WITHDRAWAL_REASON, WRONG_RESULTS_REASON
 from flashblocks.raft.journal import VOTE_FILE, Journal
 from flashblocks.raft.membership import MemberChange
 from flashblocks.raft.node import LeadershipTransferred
@@ -53,6 +53,7 @@ class RaftRules:
         self.violations: list[Violation] = []
         self._network = network
         self._needless_reasons = [WITHDRAWAL_REASON] + [ORPHANED_ORIGIN_REASON] * (L1_REORG not in fault_kinds)
+        self._needless_reasons += [WRONG_RESULTS_REASON] * (WRONG_ROOTS not in fault_kinds)
         self._leaders: dict[int, str] = {}  # by term
         self._votes: dict[str, tuple[int, str]] = {}  # by member: the last term in which it voted, and for whom
         self._candidacies: dict[tuple[int, str], int] = {}  # the last index, by term and candidate

@@ -4,6 +4,7 @@ It has upstream's defaults, and `tests/upstream/test_contract.py` compares it wi
 
 It validates no flashblock, starts anew with every forkchoice update, and drops our extensions of the Engine API.
 `getPayload` returns what it has streamed if the execution client accepts that, and otherwise that client's own block.
+With `--external-state-root`, it returns the block that the client builds from the streamed transactions instead.
 Every request and response of the Engine API is limited to 10 MiB, and every call of a client to one second.
 """
 
@@ -43,7 +44,7 @@ SEND_TRANSACTION: Final = "eth_sendRawTransaction"
 
 
 class UpstreamRollupBoost:
-    """One process. With `hides_hashes`, it streams as in front of a builder that computes no state roots."""
+    """One process. With `hides_hashes`, its builder computes no state roots, and it has `--external-state-root`."""
 
     def __init__(self, settings: Settings, platform: Platform, *, hides_hashes: bool) -> None:
         self._now = platform.schedule_time
@@ -54,6 +55,7 @@ class UpstreamRollupBoost:
         self._tasks = Tasks()
         self._health = 200
         self._payload_id = self._parent_hash = b""
+        self._build_params: tuple[Any, ...] = ()
         self._flashblocks: list[Flashblock] = []
         methods = {FORKCHOICE: self._forkchoice_updated, NEW_PAYLOAD: self._new_payload}
         methods |= {name: partial(self._get_payload, name) for name in ("engine_getPayloadV4", "engine_getPayloadV5")}
@@ -137,6 +139,7 @@ class UpstreamRollupBoost:
             return await self._call_l2(FORKCHOICE, *params)
         self._payload_id, self._flashblocks = payload_id(forkchoice.head, wanted), []
         self._parent_hash = forkchoice.head
+        self._build_params = params
         calls = self._call_l2(FORKCHOICE, *params), _try(_call(self._builder, FORKCHOICE, *params))
         return (await asyncio.gather(*calls))[0]
 
@@ -155,6 +158,7 @@ class UpstreamRollupBoost:
         if to_bytes(identifier) != self._payload_id or not self._parent_hash or self._mode == "disabled":
             return None
         flashblocks, self._flashblocks = self._flashblocks, []
+        state, attributes = self._build_params
         ending = _try(_call(self._builder, method, identifier))
         if flashblocks:
             self._tasks.spawn(ending)
@@ -162,6 +166,10 @@ class UpstreamRollupBoost:
         elif (response := await ending) is None:
             return None
         envelope = Envelope.from_json(response)
+        if self._hides_hashes:  # nothing compares the client's results with the builder's
+            forced = {"transactions": [data(raw) for raw in envelope.payload.transactions], "noTxPool": True}
+            started = await _try(_call(self._l2, FORKCHOICE, state, attributes | forced))
+            return started and await _try(_call(self._l2, method, started["payloadId"]))
         params: Any = envelope.payload.to_json(), [], data(envelope.parent_beacon_block_root), []
         status = await _try(_call(self._l2, NEW_PAYLOAD, *params))
         return response if status is not None and status["status"] == VALID else None

@@ -1,8 +1,9 @@
 """Fit what an external rollup-boost streams or returns to the committed open block.
 
 Upstream's rollup-boost validates no flashblock, and every forkchoice update makes it start again at index 0. Its
-indices and payload ids therefore say nothing about the open block. Only the transactions do: a block continues the open
-block if it has the same base and begins with all committed transactions. What it adds becomes the next flashblock.
+indices and payload ids therefore say nothing about the open block. Only the contents do: a block continues the open
+block if it has the same base and begins with all committed transactions, with the results that were published. What it
+adds becomes the next flashblock. The roots of the last committed flashblock therefore cover the receipts of all others.
 """
 
 from __future__ import annotations
@@ -46,7 +47,8 @@ class PartialBlock(msgspec.Struct, frozen=True):
     base: FlashblockBase
     diff: FlashblockDiff
     metadata: FlashblockMetadata
-    flashblocks: int = 1
+    earlier_diffs: tuple[FlashblockDiff, ...] = ()
+    """What `diff` was after each earlier flashblock of the same build."""
 
     @property
     def payload_transactions(self) -> tuple[bytes, ...]:
@@ -59,11 +61,16 @@ def read_streamed(message: str | bytes, state: ReplicatedState) -> FlashblockFra
     """Convert a message of the stream to a frame for the core. Raises WireError if it is not a flashblock.
 
     Only what `next_frame` makes of it is proposed, so the frame needs no digest and no parent. Nor does it need the
-    receipts of committed transactions, all of which a build that resumes the open block repeats.
+    receipts of a flashblock that only repeats the open block, because the roots can be compared instead.
     """
     entries = () if state.open_block is None else state.open_block.entries
     committed = {tx_hash for entry in entries for tx_hash in _decode(entry.body).metadata.receipts}
-    flashblock = decode_json(decompress_message(message), committed)
+    text = decompress_message(message)
+    flashblock = decode_json(text, committed)
+    diff = flashblock.diff
+    is_incomplete = committed and len(flashblock.metadata.receipts) < len(diff.transactions)
+    if state.open_block is not None and is_incomplete and not has_same_transactions(state.open_block, diff):
+        flashblock = decode_json(text)
     position = flashblock.number, flashblock.index, flashblock.payload_id
     return FlashblockFrame(0, *position, UNKNOWN_HASH, flashblock.diff.block_hash, b"", "", encode_body(flashblock))
 
@@ -72,12 +79,12 @@ def extend(block: PartialBlock | None, flashblock: Flashblock) -> PartialBlock |
     """Return the block that a stream has built after this flashblock, or None if one before it is missing."""
     if flashblock.base is not None:
         return PartialBlock(flashblock.payload_id, flashblock.base, flashblock.diff, flashblock.metadata)
-    if block is None or (flashblock.payload_id, flashblock.index) != (block.payload_id, block.flashblocks):
+    if block is None or (flashblock.payload_id, flashblock.index) != (block.payload_id, len(block.earlier_diffs) + 1):
         return None
     diff = replace(flashblock.diff, transactions=block.diff.transactions + flashblock.diff.transactions)
     receipts = block.metadata.receipts | flashblock.metadata.receipts
     metadata = replace(flashblock.metadata, block_number=block.base.block_number, receipts=receipts)
-    return PartialBlock(block.payload_id, block.base, diff, metadata, block.flashblocks + 1)
+    return PartialBlock(block.payload_id, block.base, diff, metadata, (*block.earlier_diffs, block.diff))
 
 
 def from_payload(envelope: Envelope) -> PartialBlock:
@@ -143,9 +150,44 @@ def added_transactions(open_block: CommittedFlashblocks, block: PartialBlock) ->
     return block.diff.transactions[len(committed) :]
 
 
+def has_same_transactions(open_block: CommittedFlashblocks, diff: FlashblockDiff) -> bool:
+    """Return whether the cumulative `diff` has exactly the transactions and the refunds of the open block."""
+    has_same_refunds = diff.post_exec_tx == last_diff(open_block).post_exec_tx
+    return has_same_refunds and diff.transactions == committed_transactions(open_block)
+
+
+def has_same_results(first: FlashblockDiff, second: FlashblockDiff) -> bool:
+    """Return whether two blocks agree on their gas, receipts and state. A root that either omits is not compared."""
+    roots = (first.receipts_root, second.receipts_root), (first.state_root, second.state_root)
+    return first.gas_used == second.gas_used and all(pair[0] == pair[1] or OMITTED_HASH in pair for pair in roots)
+
+
+def confirms_results(open_block: CommittedFlashblocks, block: PartialBlock) -> bool:
+    """Return whether a build shows that it has executed the committed transactions with the published results.
+
+    Its roots show that if one of its flashblocks ends where the open block does. Otherwise only its receipts can, as
+    when op-rbuilder puts a transaction of its own behind the forced ones.
+    """
+    committed = [_decode(entry.body) for entry in open_block.entries]
+    published = committed[-1].diff
+    count = sum(len(flashblock.diff.transactions) for flashblock in committed)
+    comparable = [
+        diff
+        for diff in (*block.earlier_diffs, block.diff)
+        if (len(diff.transactions), diff.post_exec_tx) == (count, published.post_exec_tx)
+    ]
+    if comparable:
+        return any(has_same_results(published, diff) for diff in comparable)
+    return all(
+        len(flashblock.metadata.receipts) >= len(flashblock.diff.transactions)
+        and flashblock.metadata.receipts.items() <= block.metadata.receipts.items()
+        for flashblock in committed
+    )
+
+
 def repeats_open_block(state: ReplicatedState, block: PartialBlock) -> bool:
     """Return whether `block` is only the start of a build that resumes the open block."""
-    if block.flashblocks > 1 or state.open_block is None:
+    if block.earlier_diffs or state.open_block is None:
         return False
     return block.diff.transactions == committed_transactions(state.open_block)
 
@@ -156,6 +198,11 @@ def prefix_attributes(open_block: CommittedFlashblocks, *, no_tx_pool: bool) -> 
     # The refunds must be the last transaction, so a block that goes on gets new ones.
     forced = assemble(flashblocks).payload.transactions if no_tx_pool else committed_transactions(open_block)
     return replace(attributes_from_flashblock(flashblocks[0]), transactions=forced, no_tx_pool=no_tx_pool)
+
+
+def last_diff(open_block: CommittedFlashblocks) -> FlashblockDiff:
+    """Return the diff of the last committed flashblock, whose roots and refunds are those of the open block."""
+    return _decode(open_block.entries[-1].body).diff
 
 
 def committed_transactions(open_block: CommittedFlashblocks) -> tuple[bytes, ...]:

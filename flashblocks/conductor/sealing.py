@@ -11,6 +11,10 @@ If those cannot be executed either, a rewind to the head withdraws them (WITHDRA
 the next job tries again. rollup-boost stops waiting for its client after a second, but the client goes on executing, so
 a later attempt finds the result.
 
+The flashblocks are also withdrawn if their transactions have other results than were published. A valid payload with
+exactly those transactions shows that. The roots of a longer one do not, so it is held while a block of only the
+committed transactions is built for the comparison.
+
 A `SealingStrategy` supplies the rules that depend on the kind of rollup-boost.
 """
 
@@ -41,7 +45,15 @@ from flashblocks.conductor.events import (
     ProposalResultEvent,
     StartBuildResultEvent,
 )
-from flashblocks.conductor.external_build import from_payload, next_frame
+from flashblocks.conductor.external_build import (
+    PartialBlock,
+    added_transactions,
+    from_payload,
+    has_same_results,
+    has_same_transactions,
+    last_diff,
+    next_frame,
+)
 from flashblocks.conductor.flashblock_router import APPEND_S_MAX, FlashblockRouter
 from flashblocks.conductor.op_node_sync import OpNodeSync
 from flashblocks.conductor.proposals import (
@@ -71,6 +83,7 @@ BLOCK_TOO_LARGE: Final = "prefix mismatch: the streamed block is too large, so o
 ENGINE_BEHIND: Final = "the engine lacks the committed head"
 TOO_MANY_REQUESTS: Final = "too many commit requests are waiting"
 WITHDRAWAL_REASON: Final = "the flashblocks of the open block cannot be executed"
+WRONG_RESULTS_REASON: Final = "the transactions of the open block have other results than were published"
 
 
 class Phase(Enum):
@@ -87,6 +100,15 @@ class Phase(Enum):
 
 
 ENGINE_PHASES: Final = (Phase.BUILDING, Phase.FETCHING, Phase.VALIDATING)
+
+
+@dataclass(frozen=True, slots=True)
+class _HeldPayload:
+    """A valid payload that adds transactions to the open block, and the fields of its job."""
+
+    payload: Payload
+    built_on: CommittedFlashblocks | None
+    rejection: str | None
 
 
 @dataclass(slots=True)
@@ -106,6 +128,8 @@ class _Job:
     fetch: GetPayloadAction | None = None
     fetched_at: float = 0.0
     has_appended: bool = False
+    held: _HeldPayload | None = None
+    """The payload to seal if the current build confirms the published results."""
     rejection: str | None = None
     """Why the op-node's payload is being replaced."""
     is_abandoned: bool = False
@@ -127,6 +151,8 @@ class OpenBlockProgress:
     """Whether a build of the conductor has failed, so that further ones have only the committed transactions."""
     fetch_delay_s: float = 0.0
     """How long a build is left to run. op-reth discards it if `getPayload` times out, so asking again is useless."""
+    confirmed_index: int | None = None
+    """The last flashblock whose results a build of only the committed transactions has confirmed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -349,7 +375,7 @@ class Sealer:
             self._context.schedule_tick(deadline)
         return self._context.now < deadline
 
-    def _build(self, job: _Job, *, no_tx_pool: bool) -> None:
+    def _build(self, job: _Job, *, no_tx_pool: bool, held: _HeldPayload | None = None) -> None:
         """Have a block built from the open block's transactions; with `no_tx_pool`, without the pool's."""
         block = self._state.open_block
         if block is None:
@@ -359,13 +385,14 @@ class Sealer:
             self._end(job, ENGINE_BEHIND)
             return
         is_first_try = no_tx_pool and not job.no_tx_pool and not self.progress.has_build_failed
-        unpublished = self.strategy.fitting_transactions() if is_first_try else ()
+        unpublished = self.strategy.fitting_transactions() if is_first_try and held is None else ()
         job.phase = Phase.BUILDING
         job.built_on = block
         job.payload = None
         job.has_appended = False
         job.no_tx_pool = no_tx_pool
-        job.prefix_builds += no_tx_pool and not unpublished
+        job.held = held
+        job.prefix_builds += no_tx_pool and not unpublished and held is None
         self._engine_call.send(StartBuildAction(block, no_tx_pool, unpublished))
 
     def _await_stream(self, job: _Job) -> None:
@@ -387,7 +414,8 @@ class Sealer:
 
     def _validate(self, job: _Job, payload: Payload, epoch: int) -> None:
         """Have the engine execute a payload unless it is known to be valid. An invalid block would halt the chain."""
-        if job.built_on is None and self.strategy.is_trusted(payload, self._state.open_block, epoch):
+        is_trusted = job.built_on is None and self.strategy.is_trusted(payload, self._state.open_block, epoch)
+        if is_trusted or job.held is not None:
             job.phase = Phase.PROPOSING
         else:
             job.phase = Phase.VALIDATING
@@ -399,13 +427,14 @@ class Sealer:
         node = self._context.node
         block = state.open_block
         command: Seal | SealWithPayload | None = None
+        if job.held is not None:
+            self._release_held(job, job.held, from_payload(envelope_from_bytes(payload.body)))
+            return
         if job.built_on is not None or self.strategy.may_extend:
             envelope = envelope_from_bytes(payload.body)
             command = seal_command(state, epoch, node, envelope)
             is_complete = isinstance(command, Seal) or job.has_appended
-            if not is_complete and (frame := next_frame(state, from_payload(envelope))) is not None:
-                job.has_appended = True
-                self._job_proposal.send(self._append(epoch, frame))
+            if not is_complete and self._complete_open_block(job, from_payload(envelope), epoch):
                 return
         elif block is None or block.number != payload.number:
             command = SealWithPayload(
@@ -415,11 +444,48 @@ class Sealer:
             command = seal_by_reference_command(block, epoch, node)
         if command is None:
             assert block is not None
-            self._on_unfit(
-                job, f"prefix mismatch: block {block.number} must consist of flashblocks 0..{block.last_index}"
-            )
+            self._on_unfit(job, _prefix_mismatch(block))
         else:
             self._job_proposal.send(ProposeAction(replace(command, final=self.finalized_number), COMMIT_S_MAX))
+
+    def _complete_open_block(self, job: _Job, built: PartialBlock, epoch: int) -> bool:
+        """Take the next step towards an open block that equals the payload. Return False if none leads there."""
+        block = self._state.open_block
+        if block is not None:
+            published = last_diff(block)
+            if added_transactions(block, built) is None:
+                return False
+            if has_same_transactions(block, built.diff):
+                if not has_same_results(published, built.diff):
+                    self._withdraw(job, WRONG_RESULTS_REASON)
+                    return True
+            elif published.post_exec_tx or built.diff.post_exec_tx:
+                return False  # other refunds may change the gas of published receipts
+            elif self.progress.confirmed_index != block.last_index:
+                assert job.payload is not None
+                held = _HeldPayload(job.payload, job.built_on, job.rejection)
+                job.rejection = job.rejection or _prefix_mismatch(block)  # if the build fails, the prefix is sealed
+                self._build(job, no_tx_pool=True, held=held)
+                return True
+        if (frame := next_frame(self._state, built)) is not None:
+            job.has_appended = True
+            self._job_proposal.send(self._append(epoch, frame))
+        return frame is not None
+
+    def _release_held(self, job: _Job, held: _HeldPayload, prefix: PartialBlock) -> None:
+        """Go on with the held payload, if the block of only the committed transactions has the published results."""
+        block = job.built_on
+        assert block is not None
+        job.held = None
+        if not has_same_transactions(block, prefix.diff):
+            self._on_unfit(job, _prefix_mismatch(block))
+        elif not has_same_results(last_diff(block), prefix.diff):
+            self._withdraw(job, WRONG_RESULTS_REASON)
+        else:
+            self.progress.confirmed_index = block.last_index
+            job.payload = held.payload
+            job.built_on = held.built_on
+            job.rejection = held.rejection
 
     def _append(self, epoch: int, frame: FlashblockFrame) -> ProposeAction:
         return ProposeAction(append_command(epoch, self._context.node, frame), APPEND_S_MAX, frame)
@@ -454,8 +520,7 @@ class Sealer:
 
     def _on_unfit(self, job: _Job, message: str) -> None:
         """Handle a payload that is invalid or lacks committed transactions."""
-        state = self._state
-        block = state.open_block
+        block = self._state.open_block
         if job.built_on is None:
             assert job.payload is not None
             is_same_height = block is not None and block.parent_hash == job.payload.parent_hash
@@ -467,12 +532,21 @@ class Sealer:
             self._build(job, no_tx_pool=True)
         elif block != job.built_on or self._is_proposing:  # it has grown, and is tried again with the next job
             self._end(job, message)
-        elif self._context.raft_status.overridden or self.epoch != job.epoch:  # a rewind needs a quorum
-            self._end(job, NOT_LEADER)
         else:
-            job.phase = Phase.WITHDRAWING
-            rewind = Rewind(state.epoch + 1, self._context.node, *state.head, WITHDRAWAL_REASON)
-            self._job_proposal.send(ProposeAction(rewind, COMMIT_S_MAX))
+            self._withdraw(job, WITHDRAWAL_REASON)
+
+    def _withdraw(self, job: _Job, reason: str) -> None:
+        """Propose the rewind to the head that withdraws the open block."""
+        state = self._state
+        if self._context.raft_status.overridden or self.epoch != job.epoch:  # a rewind needs a quorum
+            self._end(job, NOT_LEADER)
+            return
+        if state.open_block is not None:
+            self.strategy.on_withdrawal(state.open_block)
+        job.phase = Phase.WITHDRAWING
+        job.rejection = job.rejection or f"prefix mismatch: {reason}"
+        rewind = Rewind(state.epoch + 1, self._context.node, *state.head, reason)
+        self._job_proposal.send(ProposeAction(rewind, COMMIT_S_MAX))
 
     def _end(self, job: _Job, error: str | None) -> None:
         self._jobs.popleft()
@@ -494,3 +568,7 @@ class Sealer:
             self._sync.expedite()  # the op-node will not insert this block itself
             self._sync.advance()
         self._context.emit(CompleteCommitRequestAction(job.request.token, job.rejection or error))
+
+
+def _prefix_mismatch(block: CommittedFlashblocks) -> str:
+    return f"prefix mismatch: block {block.number} must consist of flashblocks 0..{block.last_index}"

@@ -11,6 +11,9 @@
 Behind upstream's, flashblocks are published only while the conductor could have them rebuilt and hand the result to the
 op-node. Later ones wait for the op-node's payload. If that has them, the op-node has the block and gossips it, so they
 are published. Otherwise the block is sealed with the streamed transactions that fit.
+
+Once a builder's flashblocks have been withdrawn, its next ones wait for the payload too, until it has built a valid
+block. It would otherwise repeat its error in every attempt at that height, and the chain would stand still.
 """
 
 from __future__ import annotations
@@ -25,7 +28,10 @@ from flashblocks.conductor.events import RollupBoostHealthEvent
 from flashblocks.conductor.external_build import (
     PartialBlock,
     added_transactions,
+    confirms_results,
     extend,
+    from_payload,
+    has_same_results,
     next_frame,
     repeats_open_block,
 )
@@ -87,6 +93,9 @@ class BuiltInStrategy:
     def on_payload(self, payload: Payload) -> None:
         """Note a payload that rollup-boost has returned to the op-node, once its flashblocks have arrived."""
 
+    def on_withdrawal(self, block: CommittedFlashblocks) -> None:
+        """Note that the open block is being withdrawn."""
+
     def has_streamed(self, payload: Payload) -> bool:
         """Return whether no flashblock of this payload is still on its way."""
         return True
@@ -139,11 +148,14 @@ class UpstreamStrategy:
         """What rollup-boost's debug port reports; empty if unknown."""
         self._fallback_preferred_at: float | None = None
         """When rollup-boost last returned the fallback EL's block although it had a valid one from the builder."""
+        self.is_builder_faulty = False
+        """Whether flashblocks of this group's builder were withdrawn, and it has built no valid block since."""
 
     @property
     def withholds_flashblocks(self) -> bool:
         """Whether the builder's blocks are not used, so that only sealed blocks are published."""
-        return self._fallback_preferred_at is not None or self.execution_mode not in ("", "enabled")
+        is_passed_over = self._fallback_preferred_at is not None or self.execution_mode not in ("", "enabled")
+        return is_passed_over or self.is_builder_faulty
 
     @property
     def is_stream_idle(self) -> bool:
@@ -191,8 +203,11 @@ class UpstreamStrategy:
         context = self._context
         if payload.parent_hash != context.raft_status.replicated_state.head_hash:
             return  # a retry, after the conductor has sealed another block
-        transactions = envelope_from_bytes(payload.body).payload.transactions
+        envelope = envelope_from_bytes(payload.body)
+        transactions = envelope.payload.transactions
         block = self._streamed
+        if block is not None and self.is_builder_faulty:
+            self.is_builder_faulty = not _shows_working_builder(block, from_payload(envelope))
         is_streamed = block is not None and block.base.parent_hash == payload.parent_hash
         streamed = block.diff.transactions if block is not None and is_streamed else ()
         has_stream = transactions[: len(streamed)] == streamed
@@ -206,6 +221,13 @@ class UpstreamStrategy:
             context.emit(QueryRollupBoostAction())  # until the next poll, the stream would stay silent
         elif not has_only_deposits(streamed) and context.now - (self._fallback_preferred_at or 0.0) > DISTRUST_S:
             self._fallback_preferred_at = None
+
+    def on_withdrawal(self, block: CommittedFlashblocks) -> None:
+        """Distrust the builder, unless the withdrawn flashblocks are all an earlier leader's."""
+        if block.entries[-1].epoch == self._epoch:
+            self.is_builder_faulty = True
+            self._health.trust_partial()
+            self._context.emit(QueryRollupBoostAction())
 
     def on_flashblock(self, frame: FlashblockFrame, epoch: int | None, finalized_number: int) -> bool:
         """Add a flashblock to the streamed block, and queue the result."""
@@ -231,7 +253,8 @@ class UpstreamStrategy:
         while self._waiting and self._may_publish(self._waiting[0]):
             block = self._waiting.popleft()
             is_wanted = epoch == self._epoch and not repeats_open_block(state, block)
-            frame = next_frame(state, block) if is_wanted else None
+            is_consistent = state.open_block is None or confirms_results(state.open_block, block)
+            frame = next_frame(state, block) if is_wanted and is_consistent else None
             if frame is not None and frame.index < STREAMED_FLASHBLOCKS_MAX:
                 self._fitted_index = frame.index if self._fitted_index is None else self._fitted_index
                 return frame
@@ -266,6 +289,15 @@ class UpstreamStrategy:
     def can_resume(self, block: CommittedFlashblocks) -> bool:
         """Return False: every build starts with the op-node's attributes alone."""
         return False
+
+
+def _shows_working_builder(streamed: PartialBlock, returned: PartialBlock) -> bool:
+    """Return whether the client has confirmed the results of streamed transactions from the builder's pool."""
+    first, *later = *streamed.earlier_diffs, streamed.diff
+    return any(
+        first.transactions != diff.transactions == returned.diff.transactions and has_same_results(diff, returned.diff)
+        for diff in later
+    )
 
 
 SealingStrategy = BuiltInStrategy | UpstreamStrategy

@@ -84,6 +84,12 @@ class Harness(CoreHarness):
     def return_payload(self, envelope) -> None:
         self.dispatch(GetPayloadResultEvent(self.last_action(GetPayloadAction), None, to_payload(envelope, None)))
 
+    def confirm_results(self, prefix) -> None:
+        """Return `prefix` as the block of only the committed transactions."""
+        request = self.start_build()
+        assert request.no_tx_pool and not request.unpublished
+        self.return_payload(prefix)
+
     def wait(self, seconds: float) -> None:
         self.now += seconds
         self.dispatch(TickEvent())

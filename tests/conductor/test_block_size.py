@@ -133,6 +133,7 @@ def test_block_that_is_too_large_is_sealed_with_what_fits_and_the_builder_is_not
     assert build.no_tx_pool and build.unpublished == TRANSACTIONS[1:10]
     harness.return_payload(with_transactions(harness.envelope(1), *TRANSACTIONS[:10]))
     harness.validate()
+    harness.confirm_results(with_transactions(harness.envelope(1), TRANSACTIONS[0]))
     assert [type(harness.commit()) for _ in range(2)] == [Append, Seal] and harness.error == BLOCK_TOO_LARGE
     assert harness.health_after(206) == 200
 

@@ -132,6 +132,7 @@ def test_upstream_payload_waits_briefly_for_the_stream_and_its_rest_is_published
     assert harness.last_action(ScheduleTickAction).at_s == harness.now + STREAM_WAIT_S_MAX
     harness.wait(STREAM_WAIT_S_MAX)
     harness.validate()
+    harness.confirm_results(harness.envelope(1))
     rest = harness.commit()
     assert isinstance(rest, Append) and len(decode_body(rest.body).diff.transactions) == 2
     assert isinstance(harness.commit(), Seal) and harness.error is None
@@ -366,6 +367,7 @@ def test_upstream_payload_follows_the_flashblock_in_flight_and_then_closes_the_s
     harness.validate()
     assert ProposeAction not in harness.action_types()
     harness.commit(first)
+    harness.confirm_results(harness.envelope(1))
     rest = harness.last_action(ProposeAction)
     harness.stream(1)
     harness.stream(2)
