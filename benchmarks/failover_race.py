@@ -91,7 +91,7 @@ async def measure_kills(options: Options, programs: dict[str, str], flags: str |
         "longest gap in the stream, p50, ms": statistics.median(gaps_ms),
         "longest gap in the stream, worst, ms": max(gaps_ms),
         "users' preconfirmed transactions": len(promised),
-        "of them lost, moved or reordered": len(broken),
+        "of them lost, moved, reordered or changed": len(broken),
         "the same, percent": round(100 * len(broken) / len(promised), 2),
     }
 
@@ -146,7 +146,7 @@ def summarize_bursts(results: list[Burst]) -> dict[str, float]:
         "longest gap in the stream, p50, ms": statistics.median(gaps_ms),
         "longest gap in the stream, worst, ms": max(gaps_ms),
         "preconfirmed transactions": sum(promised),
-        "of them lost, moved or reordered": sum(broken),
+        "of them lost, moved, reordered or changed": sum(broken),
     }
 
 

@@ -66,7 +66,9 @@ class FlashblockSeen(msgspec.Struct, frozen=True, tag="seen"):
     `epoch` is 0 and `block_hash` is empty if the stream does not carry them. `edge` is true for a proxy stream, which
     delivers every index once and in order, and false for a conductor, which republishes when it is elected. `post_exec`
     is the hash of the post-execution (gas refund) transaction. `deposits` counts the transactions that are deposits,
-    which come first; if it is unknown, the block's first transaction is taken for the only one.
+    which come first; if it is unknown, the block's first transaction is taken for the only one. `receipts_root` is
+    that of the block so far, and `receipts` has a `summarize_receipt` for each transaction. They are empty where the
+    stream does not carry them.
     """
 
     at: float
@@ -81,6 +83,8 @@ class FlashblockSeen(msgspec.Struct, frozen=True, tag="seen"):
     edge: bool = True
     post_exec: str = ""
     deposits: int | None = None
+    receipts_root: str = ""
+    receipts: tuple[str, ...] = ()
 
     @property
     def preconfirmed(self) -> tuple[str, ...]:
@@ -307,7 +311,8 @@ class ObservedBlock(msgspec.Struct, frozen=True, tag="block"):
     """A sealed block as one node returned it.
 
     `deposits_only` means that the block has no user transactions, like a fork's activation block. Such a block is not
-    streamed, unless the chain has sub-second blocks.
+    streamed, unless the chain has sub-second blocks. `receipts_root` and `receipts` are as in `FlashblockSeen`, and
+    empty if they were not read.
     """
 
     source: str
@@ -316,6 +321,8 @@ class ObservedBlock(msgspec.Struct, frozen=True, tag="block"):
     parent_hash: str
     transactions: tuple[str, ...]
     deposits_only: bool = False
+    receipts_root: str = ""
+    receipts: tuple[str, ...] = ()
 
 
 def parse_sealed_block(source: str, response: Any) -> ObservedBlock:
@@ -332,7 +339,8 @@ def parse_sealed_block(source: str, response: Any) -> ObservedBlock:
         raise WireError(f"not a block: {error!r}") from None
     jovian = str(response.get("extraData")).startswith("0x01")
     deposits_only = jovian and response.get("blobGasUsed") == "0x0" and "timestampMs" not in response
-    return ObservedBlock(source, number, block_hash, parent_hash, hashes, deposits_only)
+    receipts_root = str(response.get("receiptsRoot") or "")
+    return ObservedBlock(source, number, block_hash, parent_hash, hashes, deposits_only, receipts_root)
 
 
 HistoryEvent = (

@@ -9,22 +9,27 @@ import asyncio
 import random
 import time
 from collections.abc import Coroutine, Sequence
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import AccountEntry, Group
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.checking.evaluation import INCLUSION_DEADLINE_S, check_load_observed
 from flashblocks.chaos.checking.failover_causes import TRACE_S_MAX, to_traced_event
 from flashblocks.chaos.clients.load import LoadError, drill_load
 from flashblocks.chaos.clients.node import find_public_url
+from flashblocks.chaos.clients.receipts import with_receipts
 from flashblocks.chaos.clients.rpc_observer import RpcObserver
 from flashblocks.chaos.clients.subscribers import Subscriber
 from flashblocks.chaos.history import (
     ConnectionChanged,
     DrillStarted,
+    EvidenceMissing,
     FlashblockSeen,
     HistoryEvent,
+    ObservedBlock,
     ProcessReplaced,
     RewindAnnounced,
     SealAnnounced,
@@ -33,6 +38,7 @@ from flashblocks.chaos.history import (
     TransactionSuperseded,
 )
 from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.wire.hexadecimal import WireError
 
 STEADY_FLASHBLOCKS = 8
 STEADY_S_MAX = 90.0
@@ -156,8 +162,21 @@ class Recorder:
         await wait_for_backlog(self.history)
         first, last = await self._wait_until_sealed()
         await self.stop()
+        unread = {event.number for event in self.history if isinstance(event, FlashblockSeen) and event.receipts}
         for source, url in self._nodes():
-            self.history.extend(await self._target.read_blocks(source, url, first, last))
+            blocks = await self._target.read_blocks(source, url, first, last)
+            self.history.extend([await self._add_receipts(url, block, unread) for block in blocks])
+        if unread := {number for number in unread if first <= number <= last}:
+            reason = f"no node served the receipts of block {min(unread)}, so the published ones were not checked"
+            self.history.append(EvidenceMissing(time.time(), reason))
+
+    async def _add_receipts(self, url: str, block: ObservedBlock, unread: set[int]) -> ObservedBlock:
+        """Read the receipts of a block that is in `unread`, and remove it from there. One node's are enough."""
+        if block.number in unread:
+            with suppress(RpcRejected, RpcNoResponse, WireError):
+                block = await with_receipts(self._target.client(url), block)
+                unread.remove(block.number)
+        return block
 
     def epoch(self) -> int:
         """Return the newest epoch seen at any proxy."""

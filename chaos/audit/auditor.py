@@ -45,6 +45,7 @@ class CheckedBlock(msgspec.Struct, frozen=True):
     not_in_block: int
     moved: int
     sealed_ms: float | None
+    changed: int = 0
 
 
 class Audit:
@@ -59,6 +60,7 @@ class Audit:
         self.context_by_rule: dict[str, list[HistoryEvent]] = {}
         """For each rule, the stream events around its most recent finding."""
         self.last: FlashblockSeen | None = None
+        self.has_streamed_receipts = False
         self.head: int | None = None
         """The number of the node's latest block."""
         self.rpc_error = self.stream_error = ""
@@ -96,7 +98,7 @@ class Audit:
             del self._sealed_at[next(iter(self._sealed_at))]
 
     def on_rpc_error(self, error: str) -> None:
-        """Record a failed block request. The collector retries it."""
+        """Record a failed request for a block or its receipts."""
         self._counts["unanswered"] += 1
         self.rpc_error = error
 
@@ -131,6 +133,7 @@ class Audit:
             not_in_block=tally.lost + tally.moved,
             came_later=tally.moved,
             moved=tally.reordered,
+            changed=tally.changed,
             found=dict(self._findings_by_rule),
             interval=self._interval.quantiles(),
             until_sealed=self._until_sealed.quantiles(),
@@ -159,7 +162,8 @@ class Audit:
         self._silence_s = max(self._silence_s, waited_s)
         self.timeline.add(event.at, flashblocks=1, longest_ms=waited_s * 1000)
         self._arrivals.append((event.number, event.at, event.at >= self._live_from))
-        self._add_to_context(msgspec.structs.replace(event, transactions=()))
+        self._add_to_context(msgspec.structs.replace(event, transactions=(), receipts=()))
+        self.has_streamed_receipts |= bool(event.receipts)
         self.last = event
 
     def _report_blocks(self, now: float, *, final: bool) -> list[CheckedBlock]:
@@ -182,7 +186,8 @@ class Audit:
             for wait_ms in (wait_ms for wait_ms, live in waits if live):
                 self._until_sealed.add(wait_ms)
             counts = tally.flashblocks, tally.seen, tally.lost + tally.moved, tally.reordered
-            blocks.append(CheckedBlock(now, number, *counts, round(waits[0][0], 1) if waits else None))
+            sealed_ms = round(waits[0][0], 1) if waits else None
+            blocks.append(CheckedBlock(now, number, *counts, sealed_ms, tally.changed))
             self._reported_up_to = number
         return blocks
 

@@ -8,8 +8,9 @@ import time
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.audit.auditor import Audit
 from flashblocks.chaos.clients.node import NodeClient
+from flashblocks.chaos.clients.receipts import with_receipts
 from flashblocks.chaos.clients.subscribers import Subscriber
-from flashblocks.chaos.history import RecordingEnded, parse_sealed_block
+from flashblocks.chaos.history import ObservedBlock, RecordingEnded, parse_sealed_block
 from flashblocks.wire.hexadecimal import WireError, quantity
 
 NODE = "the node"
@@ -58,12 +59,13 @@ async def _poll_sealed_blocks(url: str, audit: Audit) -> None:
         while True:
             try:
                 latest = parse_sealed_block(NODE, await client.call("eth_getBlockByNumber", "latest", False))
-                if latest != newest:
-                    audit.on_head(time.time(), newest := latest)
+                if (head := (latest, audit.has_streamed_receipts)) != newest:
+                    audit.on_head(time.time(), await _add_receipts(client, latest, audit))
+                    newest = head
                 # Also while the head is unchanged, because the stream may deliver a block after it was sealed.
                 for number in audit.checker.missing_blocks(latest.number):
                     older = await client.call("eth_getBlockByNumber", quantity(number), False)
-                    audit.record(parse_sealed_block(NODE, older))
+                    audit.record(await _add_receipts(client, parse_sealed_block(NODE, older), audit))
                 pause_s = POLL_S
             except (RpcRejected, RpcNoResponse, WireError) as error:
                 audit.on_rpc_error(str(error))
@@ -71,3 +73,13 @@ async def _poll_sealed_blocks(url: str, audit: Audit) -> None:
             await asyncio.sleep(pause_s)
     finally:
         await client.close()
+
+
+async def _add_receipts(client: NodeClient, block: ObservedBlock, audit: Audit) -> ObservedBlock:
+    """Read a block's receipts if the stream has any. If the node does not serve them, only the root is compared."""
+    if audit.has_streamed_receipts:
+        try:
+            return await with_receipts(client, block)
+        except (RpcRejected, RpcNoResponse, WireError) as error:
+            audit.on_rpc_error(f"only the receipts root of block {block.number} is checked: {error}")
+    return block

@@ -10,6 +10,7 @@ from flashblocks.chaos.audit.auditor import Audit
 from flashblocks.chaos.audit.stats import AuditStats, Timeline
 from flashblocks.chaos.checking.checker import (
     CAME_LATER,
+    CHANGED_RESULT,
     DUPLICATE,
     EQUIVOCATION,
     FORK,
@@ -30,6 +31,7 @@ RULE_DESCRIPTIONS = {
     LOST_FLASHBLOCK: "a flashblock has transactions that are missing from its sealed block",
     CAME_LATER: "a transaction was preconfirmed in one block and sealed in a later one",
     REORDERED: "transactions were sealed in a different order than they were streamed, or behind another one",
+    CHANGED_RESULT: "a transaction was sealed with a different status, gas or logs than were streamed",
     FORK: "a sealed block was replaced by a different one",
     UNREADABLE: "a stream message could not be decoded as a flashblock",
 }
@@ -73,6 +75,7 @@ def _stats_section(stats: AuditStats) -> str:
         (f"{stats.not_in_block}", "not in their block"),
         (f"{stats.came_later}", "of these, in a later block"),
         (f"{stats.moved}", "reordered"),
+        (f"{stats.changed}", "with another result"),
         (f"{stats.broken_percent:.4f} %", "not honoured"),
         (f"{stats.flashblocks}", "flashblocks"),
         (f"{stats.blocks}", "blocks"),

@@ -106,7 +106,8 @@ class AuditStats(msgspec.Struct, frozen=True, kw_only=True):
     `honoured`, `broken` and `unchecked` add up to `preconfirmations`. `blocks`, `flashblocks` and `transactions` count
     only what was checked, and `unjudged` counts the other flashblocks. `found` counts findings by rule. `not_in_block`
     counts preconfirmed transactions missing from their block, `came_later` those of them that a later block includes,
-    and `moved` transactions sealed in a different order. `interval` leaves out disconnections.
+    `moved` transactions sealed in a different order, and `changed` those sealed with a different result. `interval`
+    leaves out disconnections.
     """
 
     verdict: Verdict
@@ -122,6 +123,7 @@ class AuditStats(msgspec.Struct, frozen=True, kw_only=True):
     not_in_block: int
     came_later: int
     moved: int
+    changed: int = 0
     found: dict[str, int]
     interval: Quantiles
     until_sealed: Quantiles
@@ -137,5 +139,5 @@ class AuditStats(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def broken_percent(self) -> float:
-        """The percentage of the checked preconfirmations that were dropped from their block or reordered."""
+        """The percentage of the checked preconfirmations that were dropped from their block, reordered or changed."""
         return 100 * self.broken / self.transactions if self.transactions else 0.0

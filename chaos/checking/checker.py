@@ -3,7 +3,7 @@
 Each rule covers a guarantee in docs/design/architecture.md (see `RULES_BY_GUARANTEE`):
 
 1. Each (block, index) has one body.
-2. Streamed transactions are in the sealed block, in the same order.
+2. Streamed transactions are in the sealed block, in the same order and with the same results.
 3. Every node has the same sealed block at each height.
 4. No flashblock of an older leader epoch follows one of a newer epoch.
 5. Every subscriber receives indices 0, 1, 2 … exactly once.
@@ -44,6 +44,7 @@ EQUIVOCATION = "equivocation"
 LOST_FLASHBLOCK = "lost flashblock"
 LOST_TRANSACTION = "lost transaction"
 REORDERED = "reordered"
+CHANGED_RESULT = "changed result"
 FORK = "fork"
 DISCARDED_BLOCK = "discarded block served"
 DUPLICATE = "duplicate"
@@ -58,7 +59,7 @@ UNREADABLE = "unreadable"
 
 RULES_BY_GUARANTEE = {
     1: (EQUIVOCATION,),
-    2: (LOST_FLASHBLOCK, LOST_TRANSACTION, CAME_LATER, REORDERED, WITHDRAWN),
+    2: (LOST_FLASHBLOCK, LOST_TRANSACTION, CAME_LATER, REORDERED, CHANGED_RESULT, WITHDRAWN),
     3: (FORK, DISCARDED_BLOCK),
     4: (STALE_EPOCH,),
     5: (GAP, DUPLICATE, UNREADABLE),
@@ -103,7 +104,7 @@ class CheckReport(msgspec.Struct, frozen=True):
 
     @property
     def broken(self) -> list[BrokenPreconfirmation]:
-        """The preconfirmations that were lost, moved or reordered."""
+        """The preconfirmations that were lost, moved, reordered or changed."""
         return [each for outcome in self.outcomes for each in outcome.broken]
 
     def violated_guarantees(self) -> tuple[int, ...]:
@@ -174,6 +175,8 @@ def _check_single_chain(sealed: Sequence[ObservedBlock]) -> tuple[dict[int, Obse
                 text = f"block {block.number}: {block.source} replaced {known.block_hash} with {block.block_hash}"
                 chain[block.number] = block
             violations.append(Violation(FORK, text))
+        elif block.receipts and not known.receipts:
+            chain[block.number] = msgspec.structs.replace(known, receipts=block.receipts)
     for number, block in chain.items():
         parent = chain.get(number - 1)
         if parent is not None and parent.block_hash != block.parent_hash:
@@ -344,7 +347,7 @@ def _check_epochs_monotonic(source: str, stream: Sequence[StreamEvent]) -> list[
 
 def _describe_outcome(outcome: BlockOutcome) -> list[Violation]:
     """Return a violation for each transaction that was not sealed as streamed, and each flashblock that lost one."""
-    violations = []
+    violations = [Violation(CHANGED_RESULT, text) for text in outcome.differences]
     for index, each in outcome.misplaced:
         subject = f"{outcome.number}/{index}: {each.transaction}"
         if each.fate == "reordered":

@@ -2,12 +2,14 @@
 
 A preconfirmation is a transaction, other than a deposit, in a flashblock that a client received. A stream that restarts
 a block repeats its indices; the transactions of every version count.
+
+Results are compared in a block whose transactions are all in their places, since any other change shifts the gas.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from typing import Literal
 
@@ -15,11 +17,14 @@ import msgspec
 
 from flashblocks.chaos.history import FlashblockSeen, ObservedBlock
 
-Fate = Literal["lost", "moved", "reordered"]
+Fate = Literal["lost", "moved", "reordered", "changed"]
 
 
 class BrokenPreconfirmation(msgspec.Struct, frozen=True):
-    """A transaction that was streamed in block `number`, and was sealed in no block, another one or another order."""
+    """A transaction that was streamed in block `number`, and was not sealed like that.
+
+    It is in no block (lost), another block (moved) or another order (reordered), or has another result (changed).
+    """
 
     transaction: str
     fate: Fate
@@ -42,14 +47,15 @@ class Tally(msgspec.Struct, frozen=True):
     moved: int = 0
     reordered: int = 0
     unchecked: int = 0
+    changed: int = 0
 
     def __add__(self, other: Tally) -> Tally:
         return Tally(*map(sum, zip(msgspec.structs.astuple(self), msgspec.structs.astuple(other), strict=True)))
 
     @property
     def broken(self) -> int:
-        """The number of preconfirmations that were lost, moved or reordered."""
-        return self.lost + self.moved + self.reordered
+        """The number of preconfirmations that were lost, moved, reordered or changed."""
+        return self.lost + self.moved + self.reordered + self.changed
 
     @property
     def seen(self) -> int:
@@ -61,13 +67,15 @@ class BlockOutcome(msgspec.Struct, frozen=True):
     """The comparison of one block's flashblocks with the sealed block.
 
     `misplaced` has each transaction that was not sealed as streamed, with the index of its flashblock. It includes
-    deposits, which `tally` and `broken` do not.
+    deposits, which `tally` and `broken` do not. `differences` describes each published result that the sealed block
+    contradicts.
     """
 
     number: int
     tally: Tally
     broken: tuple[BrokenPreconfirmation, ...] = ()
     misplaced: tuple[tuple[int, BrokenPreconfirmation], ...] = ()
+    differences: tuple[str, ...] = ()
 
 
 def compare_blocks(seen: Iterable[FlashblockSeen], chain: Mapping[int, ObservedBlock]) -> list[BlockOutcome]:
@@ -125,10 +133,45 @@ def _compare_block(
         )
         for each, fate in fates.items()
     )
-    broken = tuple(each for _, each in misplaced if each.transaction in preconfirmed)
-    counts: dict[str, int] = {fate: sum(each.fate == fate for each in broken) for fate in set(fates.values())}
+    changes = {} if fates else _changed_receipts(flashblocks, block) or _changed_root(flashblocks, block)
+    changed = (BrokenPreconfirmation(transaction, "changed", number, number) for transaction in changes)
+    broken = tuple(each for each in (*(each for _, each in misplaced), *changed) if each.transaction in preconfirmed)
+    counts: dict[str, int] = {fate: count for fate, count in Counter(each.fate for each in broken).items()}
     tally = Tally(blocks=1, flashblocks=len(indices), honoured=len(preconfirmed) - len(broken), **counts)
-    return BlockOutcome(number, tally, broken, misplaced)
+    return BlockOutcome(number, tally, broken, misplaced, tuple(dict.fromkeys(changes.values())))
+
+
+def _changed_receipts(flashblocks: Sequence[FlashblockSeen], block: ObservedBlock) -> dict[str, str]:
+    """Describe each published receipt that differs from the sealed one, by transaction."""
+    sealed = dict(zip(block.transactions, block.receipts, strict=False))
+    return {
+        transaction: f"{event.number}/{event.index}: {transaction} was published with {receipt}, "
+        f"and sealed with {sealed[transaction]}"
+        for event in flashblocks
+        for transaction, receipt in zip(event.transactions, event.receipts, strict=False)
+        if receipt and sealed.get(transaction, receipt) != receipt
+    }
+
+
+def _changed_root(flashblocks: Sequence[FlashblockSeen], block: ObservedBlock) -> dict[str, str]:
+    """Describe a flashblock that completes the sealed block with another receipts root, for all its transactions.
+
+    That needs no receipts, but does not tell which of them differ.
+    """
+    built: dict[tuple[str, int], tuple[str, ...]] = {}  # the block so far, by subscriber and index
+    for event in flashblocks:
+        before = built.get((event.source, event.index - 1)) if event.index else ()
+        if before is None:
+            continue
+        if not event.index:  # the stream may have restarted the block
+            built = {key: transactions for key, transactions in built.items() if key[0] != event.source}
+        built[event.source, event.index] = transactions = before + event.transactions
+        roots = event.receipts_root, block.receipts_root
+        is_complete = transactions + (event.post_exec,) * bool(event.post_exec) == block.transactions
+        if is_complete and all(roots) and roots[0] != roots[1]:
+            text = f"{event.number}/{event.index} has the receipts root {roots[0]}, and the sealed block {roots[1]}"
+            return dict.fromkeys(transactions, text)
+    return {}
 
 
 def _displaced(index_of: Mapping[str, int], indices: set[int], positions: Mapping[str, int]) -> Iterator[str]:

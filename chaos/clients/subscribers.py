@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
 from flashblocks.actors.links.stream_reader import StreamMessage, stream_messages
+from flashblocks.chaos.clients.receipts import published_results
 from flashblocks.chaos.history import (
     ConnectionChanged,
     FlashblockSeen,
@@ -24,7 +25,8 @@ from flashblocks.chaos.history import (
 from flashblocks.fork.failures import redact_secrets
 from flashblocks.wire.engine import DEPOSIT_PREFIX
 from flashblocks.wire.external_stream import ExternalFlashblock
-from flashblocks.wire.flashblock import decode_body
+from flashblocks.wire.flashblock import FlashblockDiff, decode_body
+from flashblocks.wire.flashblock_json import decode_json
 from flashblocks.wire.frames import (
     AnnounceGapFrame,
     FlashblockFrame,
@@ -101,7 +103,16 @@ class Subscriber:
 
 def to_seen_event(at: float, source: str, message: ExternalFlashblock | FlashblockFrame, edge: bool) -> FlashblockSeen:
     """Convert a flashblock to the history event that the checker needs. Raises WireError if it is malformed."""
-    diff = message if isinstance(message, ExternalFlashblock) else decode_body(message.body).diff
+    flashblock = None
+    diff: ExternalFlashblock | FlashblockDiff
+    if isinstance(message, ExternalFlashblock):
+        diff = message
+        with suppress(WireError):  # the transactions can be checked even if the results have an unknown format
+            flashblock = decode_json(message.text)
+    else:
+        flashblock = decode_body(message.body)
+        diff = flashblock.diff
+    hashes = [keccak256(transaction) for transaction in diff.transactions]
     return FlashblockSeen(
         at,
         source,
@@ -110,9 +121,10 @@ def to_seen_event(at: float, source: str, message: ExternalFlashblock | Flashblo
         data(message.payload_id),
         None if message.index else data(message.parent_hash),
         data(message.block_hash) if message.block_hash else "",
-        tuple(data(keccak256(transaction)) for transaction in diff.transactions),
+        tuple(map(data, hashes)),
         message.epoch if isinstance(message, FlashblockFrame) else 0,
         edge,
         "" if diff.post_exec_tx is None else data(keccak256(diff.post_exec_tx)),
         sum(transaction[:1] == DEPOSIT_PREFIX for transaction in diff.transactions),
+        *(published_results(flashblock, hashes) if flashblock is not None and edge else ("", ())),
     )

@@ -190,7 +190,7 @@ def _broken_preconfirmations(history: Sequence[HistoryEvent]) -> str:
     report = check(history)
     streamed, broken = report.tally.seen, report.broken
     items = "".join(f"<li>{escape(str(each))}</li>" for each in broken)
-    title = f"{len(broken)} of {streamed} preconfirmed transactions were lost, moved or reordered"
+    title = f"{len(broken)} of {streamed} preconfirmed transactions were lost, moved, reordered or changed"
     return f'<details><summary>{title}</summary><ul class="broken">{items}</ul></details>' if broken else ""
 
 

@@ -24,6 +24,7 @@ from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.settings import Settings as RpcNodeSettings
 from flashblocks.builder.schedule import FlashblockTiming
 from flashblocks.chaos.checking.checker import Violation
+from flashblocks.chaos.clients.receipts import summarize_receipt
 from flashblocks.chaos.history import HistoryEvent, ObservedBlock
 from flashblocks.chaos.simulation.commit_log import CommitLog
 from flashblocks.chaos.simulation.components import (
@@ -43,6 +44,7 @@ from flashblocks.chaos.simulation.schedule import INGRESS, RPC_NODES
 from flashblocks.chaos.simulation.upstream_client import UpstreamClient, imitate_op_rbuilder
 from flashblocks.chaos.simulation.upstream_op_node import L1_CONFIRMATIONS, ReorganisingL1
 from flashblocks.chaos.simulation.wallets import Wallets
+from flashblocks.execution.block.claimed_results import wire_receipt
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.chain import Chain
@@ -329,7 +331,10 @@ def _describe(block: ChainBlock) -> ObservedBlock:
     raws = [transaction.raw for transaction in block.transactions]
     hashes = tuple(map(data, block.transaction_hashes()))
     deposits_only = has_only_deposits(raws) and read_millis_part(raws) is None
-    return ObservedBlock("", block.number, data(block.hash), data(block.header.parent_hash), hashes, deposits_only)
+    header = block.header
+    receipts = tuple(summarize_receipt(wire_receipt(receipt)) for receipt in block.receipts)
+    results = data(header.receipts_root), receipts
+    return ObservedBlock("", block.number, data(block.hash), data(header.parent_hash), hashes, deposits_only, *results)
 
 
 def _describe_unstored(chain: Chain, block_hash: str) -> ObservedBlock | None:

@@ -8,6 +8,7 @@ from functools import lru_cache, partial
 from flashblocks.actors.links.stream_reader import ResumePosition
 from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.chaos import history
+from flashblocks.chaos.clients.receipts import published_results
 from flashblocks.chaos.simulation.kernel import Process
 from flashblocks.chaos.simulation.network import Network, ReconnectingLink
 from flashblocks.wire.flashblock import decode_body
@@ -25,6 +26,8 @@ _decode = lru_cache(maxsize=64)(decode_body)  # every stream has the same flashb
 def to_seen_event(at: float, source: str, frame: FlashblockFrame, edge: bool) -> history.FlashblockSeen:
     """Convert a flashblock frame to the history event that the checker needs."""
     flashblock = _decode(frame.body)
+    hashes = [keccak256(raw) for raw in flashblock.diff.transactions]
+    receipts_root, receipts = published_results(flashblock, hashes) if edge else ("", ())
     return history.FlashblockSeen(
         at,
         source,
@@ -33,9 +36,11 @@ def to_seen_event(at: float, source: str, frame: FlashblockFrame, edge: bool) ->
         data(frame.payload_id),
         None if flashblock.base is None else data(frame.parent_hash),
         data(frame.block_hash),
-        tuple(data(keccak256(raw)) for raw in flashblock.diff.transactions),
+        tuple(map(data, hashes)),
         frame.epoch,
         edge,
+        receipts_root=receipts_root,
+        receipts=receipts,
     )
 
 

@@ -54,6 +54,7 @@ def statistics_table(figures: AuditStats) -> Table:
         ("  not honoured", f"{figures.broken} ({figures.broken_percent:.4f} %)"),
         ("    not in their block", f"{figures.not_in_block}, of which {figures.came_later} in a later block"),
         ("    reordered", f"{figures.moved}"),
+        ("    with another result", f"{figures.changed}"),
         ("  unchecked", f"{figures.unchecked}"),
         (
             "flashblock interval",

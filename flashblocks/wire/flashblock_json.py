@@ -148,7 +148,7 @@ def _parse_metadata(obj: Mapping[str, Any], omitted_receipts: Container[bytes]) 
         number,
         {to_bytes(a, 20, "new_account_balances"): to_int(v, "new_account_balances") for a, v in balances.items()},
         {
-            tx_hash: _parse_receipt(to_object(receipt, "receipt"))
+            tx_hash: parse_receipt(to_object(receipt, "receipt"))
             for key, receipt in receipts.items()
             if (tx_hash := to_bytes(key, 32, "receipts")) not in omitted_receipts
         },
@@ -172,7 +172,8 @@ def _receipt_json(receipt: FlashblockReceipt) -> dict[str, Any]:
     return obj
 
 
-def _parse_receipt(obj: Mapping[str, Any]) -> FlashblockReceipt:
+def parse_receipt(obj: Mapping[str, Any]) -> FlashblockReceipt:
+    """Decode a receipt of the stream, or the same fields of one from JSON-RPC. Raises WireError if it is invalid."""
     kind = obj.get("type")
     if kind is None and len(obj) == 1:  # the legacy, externally tagged format: {"Eip1559": {…}}
         tag, inner = next(iter(obj.items()))

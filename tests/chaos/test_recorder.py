@@ -4,15 +4,21 @@ import asyncio
 import math
 import random
 import time
+from functools import partial
 from types import SimpleNamespace
 
 import msgspec
 import pytest
 
 from flashblocks.actors.cluster.status import Failover
+from flashblocks.actors.links.jsonrpc.client import RpcClient
+from flashblocks.chaos.checking.checker import CHANGED_RESULT, check
 from flashblocks.chaos.checking.failover_causes import measured_failovers
+from flashblocks.chaos.clients.subscribers import to_seen_event
 from flashblocks.chaos.history import SealAnnounced, TransactionAcknowledged
 from flashblocks.chaos.recorder import LEADER_RETAINED_S, Recorder, StreamProgress, wait_for_backlog
+from flashblocks.chaos.target import DrillTarget
+from tests.actors.op_node.single_sequencer import SingleSequencer
 from tests.chaos.histories import drill_started, seen
 from tests.support.stubs import responding
 from tests.support.waiting import until
@@ -108,3 +114,33 @@ async def test_no_stake_is_awaited_where_there_can_be_none(tps, block_time_s, mo
     endpoints = SimpleNamespace(block_time_s=block_time_s, interval_ms=200)
     recorder = Recorder(SimpleNamespace(endpoints=lambda: endpoints), drill_started(tps=tps))
     await asyncio.wait_for(recorder.wait_for_stake(random.Random(0)), 60)
+
+
+@pytest.mark.parametrize(
+    ("is_wrong", "serves_receipts", "verdict"),
+    [(False, True, "pass"), (True, True, "fail"), (False, False, "inconclusive")],
+)
+async def test_published_receipts_are_compared_with_a_nodes(tmp_path, is_wrong, serves_receipts, verdict):
+    sequencer = SingleSequencer(tmp_path)
+    await sequencer.start()
+    client = RpcClient(sequencer.rpc_url)
+    try:
+        sequencer.start_block()
+        sequencer.publish_flashblock(sequencer.forge.transfer(0, 0))
+        await sequencer.seal()
+        if not serves_receipts:
+            del sequencer.el.client.rpc_server.methods["eth_getBlockReceipts"]
+        target = SimpleNamespace(client=lambda url: client)
+        target.read_blocks = partial(DrillTarget.read_blocks, target)
+        recorder = Recorder(target, drill_started())
+        recorder._wait_until_sealed = responding((1, 1))
+        recorder._nodes = lambda: [("node", sequencer.rpc_url)]
+        first, second = (to_seen_event(0.0, "proxy", frame, True) for frame in sequencer.frames)
+        wrong = msgspec.structs.replace(second, receipts=(second.receipts[0].replace("status 1", "status 0"),))
+        recorder.history += [first, wrong if is_wrong else second]
+        await recorder.finish()
+    finally:
+        await client.close()
+        await sequencer.close()
+    report = check(recorder.history)
+    assert (report.verdict, report.count(CHANGED_RESULT)) == (verdict, is_wrong)

@@ -16,6 +16,8 @@ from msgspec import field
 from msgspec.structs import replace
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos.clients.receipts import summarize_receipt, with_receipts
+from flashblocks.chaos.history import parse_sealed_block
 from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
 from flashblocks.chaos.simulation.upstream_op_node import OpNodeAddresses
 from flashblocks.execution.accounts import TEST_ACCOUNTS
@@ -28,7 +30,7 @@ from flashblocks.op_node.rollup import rollup_config_from_genesis
 from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.frames import FlashblockFrame, RewindFrame
-from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
+from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.keccak import keccak256
 
 VERIFIER = "verifier"
@@ -92,6 +94,8 @@ class Stack:
         self.flashblocks = {}
         """When each flashblock was first seen, by (epoch, number, index, transaction hashes)."""
         self.rewinds = {}  # by epoch
+        self.receipts = {}
+        """The published receipts by transaction hash, by (epoch, number, index, set of transaction hashes)."""
         self.users = USERS
         self.user_transactions = set()
         self._origins = {}  # by block number
@@ -363,14 +367,18 @@ class Stack:
         if isinstance(frame, RewindFrame):
             self.rewinds[frame.epoch] = frame
         elif isinstance(frame, FlashblockFrame):
-            transactions = decode_body(frame.body).diff.transactions
+            flashblock = decode_body(frame.body)
+            transactions = flashblock.diff.transactions
             hashes = tuple(data(keccak256(raw)) for raw in transactions)
             if not frame.index:
                 self._origins[frame.number] = origin_of(transactions[0])
             self.flashblocks.setdefault((frame.epoch, frame.number, frame.index, hashes), self.now())
             place = self._ends.get((frame.number, frame.index - 1)) if frame.index else 0
             self._ends[frame.number, frame.index] = None if place is None else place + len(hashes)
-            self._places.setdefault((frame.epoch, frame.number, frame.index, frozenset(hashes)), place)
+            key = frame.epoch, frame.number, frame.index, frozenset(hashes)
+            self._places.setdefault(key, place)
+            receipts = flashblock.metadata.receipts.items()
+            self.receipts.setdefault(key, {data(tx_hash): summarize_receipt(receipt) for tx_hash, receipt in receipts})
 
     def longest_gap_s(self, since):
         """Return the longest time without a new flashblock from `since` until now."""
@@ -388,9 +396,16 @@ class Stack:
         """Wait until every node has the same block above all that was published so far, and compare that chain with it.
 
         Returns:
-            The published transactions that no rewind has withdrawn, and those of them that are not in their place.
+            The published transactions that no rewind has withdrawn, and those of them that are not in their place or
+            have another receipt.
         """
         seen = list(self.flashblocks)
+
+        async def read_block(number):
+            if response := await self.block(VERIFIER, number):
+                with contextlib.suppress(WireError):  # a rewind has removed the block
+                    return await with_receipts(self.client(f"{VERIFIER}/client"), parse_sealed_block("", response))
+            return None
 
         async def read_chain():
             """Return None unless the nodes agree, and no rewind is announced while the blocks are read."""
@@ -398,22 +413,24 @@ class Stack:
             published = {}
             for epoch, number, index, hashes in seen:
                 if not self._is_withdrawn(epoch, number):
-                    place = self._places[epoch, number, index, frozenset(hashes)]
-                    published.setdefault(number, []).append((place, hashes))
+                    key = epoch, number, index, frozenset(hashes)
+                    published.setdefault(number, []).append((self._places[key], hashes, self.receipts[key]))
             tips = [await self.block(owner, max(published) + 1) for owner in (*self.groups, VERIFIER)]
             if not all(tips) or len({block["hash"] for block in tips}) > 1:
                 return None
-            chain = [(await self.block(VERIFIER, number), flashblocks) for number, flashblocks in published.items()]
+            chain = [(await read_block(number), flashblocks) for number, flashblocks in published.items()]
             return chain if len(rewinds) == len(self.rewinds) and all(block for block, _ in chain) else None
 
         promised, broken = {}, {}
         for block, flashblocks in await self.until(read_chain, "every node has the same block above the published"):
-            sealed = block["transactions"]
-            for place, hashes in flashblocks:
+            sealed = list(block.transactions)
+            results = dict(zip(sealed, block.receipts, strict=True))
+            for place, hashes, receipts in flashblocks:
                 promised |= dict.fromkeys(hashes)
                 # If an earlier flashblock was missed, only the order within this one is known.
                 first = next((at for at, each in enumerate(sealed) if each in hashes), 0) if place is None else place
                 broken |= {each: None for at, each in enumerate(hashes, first) if sealed[at : at + 1] != [each]}
+                broken |= {each: None for each, receipt in receipts.items() if results.get(each) != receipt}
         return list(promised), list(broken)
 
     async def assert_nothing_lost(self):

@@ -5,7 +5,7 @@ import { clock } from './format.js';
 
 const GUARANTEES = {
   1: ['no equivocation', 'Each flashblock has one content, across all leaders.'],
-  2: ['no preconfirmation lost', 'Every published flashblock is in the sealed block, in the same order.'],
+  2: ['no preconfirmation lost', 'Every published flashblock is in the sealed block, in the same order and with the same results.'],
   3: ['one block per height', 'Every group and node has the same sealed block.'],
   4: ['no stale leader publishes', 'A deposed leader publishes nothing once its successor has claimed a new epoch.'],
   5: ['in order, exactly once', 'Subscribers see every index once and in order, or are notified of a gap.'],

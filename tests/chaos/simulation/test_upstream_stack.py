@@ -1,13 +1,17 @@
 """The conductor among the stand-ins for all of upstream's programs. `test_cluster.py` runs their random schedules."""
 
 import pytest
+from msgspec.structs import replace
 
+from flashblocks.chaos.checking.checker import CHANGED_RESULT
 from flashblocks.chaos.history import FlashblockSeen, ObservedBlock, RewindAnnounced
 from flashblocks.chaos.simulation import schedule as faults
 from flashblocks.chaos.simulation.cli import Selection
 from flashblocks.chaos.simulation.cluster import ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.schedule import LEADER, FaultPlan
 from flashblocks.chaos.simulation.upstream_client import UpstreamPrograms
+from flashblocks.wire.flashblock import decode_body, encode_body
+from flashblocks.wire.frames import FlashblockFrame, build_frame
 
 NEVER = 1 << 40
 
@@ -60,3 +64,23 @@ def test_recover_mode_leaves_out_the_pool_while_it_lasts():
     run = simulate(FaultPlan(4.2, faults.RECOVER_MODE, LEADER, "", 3.0, 0.0))
     empty = {event.number for event in run.history if isinstance(event, ObservedBlock) and event.deposits_only}
     assert {6, 7, 8} <= empty and 9 not in empty and run.leaders == 1
+
+
+def lie_about_receipts(builder, frame):
+    if not builder.publishes_wrong_roots or not isinstance(frame, FlashblockFrame):
+        return frame
+    flashblock = decode_body(frame.body)
+    receipts = {key: replace(receipt, status=0) for key, receipt in flashblock.metadata.receipts.items()}
+    diff = replace(flashblock.diff, receipts_root=flashblock.diff.receipts_root[::-1])
+    flashblock = replace(flashblock, diff=diff, metadata=replace(flashblock.metadata, receipts=receipts))
+    return build_frame(flashblock, encode_body(flashblock), frame.parent_hash)
+
+
+@pytest.mark.extended
+def test_wrong_results_are_rewound_and_the_checker_fails_a_conductor_that_seals_them(monkeypatch):
+    monkeypatch.setattr("flashblocks.chaos.simulation.execution._CorruptibleBuilder._corrupt", lie_about_receipts)
+    fault = FaultPlan(4.2, faults.WRONG_ROOTS, LEADER, "", 3.0, 0.0)
+    assert len(rewinds(simulate(fault))) == 1
+    monkeypatch.setattr("flashblocks.conductor.sealing.has_same_results", lambda first, second: True)
+    with pytest.raises(AssertionError, match=CHANGED_RESULT):
+        simulate(fault)

@@ -17,7 +17,7 @@ from websockets.asyncio.server import ServerConnection, serve
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.settings import Settings
 from flashblocks.chaos.audit.auditor import UNREADABLE
-from flashblocks.chaos.checking.checker import DUPLICATE, GAP, LOST_FLASHBLOCK, LOST_TRANSACTION
+from flashblocks.chaos.checking.checker import CHANGED_RESULT, DUPLICATE, GAP, LOST_FLASHBLOCK, LOST_TRANSACTION
 from flashblocks.wire.dialects import Dialect
 from tests.actors.op_node.single_sequencer import LOG, SingleSequencer
 from tests.promises.survey import missing_keys
@@ -166,6 +166,36 @@ async def test_fault_of_the_stream_is_reported(tmp_path: Path, dialect: Dialect,
         result = await chain.interrupt_audit(at_once=True)
     assert result.status == 1
     assert result.rules == {rule}
+
+
+def with_results(status: str | None, receipts_root: str | None = None) -> StreamFault:
+    """Return the fault that gives the receipts this status, or removes them, and may replace the root."""
+
+    def alter(message: Any) -> list[Any]:
+        flashblock = orjson.loads(message)
+        receipts = flashblock["metadata"]["receipts"].items()
+        flashblock["metadata"]["receipts"] = {key: value | {"status": status} for key, value in receipts if status}
+        flashblock["diff"]["receipts_root"] = receipts_root or flashblock["diff"]["receipts_root"]
+        return [orjson.dumps(flashblock).decode()]
+
+    return alter
+
+
+@pytest.mark.parametrize(
+    ("fault", "changed"),
+    [
+        pytest.param(with_results("0x0"), 1, id="other status"),
+        pytest.param(with_results(None, "0x" + "11" * 32), 1, id="other root without receipts"),
+        pytest.param(with_results(None, "0x" + "00" * 32), 0, id="zero root without receipts"),
+        pytest.param(with_results("unknown"), 0, id="unknown format"),
+    ],
+)
+async def test_published_results_are_compared(tmp_path: Path, fault: StreamFault, changed: int) -> None:
+    async with audited_chain(tmp_path, "subblocks", fault) as chain:
+        await chain.build_block(chain.sequencer.forge.transfer(0, 1))
+        result = await chain.interrupt_audit(at_once=True)
+    assert result.rules == ({CHANGED_RESULT} if changed else set())
+    assert (result.status == 1, result.figures["changed"], result.figures["unanswered"]) == (changed, changed, 0)
 
 
 async def test_exits_with_2_when_no_flashblock_is_received() -> None:
