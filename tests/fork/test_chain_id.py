@@ -38,7 +38,7 @@ async def test_live_chain_rejects_what_its_fork_has_mined(tmp_path: Path):
         await eventually(lambda: live.rpc.call("eth_getBlockByNumber", "0x1", False))
         async with forked_cluster(Endpoint(live.rpc_url), tmp_path) as user:
             raw = signed(chainId=await user.call_int("eth_chainId"))
-            assert (await user.call("eth_sendRawTransactionSync", raw))["status"] == "0x1"
+            assert (await user.receipt(await user.call("eth_sendRawTransaction", raw)))["status"] == "0x1"
         with pytest.raises(RpcRejected, match=r"have 31337 want 901 \("):
             await live.rpc.call("eth_sendRawTransaction", raw)
 
@@ -81,4 +81,4 @@ async def test_every_way_of_sending_names_the_option(tmp_path: Path):
 async def test_option_admits_what_the_error_says(chain_id: int, fields: dict, tmp_path: Path):
     async with live_exchange().live as live, forked_cluster(live, tmp_path, chain_id=chain_id) as user:
         raw = signed(nonce=await next_nonce(user), **fields)
-        assert (await user.call("eth_sendRawTransactionSync", raw))["status"] == "0x1"
+        assert (await user.receipt(await user.call("eth_sendRawTransaction", raw)))["status"] == "0x1"
