@@ -34,6 +34,7 @@ from flashblocks.chaos.observers import ChainObserver
 from flashblocks.chaos.recorder import Recorder
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.target import DrillError, DrillTarget, remote_hosts_skip_reason
+from flashblocks.http_proxy import open_url
 from flashblocks.network_faults.rpc import RPC_FAULTS
 from flashblocks.network_faults.selection import RATE_DEFAULT, parse_selection
 from flashblocks.wire.jsonrpc import request_object
@@ -209,8 +210,7 @@ class Chain:
         """Make a JSON-RPC call and return its result. Raise RuntimeError with the node's message on error."""
         body = json.dumps(request_object(method, *params)).encode()
         request = urllib.request.Request(self.url, body, {"content-type": "application/json"})
-        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # ignores HTTP_PROXY
-        with direct.open(request, timeout=CALL_S_MAX) as response:
+        with open_url(request, CALL_S_MAX) as response:
             reply = json.load(response)
         if "error" in reply:
             raise RuntimeError(f"{method}: {reply['error']['message']}")

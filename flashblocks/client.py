@@ -1,6 +1,6 @@
 """Public Python client: `async for flashblock in stream(url)` and `await preconfirmed(url, tx_hash)`.
 
-This is the only module in the core layer that does I/O. It just re-exports `actors/links/websocket/stream_client.py`
+Unlike the cores beside it, this module does I/O. It just re-exports `actors/links/websocket/stream_client.py`
 under a stable name.
 """
 

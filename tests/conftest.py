@@ -27,7 +27,7 @@ from tests.support.seeds import SEED
 from tests.support.stalls import Stalls, injected
 from tests.tiers.suites import IN_PROCESS, TIERS
 
-pytest_plugins = ["tests.tiers.results", "tests.tiers.timeouts"]
+pytest_plugins = ["tests.support.names", "tests.tiers.results", "tests.tiers.timeouts"]
 
 # Without a seed the examples are fixed, so that a failure is due to a change and not to chance. The too_slow health
 # check is off because it fails on busy machines.

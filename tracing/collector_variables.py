@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from urllib.parse import urlsplit
 
-from flashblocks.wire.forwarded_for import is_loopback
-
 TRACES_PATH = "/v1/traces"
 OTLP_HTTP_PORT = 4318
 JAEGER_V1_VARIABLE = "FLASHBLOCKS_JAEGER_V1_URL"
@@ -42,9 +40,6 @@ def collector_variables(variables: Mapping[str, str], url: str) -> dict[str, str
     else:
         added = _export_only_to(_with_scheme(url).removesuffix(TRACES_PATH), "")
         added["OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"] = "http/protobuf"
-    exempt = variables.get("no_proxy") or variables.get("NO_PROXY", "")
-    if exempt != "*" and is_loopback(parts.hostname or ""):  # the exporter would send even these through HTTP_PROXY
-        added["no_proxy"] = ",".join(filter(None, (exempt, parts.hostname)))
     return added
 
 

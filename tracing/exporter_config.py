@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 from opentelemetry.sdk.trace.export import SpanExporter
 
+from flashblocks.http_proxy import bypasses_proxy
 from flashblocks.tracing.collector_variables import JAEGER_V1_VARIABLE, TRACES_PATH
 from flashblocks.tracing.jaeger_thrift import JaegerThriftExporter
 from flashblocks.tracing.otlp_json import FileExporter
@@ -119,7 +120,10 @@ def create_otlp_exporter(variables: Mapping[str, str], timeout_s: float | None =
     if read_protocol(variables) == GRPC:
         endpoint = traces_endpoint or base_endpoint
         insecure = endpoint.startswith("http://") or None  # None defers to OTEL_EXPORTER_OTLP_INSECURE
-        exporter = import_otlp(GRPC)(endpoint=endpoint or None, insecure=insecure, timeout=timeout_s)
+        options = (("grpc.enable_http_proxy", 0),) if bypasses_proxy(endpoint or "localhost") else None
+        exporter = import_otlp(GRPC)(
+            endpoint=endpoint or None, insecure=insecure, timeout=timeout_s, channel_options=options
+        )
     else:
         url = traces_endpoint or (base_endpoint.rstrip("/") + TRACES_PATH if base_endpoint else None)
         exporter = import_otlp(HTTP)(endpoint=url, timeout=timeout_s)

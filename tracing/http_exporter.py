@@ -9,6 +9,7 @@ import logging
 import os
 import re
 from collections.abc import Sequence
+from importlib.metadata import entry_points
 from typing import Any
 
 from google.protobuf.message import DecodeError
@@ -16,15 +17,17 @@ from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExport
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceResponse
 from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export import SpanExportResult
-from requests import Response, Session
+from requests import PreparedRequest, Response, Session
 
+from flashblocks.http_proxy import bypasses_proxy
 from flashblocks.tracing.sink_queue import Sink, dropped
 
 CREDENTIAL_PROVIDER_VARIABLES = (
     "OTEL_PYTHON_EXPORTER_OTLP_HTTP_CREDENTIAL_PROVIDER",
     "OTEL_PYTHON_EXPORTER_OTLP_HTTP_TRACES_CREDENTIAL_PROVIDER",
 )
-"""These name a plugin that supplies the exporter's session. Its responses are not checked."""
+"""These name a plugin that supplies the exporter's session."""
+CREDENTIAL_PROVIDER_GROUP = "opentelemetry_otlp_credential_provider"
 URL_SECRETS = re.compile(r"[^/]*@|\?.*")
 
 _log = logging.getLogger("opentelemetry.exporter.flashblocks")
@@ -35,10 +38,9 @@ class HttpExporter(OTLPSpanExporter):
 
     def __init__(self, endpoint: str | None, timeout: float | None) -> None:
         self._last_response: Response | None = None
-        session = None
-        if not any(map(os.environ.get, CREDENTIAL_PROVIDER_VARIABLES)):
-            session = Session()
-            session.hooks["response"].append(self._keep_response)
+        session = _create_session()
+        self._session_send = session.send
+        session.send = self._send  # type: ignore[method-assign]
         super().__init__(endpoint=endpoint, timeout=timeout, session=session)
 
     def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
@@ -60,5 +62,19 @@ class HttpExporter(OTLPSpanExporter):
             dropped[Sink.COLLECTOR] += rejected
         return result
 
-    def _keep_response(self, response: Response, **_: Any) -> None:
-        self._last_response = response
+    def _send(self, request: PreparedRequest, **options: Any) -> Response:
+        # Turning off the session's `trust_env` would also ignore REQUESTS_CA_BUNDLE and .netrc.
+        if bypasses_proxy(request.url or ""):
+            options["proxies"] = {}
+        self._last_response = self._session_send(request, **options)
+        return self._last_response
+
+
+def _create_session() -> Session:
+    provider = next(filter(None, map(os.environ.get, CREDENTIAL_PROVIDER_VARIABLES)), None)
+    if provider is None:
+        return Session()
+    for plugin in entry_points(group=CREDENTIAL_PROVIDER_GROUP, name=provider):
+        if isinstance(session := plugin.load()(), Session):
+            return session
+    raise ValueError(f"no installed credential provider named {provider!r} returns a requests.Session")

@@ -8,7 +8,6 @@ from __future__ import annotations
 import urllib.error
 import urllib.request
 from collections.abc import Mapping, Sequence
-from functools import cache
 from http.client import HTTPException
 from struct import pack
 from typing import Any
@@ -16,6 +15,7 @@ from typing import Any
 from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace.export import SpanExportResult
 
+from flashblocks.http_proxy import open_url
 from flashblocks.tracing.otlp_json import attributes_json, spans_to_json
 from flashblocks.tracing.span_record import SpanRecord
 
@@ -45,23 +45,18 @@ class JaegerThriftExporter:
 
 def post_thrift(url: str, otlp: Mapping[str, Any]) -> None:
     """Send the result of `spans_to_json` to the collector at `url`. Raises OSError or HTTPException on failure."""
-    request_directly(f"{url}/api/traces", encode_batch(otlp), "application/x-thrift")
+    send_request(f"{url}/api/traces", encode_batch(otlp), "application/x-thrift")
 
 
-def request_directly(url: str, body: bytes | None = None, content_type: str = "") -> None:
-    """GET `url`, or POST `body` to it, without a proxy. Raises OSError or HTTPException on failure."""
+def send_request(url: str, body: bytes | None = None, content_type: str = "") -> None:
+    """GET `url`, or POST `body` to it. Raises OSError or HTTPException on failure."""
     request = urllib.request.Request(url, body, {"Content-Type": content_type} if content_type else {})
     try:
-        with _direct_opener().open(request, timeout=RESPONSE_S_MAX) as response:
+        with open_url(request, RESPONSE_S_MAX) as response:
             response.read()
     except urllib.error.HTTPError as error:
         error.close()
         raise
-
-
-@cache
-def _direct_opener() -> urllib.request.OpenerDirector:
-    return urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def encode_batch(otlp: Mapping[str, Any]) -> bytes:

@@ -21,6 +21,7 @@ from flashblocks.actors.cluster.plan import (
 )
 from flashblocks.actors.cluster.process_registry import Restarts
 from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
+from flashblocks.http_proxy import add_cluster_hosts
 from flashblocks.wire.keccak import keccak256
 
 WELL_KNOWN_ADDRESSES = frozenset("0x" + account.address.hex() for account in TEST_ACCOUNTS)
@@ -184,6 +185,12 @@ class Endpoints(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             *(ComponentEntry(each.name, component, each) for component, found in self.edge().items() for each in found),
         ]
 
+    def addresses(self) -> set[str]:
+        """Return the URLs at which clients reach the components, and the address of Ray's head."""
+        processes = (*(each.process for each in self.components()), *self.others)
+        urls = {url for each in processes for url in (each.rpc, each.http, each.ws, each.debug, each.metrics)}
+        return {*urls, *self.stream, *(msgspec.structs.astuple(self.rpc) if self.rpc else ()), self.ray_address} - {""}
+
     def pids(self) -> dict[str, int]:
         """Return the pid of every component that has one, by `ComponentEntry.short_name`."""
         processes = {each.short_name: each.process for each in self.components()}
@@ -210,8 +217,10 @@ class Endpoints(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def decode_endpoints(content: bytes | str) -> Endpoints:
-    """Parse ``endpoints.json``. Raise `msgspec.DecodeError` if it is malformed."""
-    return msgspec.json.decode(content, type=Endpoints)
+    """Parse ``endpoints.json``, and exempt its hosts from the HTTP proxy. Raise `msgspec.DecodeError` if malformed."""
+    endpoints = msgspec.json.decode(content, type=Endpoints)
+    add_cluster_hosts(endpoints.addresses())
+    return endpoints
 
 
 def read_endpoints(path: Path) -> Endpoints | None:

@@ -140,11 +140,14 @@ class ComponentActor:
         with suppress(FileNotFoundError):
             os.environ.update(json.loads(self._pid_file.parent.with_name(VARIABLES_FILE).read_bytes()))
         skip_unneeded_imports()
+        from flashblocks.actors.cluster.cluster_hosts import read_cluster_hosts
         from flashblocks.actors.component.fault_times import set_own_group
         from flashblocks.actors.component.process import create_runner, set_up_process
+        from flashblocks.http_proxy import add_cluster_hosts
         from flashblocks.tracing.disk_budget import share_budget_with_cluster
         from flashblocks.tracing.log_sinks import flush_logs
 
+        add_cluster_hosts(read_cluster_hosts(self._pid_file.parent.parent))
         share_budget_with_cluster(Path(self._log_dir).parent)
         set_own_group(self._pid_file.parent.parent, self._pid_file.stem)
         values = {"log_level": self._log_level, **self._settings}

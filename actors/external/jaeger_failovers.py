@@ -22,7 +22,7 @@ import orjson
 
 from flashblocks.actors.external.jaeger_padding import BlockCounter, empty_traces
 from flashblocks.tracing.collector_variables import TRACES_PATH
-from flashblocks.tracing.jaeger_thrift import post_thrift, request_directly
+from flashblocks.tracing.jaeger_thrift import post_thrift, send_request
 from flashblocks.tracing.otlp_json import FAILOVERS_SUFFIX, FAULTS_SUFFIX
 
 POLL_S = 0.1
@@ -143,7 +143,7 @@ class FailoverKeeper:
     def _is_stored(self, trace_id: str) -> bool:
         path = "api/traces" if self._spec.version == 1 else "api/v3/traces"
         try:
-            request_directly(f"{self._spec.query_url}/{path}/{trace_id}")
+            send_request(f"{self._spec.query_url}/{path}/{trace_id}")
         except urllib.error.HTTPError as error:
             return error.code != HTTPStatus.NOT_FOUND
         return True
@@ -154,4 +154,4 @@ def send_traces(spec: KeeperSpec, traces: dict[str, Any]) -> None:
     if spec.version == 1:
         post_thrift(spec.collector_url, traces)
     else:
-        request_directly(spec.collector_url + TRACES_PATH, orjson.dumps(traces), "application/json")
+        send_request(spec.collector_url + TRACES_PATH, orjson.dumps(traces), "application/json")

@@ -1,4 +1,4 @@
-"""HTTP to a fork's endpoints, through the proxy that HTTP_PROXY, HTTPS_PROXY and NO_PROXY select."""
+"""HTTP to a fork's endpoints. A public one is reached through the proxy of HTTP_PROXY, HTTPS_PROXY and NO_PROXY."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from urllib.request import getproxies, proxy_bypass
 import aiohttp
 
 from flashblocks.fork.failures import Failure, FailureKind, HttpResponse
+from flashblocks.http_proxy import bypasses_proxy_async
 
 RESPONSE_S_MAX: Final = 20.0
 RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -36,7 +37,7 @@ class HttpTransport:
             timeout = aiohttp.ClientTimeout(total=RESPONSE_S_MAX)
             self._session = aiohttp.ClientSession(timeout=timeout, headers={"Content-Type": "application/json"})
         if url not in self._proxies:
-            self._proxies[url] = _proxy_for(url)
+            self._proxies[url] = await _proxy_for(url)
         try:
             async with self._session.post(url, data=body, proxy=self._proxies[url], allow_redirects=False) as response:
                 raw = bytearray()
@@ -55,10 +56,10 @@ class HttpTransport:
         return HttpResponse(response.status, bytes(raw), _parse_retry_after(response.headers.get("Retry-After", "")))
 
 
-def _proxy_for(url: str) -> str | None:
+async def _proxy_for(url: str) -> str | None:
     parts = urlsplit(url)
     proxy = getproxies().get(parts.scheme)
-    if not proxy or proxy_bypass(parts.netloc.rpartition("@")[2]):
+    if not proxy or proxy_bypass(parts.netloc.rpartition("@")[2]) or await bypasses_proxy_async(url):
         return None
     return proxy if "://" in proxy else f"http://{proxy}"
 

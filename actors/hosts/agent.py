@@ -31,7 +31,13 @@ from flashblocks.actors.cluster.process_registry import KILLS_MAX, MemoryKills
 from flashblocks.actors.cluster.ray_actor import VARIABLES_FILE, read_pid_file
 from flashblocks.actors.cluster.reaper import remove_path
 from flashblocks.actors.cluster.requests import respond
-from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
+from flashblocks.actors.cluster.run_directory import (
+    ENDPOINTS_FILE,
+    PID_FILES_DIRECTORY,
+    SPEC_FILE,
+    STATE_FILE,
+    RunState,
+)
 from flashblocks.actors.cluster.size import SIZE_FILE, encode_settings, encode_size
 from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE, describe_needed_restore
 from flashblocks.actors.cluster.storage.failed_start import SavedOptions
@@ -41,7 +47,7 @@ from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.component.processes import is_alive
 from flashblocks.actors.hosts.known_clusters import forget_cluster, remember_cluster
 from flashblocks.actors.hosts.registry import HostReport
-from flashblocks.actors.hosts.spec import DATA_FILES, OPTIONAL_FILES, SPEC_FILE, ClusterSpec, newest_spec
+from flashblocks.actors.hosts.spec import DATA_FILES, OPTIONAL_FILES, ClusterSpec, newest_spec
 from flashblocks.wire.durable import make_directory, write_file
 
 RUN_FILES = (SPEC_FILE, STATE_FILE, ENDPOINTS_FILE)

@@ -31,7 +31,7 @@ from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWOR
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
 from flashblocks.actors.cluster.ray_actor import STOP_S_MAX
 from flashblocks.actors.cluster.requests import Handler
-from flashblocks.actors.cluster.run_directory import STATE_FILE
+from flashblocks.actors.cluster.run_directory import SPEC_FILE, STATE_FILE
 from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instances_of, not_in
 from flashblocks.actors.cluster.storage import data_directory
 from flashblocks.actors.cluster.storage.stored_secrets import (
@@ -50,7 +50,6 @@ from flashblocks.actors.hosts.spec import (
     CONTROLLER_NAME,
     DATA_FILES,
     OPTIONAL_FILES,
-    SPEC_FILE,
     ClusterSpec,
     host_wait_timeout_s,
     newest_spec_on_hosts,

@@ -28,7 +28,7 @@ from flashblocks.actors.cluster.placement import (
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, ClusterOptions, OptionsError
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT, INGRESSES_MAX, PROXIES_MAX, RPC_NODES_MAX, can_listen
 from flashblocks.actors.cluster.progress import ProgressWriter
-from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.cluster.run_directory import SPEC_FILE, RunDirectory
 from flashblocks.actors.cluster.size import StoredSize
 from flashblocks.actors.cluster.storage.stored_cluster import NOTE_EVENT, StoredCluster, merge_hosts, reconcile
 from flashblocks.actors.cluster.storage.stored_history import check_history
@@ -37,7 +37,7 @@ from flashblocks.actors.component.override_file import StoredOverride
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.endpoints import parse_host_port
 from flashblocks.actors.hosts.known_clusters import remember_cluster
-from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, SPEC_FILE, ClusterSpec, JoinRequest
+from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, ClusterSpec, JoinRequest
 from flashblocks.tracing.cluster_variables import cluster_variables
 from flashblocks.wire.durable import write_file
 

@@ -32,13 +32,13 @@ from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.ray_actor import actor_class
 from flashblocks.actors.cluster.ray_environment import NAMESPACE, namespace_of
 from flashblocks.actors.cluster.ray_nodes import without_generated_tls
-from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY, RunDirectory
+from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY, SPEC_FILE, RunDirectory
 from flashblocks.actors.cluster.storage.stored_cluster import StoredCluster, read_stored_cluster
 from flashblocks.actors.cluster.storage.stored_history import StoredHistory, announce_override, read_stored_history
 from flashblocks.actors.component.override_file import StoredOverride
 from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.host_addresses import resolve
-from flashblocks.actors.hosts.spec import CONTROLLER_NAME, SPEC_FILE, ClusterSpec
+from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
 from flashblocks.actors.local.ray_cluster import component_job_config
 from flashblocks.tracing.cluster_variables import cluster_variables
 from flashblocks.tracing.collector_variables import collector_variables
@@ -468,10 +468,13 @@ def find_hosts_without_access(addresses: Collection[str], server: tuple[str, int
 
 def check_collector_from(addresses: Collection[str], variables: Mapping[str, str], timeout_s: float) -> dict[str, Any]:
     """Return what `check_collector` says on each host, with the OTEL_* *variables*."""
+    head = gcs_address()
 
     def check(variables: Mapping[str, str]) -> list[str]:
+        from flashblocks.http_proxy import add_cluster_hosts
         from flashblocks.tracing.collector_check import check_collector
 
+        add_cluster_hosts([*addresses, head])
         os.environ.update(variables)
         return check_collector()
 

@@ -12,12 +12,12 @@ import orjson
 
 from flashblocks.actors.cluster.generated_accounts import ACCOUNTS_FILE, decode_generated_accounts
 from flashblocks.actors.cluster.plan import JWT_FILE, ClusterOptions
-from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.cluster.run_directory import SPEC_FILE, RunDirectory
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.endpoints import describe_hosts
 from flashblocks.actors.hosts.known_clusters import remember_cluster
-from flashblocks.actors.hosts.spec import CONTROLLER_NAME, SPEC_FILE, decode_specs
+from flashblocks.actors.hosts.spec import CONTROLLER_NAME, decode_specs
 from flashblocks.wire.durable import write_file
 
 RESPONSE_S_MAX = 6.0  # a lost host never responds

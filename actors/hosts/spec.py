@@ -28,11 +28,10 @@ from flashblocks.actors.cluster.plan import (
 )
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT, ClusterPorts, placed_ports
 from flashblocks.actors.cluster.ray_environment import namespace_of
-from flashblocks.actors.cluster.run_directory import RunState
+from flashblocks.actors.cluster.run_directory import SPEC_FILE, RunState
 from flashblocks.actors.cluster.size import ClusterSize, resized_options
 from flashblocks.actors.component.chain_files import CHAIN_FILE, FORK_FILE
 
-SPEC_FILE = "order.json"
 REQUEST_FILE = "join.json"
 SEED_FILES_DIRECTORY = "brought"
 """Subdirectory of the starter's run directory, for the files of a chain that was created there (a fork)."""

@@ -25,6 +25,7 @@ from flashblocks.actors.cluster.ray_nodes import watched_addresses, with_cluster
 from flashblocks.actors.cluster.reaper import raylet_gcs_addresses
 from flashblocks.actors.cluster.run_directory import (
     MARKER_VARIABLE,
+    SPEC_FILE,
     AlreadyRunning,
     RunDirectory,
     RunState,
@@ -35,7 +36,7 @@ from flashblocks.actors.cluster.storage.preflight import DirectoryInUse
 from flashblocks.actors.hosts.known_clusters import fetch_endpoints, forget_cluster
 from flashblocks.actors.hosts.ray_options import PORT_MAX
 from flashblocks.actors.hosts.ray_watchdog import is_ray_running
-from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, SPEC_FILE, JoinRequest
+from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, JoinRequest
 from flashblocks.tracing.cluster_variables import exported_variables
 from flashblocks.wire.durable import write_file
 

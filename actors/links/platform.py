@@ -15,7 +15,6 @@ from functools import partial
 from typing import Any, Final
 
 from prometheus_client import CollectorRegistry
-from websockets.asyncio.client import connect
 
 from flashblocks.actors.component import fault_points
 from flashblocks.actors.component.chain_files import read_chain_identity
@@ -23,7 +22,7 @@ from flashblocks.actors.component.clock import schedule_time, wall_time
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.jsonrpc.payload_backfill import PayloadBackfill
 from flashblocks.actors.links.jsonrpc.server import RpcServer
-from flashblocks.actors.links.websocket.dial import connect_websocket
+from flashblocks.actors.links.websocket.dial import Dial, connect_websocket
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.links.websocket.lifeline import Lifeline
@@ -49,7 +48,7 @@ class Platform:
     rpc_server: type[RpcServer] = RpcServer
     frame_client: type[FrameClient] = FrameClient
     frame_server: type[FrameServer] = FrameServer
-    websocket_client: Callable[..., connect] = connect_websocket
+    websocket_client: Dial = connect_websocket
     """Opens a plain WebSocket, for observers that must see messages exactly as they arrive."""
     lifeline: type[Lifeline] = Lifeline
     backfill: type[PayloadBackfill] = PayloadBackfill

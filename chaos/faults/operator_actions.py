@@ -29,6 +29,7 @@ from flashblocks.chaos.faults.process import (
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.conductor.lag import BlockStatus
+from flashblocks.http_proxy import open_url
 from flashblocks.wire.jsonrpc import request_object
 from flashblocks.wire.jwt import bearer_header
 from flashblocks.wire.keys import Secret
@@ -185,7 +186,7 @@ def post_best_effort(secret: Secret | None, url: str, body: bytes) -> bool:
     headers = {"Content-Type": "application/json", **bearer_header(secret, time.time())}
     request = urllib.request.Request(url, body, headers)
     try:
-        urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=UNDO_S_MAX).close()
+        open_url(request, UNDO_S_MAX).close()
     except OSError as error:
         return isinstance(error, urllib.error.HTTPError)
     return True

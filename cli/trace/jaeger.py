@@ -13,11 +13,11 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from flashblocks.cli.output import CommandError
+from flashblocks.http_proxy import open_url
 from flashblocks.tracing import names
 from flashblocks.tracing.context import run_name
 from flashblocks.tracing.reader import Span, newest_root, spans_from_jaeger, spans_from_otlp
 from flashblocks.tracing.window import LEAD_S, Window, roots_and_hops
-from flashblocks.wire.forwarded_for import is_loopback
 
 RESPONSE_S_MAX = 15.0
 TRACES_MAX = 20  # Jaeger rejects a search for more traces than it keeps in memory
@@ -58,8 +58,6 @@ class Jaeger:
     def __init__(self, url: str, cluster: str | None = None) -> None:
         self._cluster = cluster
         self.url = url.rstrip("/")
-        is_local = is_loopback(urllib.parse.urlsplit(url).hostname or "")
-        self._opener = urllib.request.build_opener(urllib.request.ProxyHandler({} if is_local else None))
         self.location = f"at {url}"
 
     def by_id(self, trace_id: str) -> Sequence[Span]:
@@ -168,7 +166,7 @@ class Jaeger:
 
     def _get_spans(self, path: str, read: Callable[[Any], Iterator[Span]]) -> Sequence[Span]:
         try:
-            with self._opener.open(self.url + path, timeout=RESPONSE_S_MAX) as response:
+            with open_url(urllib.request.Request(self.url + path), RESPONSE_S_MAX) as response:
                 body = response.read()
             if not body.lstrip().startswith(b"{"):
                 raise _NoSuchPath

@@ -14,13 +14,14 @@ from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan
 from flashblocks.actors.cluster.preparation import PREPARING_EVENT, extend_deadline
-from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.cluster.run_directory import SPEC_FILE, RunDirectory
 from flashblocks.actors.component.host_health import with_host_problems
-from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec
+from flashblocks.actors.hosts.spec import ClusterSpec
 from flashblocks.actors.hosts.start import MultiHostClusterHandle
 from flashblocks.actors.local.start import LaunchSpec, LocalClusterHandle
 from flashblocks.cli.output import CommandError, print_notice
 from flashblocks.cli.up.start_progress import FirstFlashblockDetector, StartProgress, progress_events
+from flashblocks.http_proxy import add_cluster_hosts
 
 if TYPE_CHECKING:
     from flashblocks.cli.status.view import StreamView
@@ -100,6 +101,7 @@ async def wait_for_first_flashblock(
 async def _first_flashblock(urls: list[str], stream: StreamView, resumed: bool) -> float:
     from flashblocks.cli.stream import SeenFlashblock, follow_stream
 
+    add_cluster_hosts(urls)  # there is no endpoints.json yet
     first = FirstFlashblockDetector(resumed)
     async with aclosing(follow_stream(urls)) as seen:
         async for event in seen:

@@ -16,6 +16,7 @@ from flashblocks.actors.cluster.placement import Host, describe_missing_hosts, p
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.run_directory import (
     ROOT_VARIABLE,
+    SPEC_FILE,
     AlreadyRunning,
     RunDirectory,
     claim_name,
@@ -24,7 +25,7 @@ from flashblocks.actors.cluster.run_directory import (
 from flashblocks.actors.hosts.controller_client import fetch_first
 from flashblocks.actors.hosts.endpoints import describe_hosts
 from flashblocks.actors.hosts.known_clusters import remember_cluster
-from flashblocks.actors.hosts.spec import SPEC_FILE, ClusterSpec
+from flashblocks.actors.hosts.spec import ClusterSpec
 from flashblocks.actors.hosts.start import (
     MissingRayToken,
     MultiHostClusterHandle,

@@ -152,11 +152,6 @@ def test_unusable_collector_urls_are_rejected(option):
         parse_collector_url(option)
 
 
-def test_only_a_collector_on_loopback_is_exempt_from_the_proxy():
-    assert collector_variables({"NO_PROXY": "example.org"}, COLLECTOR)["no_proxy"] == "example.org,127.0.0.1"
-    assert "no_proxy" not in collector_variables({}, "https://collector.example")
-
-
 def check_collector_at(monkeypatch, url):
     for name, value in collector_variables(os.environ, url).items():
         monkeypatch.setenv(name, value)

@@ -11,6 +11,7 @@ from flashblocks.tracing.collector_check import check_collector
 from flashblocks.tracing.collector_variables import collector_variables
 from flashblocks.tracing.sink_queue import Sink, dropped
 from flashblocks.tracing.tracer import create_tracer
+from tests.support.ports import CLOSED_ADDRESS
 from tests.tracing.http_server import serving
 
 SPANS = 10
@@ -89,6 +90,7 @@ def test_a_credential_provider_supplies_the_session(tmp_path):
     paths = []
     with serving(lambda path, body: (paths.append(path) or 200, b"")) as url:
         variables = collector_variables({}, url) | {"OTEL_PYTHON_EXPORTER_OTLP_HTTP_CREDENTIAL_PROVIDER": "signer"}
+        variables |= {"http_proxy": f"http://{CLOSED_ADDRESS}", "no_proxy": ""}
         # In a new process, because OpenTelemetry reads the entry points only once.
         subprocess.run([sys.executable, "-c", program], cwd=tmp_path, env=os.environ | variables, check=True)
     assert set(paths) == {"/v1/traces?signed=1"}

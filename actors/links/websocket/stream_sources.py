@@ -11,9 +11,10 @@ from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from websockets.asyncio.client import ClientConnection, connect
+from websockets.asyncio.client import ClientConnection
 from websockets.exceptions import ConnectionClosedOK, WebSocketException
 
+from flashblocks.actors.links.websocket.dial import Dial
 from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS
 from flashblocks.wire.external_stream import ExternalFlashblock, ExternalStreamDecoder
 from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame, decode_frame
@@ -44,7 +45,7 @@ class StreamSources:
         progress: Returns the reader's progress.
     """
 
-    def __init__(self, urls: Sequence[str], dial: Callable[[str], connect], progress: Callable[[], Progress]) -> None:
+    def __init__(self, urls: Sequence[str], dial: Dial, progress: Callable[[], Progress]) -> None:
         self._urls = urls
         self._dial = dial
         self._progress = progress
@@ -97,13 +98,13 @@ class StreamSources:
             return
 
     async def _wait_until_ahead(self, url: str, progress: Progress) -> None:
-        connection = await self._dial(url)
-        speaks_frames = connection.subprotocol in OFFERED_SUBPROTOCOLS
-        decode = decode_frame if speaks_frames else ExternalStreamDecoder().read
-        try:
-            while True:
-                with suppress(WireError):
-                    if (message := await connection.recv(decode=False)) and progress.lacks(decode(message)):
-                        return
-        finally:
-            connection.transport.abort()  # a closing handshake would wait for a server that hangs
+        async with self._dial(url) as connection:
+            speaks_frames = connection.subprotocol in OFFERED_SUBPROTOCOLS
+            decode = decode_frame if speaks_frames else ExternalStreamDecoder().read
+            try:
+                while True:
+                    with suppress(WireError):
+                        if (message := await connection.recv(decode=False)) and progress.lacks(decode(message)):
+                            return
+            finally:
+                connection.transport.abort()  # a closing handshake would wait for a server that hangs

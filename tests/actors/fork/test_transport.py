@@ -3,23 +3,18 @@
 import time
 from contextlib import aclosing
 from email.utils import formatdate
-from urllib.parse import urlsplit
 
 import pytest
 
 from flashblocks.actors.fork.transport import HttpTransport, _parse_retry_after
 from flashblocks.fork.failures import FailureKind
 from tests.actors.fork.mock_provider import MockProvider
+from tests.support.names import PUBLIC_NAME
 from tests.support.ports import free_ports
 
+pytestmark = pytest.mark.usefixtures("own_names")
+
 CALL = b'{"id": 0, "method": "eth_chainId", "params": []}'
-
-
-@pytest.fixture(autouse=True)
-def _no_proxy_variables(monkeypatch):
-    for name in ("http_proxy", "https_proxy", "no_proxy"):
-        monkeypatch.delenv(name, raising=False)
-        monkeypatch.delenv(name.upper(), raising=False)
 
 
 class Transport(HttpTransport):
@@ -31,25 +26,25 @@ class Transport(HttpTransport):
     [
         ("http_proxy", "", True),
         ("HTTP_PROXY", "localhost", True),
-        ("HTTP_PROXY", "localhost,127.0.0.1", False),
+        ("HTTP_PROXY", f"localhost,{PUBLIC_NAME}", False),
         ("HTTPS_PROXY", "", False),
     ],
 )
 async def test_proxy_variables_are_honoured(variable, no_proxy, is_used, monkeypatch):
     proxy = MockProvider()
-    direct = MockProvider()
-    async with proxy.serving() as proxy_url, direct.serving() as url, aclosing(Transport()) as transport:
+    async with proxy.serving() as proxy_url, aclosing(Transport()) as transport:
         monkeypatch.setenv(variable, proxy_url)
         monkeypatch.setenv("NO_PROXY", no_proxy)
-        assert (await transport.post(url, CALL)).status == 200
-    assert (proxy.calls, direct.calls) == ((1, 0) if is_used else (0, 1))
+        response = await transport.post(f"http://{PUBLIC_NAME}", CALL)
+    assert (response.status == 200) if is_used else (response.text == f"cannot resolve {PUBLIC_NAME}")
+    assert proxy.calls == is_used
 
 
 async def test_connection_error_names_the_proxy_and_no_secret(monkeypatch):
     (port,) = free_ports(1)
-    async with MockProvider().serving() as url, aclosing(Transport()) as transport:
+    async with aclosing(Transport()) as transport:
         monkeypatch.setenv("HTTPS_PROXY", f"user:secret@127.0.0.1:{port}")
-        failure = await transport.post(f"https://{urlsplit(url).netloc}/secret", CALL)
+        failure = await transport.post(f"https://{PUBLIC_NAME}/secret", CALL)
     assert (failure.kind, failure.text) == (FailureKind.UNREACHABLE, f"proxy 127.0.0.1:{port}: Connection refused")
 
 

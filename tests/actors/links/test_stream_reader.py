@@ -1,6 +1,5 @@
-"""A cluster's streams are read directly, whatever the proxy variables say."""
+"""Reading a cluster's streams across connections."""
 
-import asyncio
 from contextlib import aclosing
 
 from websockets.asyncio.server import serve
@@ -8,20 +7,6 @@ from websockets.asyncio.server import serve
 from flashblocks.actors.links.stream_reader import stream_messages
 from flashblocks.wire.frames import SUBPROTOCOL, RewindFrame, encode_frame
 from tests.actors.links.websocket.helpers import flashblock_frame
-from tests.support.ports import free_ports
-from tests.support.waiting import WAIT_S_MAX
-
-
-async def test_loopback_stream_bypasses_the_proxy(monkeypatch):
-    for name in ("no_proxy", "NO_PROXY"):
-        monkeypatch.delenv(name, raising=False)
-    monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{free_ports(1)[0]}")
-    links = []
-    async with serve(lambda connection: connection.send("{}"), "127.0.0.1", 0) as server:
-        url = f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        async with aclosing(stream_messages([url], on_link=links.append)) as messages, asyncio.timeout(WAIT_S_MAX):
-            await anext(messages)
-    assert True in links
 
 
 async def test_new_connection_resumes_after_the_last_flashblock_or_rewind():

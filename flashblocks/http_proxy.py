@@ -1,0 +1,95 @@
+"""Decides which destinations never use the proxy of HTTP_PROXY, HTTPS_PROXY, ALL_PROXY and similar variables.
+
+Every client that honours those variables asks `bypasses_proxy` first. The links between components ignore them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import urllib.request
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import cache, lru_cache
+from http.client import HTTPResponse
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from urllib.parse import urlsplit
+
+PRIVATE_DOMAINS = (".localhost", ".local", ".internal", ".home.arpa", ".svc")
+URLS_CACHED_MAX = 256
+
+_direct_hosts: set[str] = set()
+
+
+def add_cluster_hosts(addresses: Iterable[str]) -> None:
+    """Make this process reach the hosts of a cluster directly. Each is a URL, or a host with an optional port."""
+    _direct_hosts.update(map(_host_of, addresses))
+
+
+def bypasses_proxy(url: str) -> bool:
+    """Return whether the host of *url* is this machine, a cluster's host or private. May wait for a name lookup."""
+    host = _host_of(url)
+    if not _needs_lookup(host):
+        return _is_direct(host)
+    with suppress(OSError, UnicodeError):  # a name that only the proxy can resolve is public
+        if all(_is_direct(str(found[4][0])) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)):
+            _direct_hosts.add(host)  # so that a later failure of the lookup sends nothing to the proxy
+    return host in _direct_hosts
+
+
+async def bypasses_proxy_async(url: str) -> bool:
+    """Return `bypasses_proxy` without blocking the event loop."""
+    return await asyncio.to_thread(bypasses_proxy, url) if _needs_lookup(_host_of(url)) else bypasses_proxy(url)
+
+
+def open_url(request: urllib.request.Request, timeout_s: float) -> HTTPResponse:
+    """Send *request* as `urllib.request.urlopen` does, but directly if it `bypasses_proxy`."""
+    opener = _direct_opener() if bypasses_proxy(request.full_url) else urllib.request.build_opener()
+    response: HTTPResponse = opener.open(request, timeout=timeout_s)
+    return response
+
+
+def source_address(destination: str) -> str:
+    """Return the address from which this machine reaches *destination*, or "" without a route. Sends no packet."""
+    family = socket.AF_INET6 if ":" in destination else socket.AF_INET
+    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect((destination, 1))
+        return str(probe.getsockname()[0])
+    return ""
+
+
+@cache
+def _direct_opener() -> urllib.request.OpenerDirector:
+    return urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+@lru_cache(URLS_CACHED_MAX)
+def _host_of(url: str) -> str:
+    if _parse_address(url) is not None:
+        return url
+    authority = url.split("//", 1)[-1].lstrip("/")  # gRPC also accepts dns:///host:port
+    with suppress(ValueError):  # the client reports a malformed URL
+        return (urlsplit(f"//{authority}").hostname or "").rstrip(".")
+    return ""
+
+
+def _needs_lookup(host: str) -> bool:
+    is_unknown_name = _parse_address(host) is None and not _is_direct(host)
+    return is_unknown_name and any(scheme != "no" for scheme in urllib.request.getproxies())
+
+
+def _is_direct(host: str) -> bool:
+    if host in _direct_hosts:
+        return True
+    address = _parse_address(host)
+    if address is None:
+        return "." not in host or host.endswith(PRIVATE_DOMAINS)
+    return not address.is_global or source_address(str(address)) == str(address)
+
+
+def _parse_address(host: str) -> IPv4Address | IPv6Address | None:
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return None
+    return getattr(address, "ipv4_mapped", None) or address
