@@ -84,7 +84,7 @@ class JaegerError(ValueError):
 
 
 class JaegerPorts(msgspec.Struct, frozen=True):
-    """Jaeger's ports: `ui` serves the web UI and the query API on loopback, and `otlp` receives spans over HTTP."""
+    """Jaeger's ports on loopback: `ui` serves the web UI and the query API, and `otlp` receives spans over HTTP."""
 
     ui: int
     otlp: int
@@ -172,8 +172,8 @@ def spans_per_block(flashblocks: int, groups: int, edge_components: int) -> int:
     return (flashblocks + 2) * (6 + 2 * groups + edge_components)
 
 
-def jaeger_config(ports: JaegerPorts, ui_config: str = "", collector_host: str = LOOPBACK) -> str:
-    """Return a configuration (JSON, and so YAML) with bounded in-memory storage. Only the collector may leave loopback.
+def jaeger_config(ports: JaegerPorts, ui_config: str = "") -> str:
+    """Return a configuration (JSON, and so YAML) with bounded in-memory storage. It listens only on loopback.
 
     Jaeger's built-in one opens a dozen more fixed ports, so two could not run side by side. The memory limiter covers
     traces that are larger than estimated, such as those of a cluster that has been scaled up.
@@ -199,7 +199,7 @@ def jaeger_config(ports: JaegerPorts, ui_config: str = "", collector_host: str =
                 "grpc": {"endpoint": f"{LOOPBACK}:0"},  # unused, but it cannot be disabled
             },
         },
-        "receivers": {"otlp": {"protocols": {"http": {"endpoint": _host_port(collector_host, ports.otlp)}}}},
+        "receivers": {"otlp": {"protocols": {"http": {"endpoint": f"{LOOPBACK}:{ports.otlp}"}}}},
         "processors": {
             "memory_limiter": {"check_interval": "1s", "limit_mib": HEAP_MIB_MAX, "spike_limit_mib": HEAP_SPIKE_MIB},
             "batch": {},
@@ -209,17 +209,13 @@ def jaeger_config(ports: JaegerPorts, ui_config: str = "", collector_host: str =
     return json.dumps(config, indent=2)
 
 
-def _host_port(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def _v1_variables(ports: JaegerPorts, ui_config: str, collector_host: str) -> dict[str, str]:
+def _v1_variables(ports: JaegerPorts, ui_config: str) -> dict[str, str]:
     """Return the same configuration for Jaeger 1.x. Its releases reject unknown flags, but ignore unknown variables."""
     return {
         **{f"{server}_HOST_PORT": f"{LOOPBACK}:0" for server in V1_UNUSED_SERVERS},
         "QUERY_HTTP_SERVER_HOST_PORT": f"{LOOPBACK}:{ports.ui}",
         "QUERY_UI_CONFIG": ui_config,
-        "COLLECTOR_HTTP_SERVER_HOST_PORT": _host_port(collector_host, ports.otlp),
+        "COLLECTOR_HTTP_SERVER_HOST_PORT": f"{LOOPBACK}:{ports.otlp}",
         "COLLECTOR_OTLP_ENABLED": "false",
         "COLLECTOR_ZIPKIN_HOST_PORT": "",
         "COLLECTOR_QUEUE_SIZE": str(V1_QUEUE_SPANS_MAX),
@@ -232,30 +228,23 @@ def _v1_variables(ports: JaegerPorts, ui_config: str, collector_host: str) -> di
 
 
 def jaeger_program(
-    path: str,
-    version: int,
-    ports: JaegerPorts,
-    cluster_dir: Path,
-    log_path: Path,
-    block_spans: int,
-    collector_host: str = LOOPBACK,
+    path: str, version: int, ports: JaegerPorts, cluster_dir: Path, log_path: Path, block_spans: int
 ) -> dict[str, Any]:
     """Return the `ProgramSpec` with which the external-binary actor runs Jaeger for the cluster in *cluster_dir*."""
     is_v1 = version == 1
     directory = cluster_dir / JAEGER / JAEGER
     ui_config = str(directory / UI_CONFIG_FILE)
-    collector_url = http_url(collector_host, ports.otlp)
+    collector_url = http_url(LOOPBACK, ports.otlp)
     query_url = http_url(LOOPBACK, ports.ui)
     return {
         "seat": JAEGER,
         "prepare": [],
         "command": [path] if is_v1 else [path, f"--config=file:{directory / CONFIG_FILE}"],
-        "files": {UI_CONFIG_FILE: UI_CONFIG}
-        | ({} if is_v1 else {CONFIG_FILE: jaeger_config(ports, ui_config, collector_host)}),
+        "files": {UI_CONFIG_FILE: UI_CONFIG} | ({} if is_v1 else {CONFIG_FILE: jaeger_config(ports, ui_config)}),
         "environment": {
             "OTEL_TRACES_SAMPLER": "always_off",  # or Jaeger would trace its own queries, and export them to port 4317
             "GOMEMLIMIT": f"{HEAP_TARGET_MIB}MiB",
-            **(_v1_variables(ports, ui_config, collector_host) if is_v1 else {}),
+            **(_v1_variables(ports, ui_config) if is_v1 else {}),
         },
         "url": query_url if is_v1 else collector_url,  # the server that starts last
         "log_path": str(log_path),

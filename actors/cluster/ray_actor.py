@@ -140,7 +140,7 @@ class ComponentActor:
         with suppress(FileNotFoundError):
             os.environ.update(json.loads(self._pid_file.parent.with_name(VARIABLES_FILE).read_bytes()))
         skip_unneeded_imports()
-        from flashblocks.actors.cluster.cluster_hosts import read_cluster_hosts
+        from flashblocks.actors.cluster.spec_file import read_cluster_hosts
         from flashblocks.actors.component.fault_times import set_own_group
         from flashblocks.actors.component.process import create_runner, set_up_process
         from flashblocks.http_proxy import add_cluster_hosts

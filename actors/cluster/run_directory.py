@@ -26,7 +26,6 @@ from flashblocks.actors.cluster.reaper import kill_marked_processes, reapers_and
 ROOT_VARIABLE = "FLASHBLOCKS_RUN_ROOT"  # for tests, and for machines without /tmp
 MARKER_VARIABLE = "FLASHBLOCKS_RUN"  # set in the environment of every process of a cluster
 STATE_FILE = "state.json"
-SPEC_FILE = "order.json"  # only on multiple hosts
 ENDPOINTS_FILE = "endpoints.json"
 PID_FILES_DIRECTORY = "notes"
 RAY_SOCKET_PATH_BYTES_MAX = 107

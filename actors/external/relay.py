@@ -1,4 +1,4 @@
-"""TCP relay to a binary that runs outside the cluster.
+"""TCP relay to a binary that runs outside the cluster, or to the head's Jaeger.
 
 Usage: `python -m flashblocks.actors.external.relay HOST:PORT=HOST:PORT …`
 
@@ -10,32 +10,53 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections.abc import Callable
 
 CHUNK_BYTES = 65_536
 CONNECT_S_MAX = 5.0
 
 
-async def serve(listen: str, target: str) -> asyncio.Server:
-    """Forward every connection to `listen` to `target`, both `HOST:PORT`; raise OSError if the port is in use."""
+async def serve(listen: str, target: str, *, is_allowed: Callable[[str], bool] = lambda _: True) -> asyncio.Server:
+    """Forward every connection to `listen` to `target`, both `HOST:PORT`; raise OSError if the port is in use.
+
+    Args:
+        is_allowed: Takes a client's address. An open connection ends at its first data after the result turns False.
+    """
+    waiting = set[asyncio.StreamReader]()  # after a client's EOF, asyncio itself would let its task be collected
 
     async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        peer = writer.get_extra_info("peername")  # None if the client has left already
+        if peer is None or not is_allowed(peer[0]):
+            writer.transport.abort()
+            return
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
                 target_reader, target_writer = await asyncio.open_connection(*_address(target))
         except (OSError, TimeoutError):
             writer.transport.abort()
             return
-        await asyncio.gather(_copy(reader, target_writer), _copy(target_reader, writer))
-        target_writer.close()
-        writer.close()
+        readers = {reader, target_reader}
+        waiting.update(readers)
+        try:
+            await asyncio.gather(
+                _copy(reader, target_writer, lambda: is_allowed(peer[0])), _copy(target_reader, writer)
+            )
+        finally:
+            waiting.difference_update(readers)
+            target_writer.close()
+            writer.close()
 
     return await asyncio.start_server(relay, *_address(listen))
 
 
-async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _copy(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, is_allowed: Callable[[], bool] = lambda: True
+) -> None:
     """Copy one direction until EOF. On an error, abort the connection, which also ends the other direction."""
     try:
         while chunk := await reader.read(CHUNK_BYTES):
+            if not is_allowed():
+                raise ConnectionAbortedError
             writer.write(chunk)
             await writer.drain()
         writer.write_eof()

@@ -31,14 +31,9 @@ from flashblocks.actors.cluster.process_registry import KILLS_MAX, MemoryKills
 from flashblocks.actors.cluster.ray_actor import VARIABLES_FILE, read_pid_file
 from flashblocks.actors.cluster.reaper import remove_path
 from flashblocks.actors.cluster.requests import respond
-from flashblocks.actors.cluster.run_directory import (
-    ENDPOINTS_FILE,
-    PID_FILES_DIRECTORY,
-    SPEC_FILE,
-    STATE_FILE,
-    RunState,
-)
+from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
 from flashblocks.actors.cluster.size import SIZE_FILE, encode_settings, encode_size
+from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE, describe_needed_restore
 from flashblocks.actors.cluster.storage.failed_start import SavedOptions
 from flashblocks.actors.cluster.storage.stored_secrets import SECRET_NAMES, read_secrets, without_secrets, write_secrets

@@ -31,8 +31,9 @@ from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWOR
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
 from flashblocks.actors.cluster.ray_actor import STOP_S_MAX
 from flashblocks.actors.cluster.requests import Handler
-from flashblocks.actors.cluster.run_directory import SPEC_FILE, STATE_FILE
+from flashblocks.actors.cluster.run_directory import STATE_FILE
 from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instances_of, not_in
+from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.cluster.storage import data_directory
 from flashblocks.actors.cluster.storage.stored_secrets import (
     SECRET_NAMES,
@@ -471,12 +472,12 @@ class Controller:
     async def _keep_jaeger_running(self) -> None:
         """Recreate Jaeger's actor if it is gone or silent. A restarted head may not know that the actor has died."""
         while True:
-            await asyncio.sleep(JAEGER_POLL_S)
             cluster = self._ray.ClusterActors(self._spec)
             try:
                 await asyncio.to_thread(cluster.ensure_jaeger_responds)
             except Exception as error:  # for example, the Ray head is down
                 self._log.warning("recreating Jaeger failed", error=repr(error))
+            await asyncio.sleep(JAEGER_POLL_S)
 
     async def _recreate_missing(self) -> None:
         cluster = self._ray.ClusterActors(self._spec)

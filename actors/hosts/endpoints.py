@@ -30,7 +30,7 @@ CLIENTS_BY_SERVER: Mapping[tuple[str, str], str] = {
     ("rpc-node", "http"): "users",
     ("ingress", "http"): "the rpc-nodes, users",
     (CONTROLLER_NAME, "http"): "the command line on other hosts; read-only",
-    (JAEGER, "collector"): "the sequencer and edge hosts",
+    (JAEGER, "collector"): "the sequencer and edge hosts; it refuses all others",
 }
 
 

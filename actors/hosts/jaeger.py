@@ -2,6 +2,7 @@
 
 The actor is in the cluster's namespace, so ``down`` on any host ends it, and Ray restarts it after the head restarts.
 A new Jaeger is empty, until the hosts' agents have sent it their failovers and faults again.
+Jaeger listens on loopback, and `CollectorRelay` passes it the hosts' spans.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import os
 import threading
 import traceback
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -23,6 +25,7 @@ from flashblocks.actors.cluster.jaeger import JAEGER, head_jaeger_ports, jaeger_
 from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE
 from flashblocks.actors.external.actor import ExternalBinary, ProgramSpec, Settings
 from flashblocks.actors.external.jaeger_failovers import FailoverKeeper, TraceChanges, TraceFollower
+from flashblocks.actors.hosts.collector_relay import CollectorRelay
 from flashblocks.actors.hosts.spec import ClusterSpec
 
 RESTART_PAUSE_S = 2.0
@@ -37,17 +40,18 @@ def head_jaeger_program(spec: ClusterSpec) -> dict[str, Any]:
     run_dir = Path(spec.run_dir)
     ports = head_jaeger_ports(spec.port_offset)
     log_path = run_dir / JAEGER / f"{JAEGER}.log"
-    return jaeger_program(
-        options.jaeger, options.jaeger_version, ports, run_dir, log_path, options.block_spans, spec.jaeger_host
-    )
+    return jaeger_program(options.jaeger, options.jaeger_version, ports, run_dir, log_path, options.block_spans)
 
 
 class HeadJaeger:
     """Runs Jaeger, and restarts it when it exits. `ray_cluster` makes this class a Ray actor."""
 
-    def __init__(self, run_dir: str, program: dict[str, Any], poll_agents: PollAgents) -> None:
+    def __init__(
+        self, run_dir: str, program: dict[str, Any], poll_agents: PollAgents, relay: CollectorRelay | None = None
+    ) -> None:
+        self.has_relay = relay is not None  # Ray restarts an earlier release's actor with that release's arguments
         self._outcome = StartOutcome()
-        running = keep_running(Path(run_dir), msgspec.convert(program, ProgramSpec), poll_agents, self._outcome)
+        running = keep_running(Path(run_dir), msgspec.convert(program, ProgramSpec), poll_agents, self._outcome, relay)
         threading.Thread(target=asyncio.run, args=(running,), daemon=True).start()
 
     def wait_until_started(self) -> str:
@@ -67,7 +71,9 @@ class StartOutcome:
         self.error = ""
 
 
-async def keep_running(run_dir: Path, program: ProgramSpec, poll_agents: PollAgents, outcome: StartOutcome) -> None:
+async def keep_running(
+    run_dir: Path, program: ProgramSpec, poll_agents: PollAgents, outcome: StartOutcome, relay: CollectorRelay | None
+) -> None:
     """Run Jaeger and keep the hosts' failovers in it, until cancelled."""
     assert program.failover_keeper is not None
     without_keeper = msgspec.structs.replace(program, failover_keeper=None)
@@ -79,8 +85,8 @@ async def keep_running(run_dir: Path, program: ProgramSpec, poll_agents: PollAge
             for path in (run_dir.parent, run_dir):  # a reboot removes them
                 os.makedirs(path, PRIVATE_DIRECTORY_MODE, exist_ok=True)
             await jaeger.start()
-            outcome.is_known.set()
-            async with asyncio.TaskGroup() as tasks:
+            async with relay.serving() if relay else nullcontext(), asyncio.TaskGroup() as tasks:
+                outcome.is_known.set()
                 tasks.create_task(keeper.run())
                 await jaeger.run()
         except Exception as error:

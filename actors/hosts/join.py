@@ -16,8 +16,9 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.jaeger import JAEGER, span_variables
+from flashblocks.actors.cluster.jaeger import JAEGER, head_jaeger_ports, span_variables
 from flashblocks.actors.cluster.placement import (
+    LOOPBACK,
     Host,
     PlacementError,
     describe_missing_hosts,
@@ -28,8 +29,9 @@ from flashblocks.actors.cluster.placement import (
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, ClusterOptions, OptionsError
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT, INGRESSES_MAX, PROXIES_MAX, RPC_NODES_MAX, can_listen
 from flashblocks.actors.cluster.progress import ProgressWriter
-from flashblocks.actors.cluster.run_directory import SPEC_FILE, RunDirectory
+from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.size import StoredSize
+from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.cluster.storage.stored_cluster import NOTE_EVENT, StoredCluster, merge_hosts, reconcile
 from flashblocks.actors.cluster.storage.stored_history import check_history
 from flashblocks.actors.component.chain_files import read_live_chain
@@ -169,7 +171,8 @@ def with_jaeger_on_head(spec: ClusterSpec, hosts: Sequence[Host]) -> ClusterSpec
     if head != ray_cluster.own_address():
         raise OptionsError(f"--jaeger runs Jaeger on the Ray head, so run this command there, on {head}")
     spec = msgspec.structs.replace(spec, jaeger_host=head)
-    for host, port in map(parse_host_port, spec.jaeger_urls()):
+    ports = head_jaeger_ports(spec.port_offset)
+    for host, port in ((LOOPBACK, ports.ui), (LOOPBACK, ports.otlp), (head, ports.otlp)):
         if not can_listen(host, port):
             raise OptionsError(
                 f"--jaeger: {host}:{port} is in use; stop the Jaeger that runs there, or pass --port-offset"

@@ -13,6 +13,7 @@ import os
 import socket
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -25,14 +26,15 @@ from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.inventory import runtime_env_for
-from flashblocks.actors.cluster.jaeger import JAEGER
+from flashblocks.actors.cluster.jaeger import JAEGER, head_jaeger_ports
 from flashblocks.actors.cluster.placement import NODE_PREFIX, SEQUENCER
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ClusterOptions, ComponentPlan
 from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.ray_actor import actor_class
 from flashblocks.actors.cluster.ray_environment import NAMESPACE, namespace_of
 from flashblocks.actors.cluster.ray_nodes import without_generated_tls
-from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY, SPEC_FILE, RunDirectory
+from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY, RunDirectory
+from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.cluster.storage.stored_cluster import StoredCluster, read_stored_cluster
 from flashblocks.actors.cluster.storage.stored_history import StoredHistory, announce_override, read_stored_history
 from flashblocks.actors.component.override_file import StoredOverride
@@ -153,9 +155,13 @@ class ClusterActors:
 
     def create_jaeger(self) -> Any:
         """Create the actor that runs Jaeger on the head. Raise `ValueError` if there is one already."""
+        from flashblocks.actors.hosts.collector_relay import CollectorRelay
         from flashblocks.actors.hosts.jaeger import HeadJaeger, head_jaeger_program
 
         spec = self._spec
+        relay = CollectorRelay(
+            spec.jaeger_host, head_jaeger_ports(spec.port_offset).otlp, AgentPoller(spec.options.name)
+        )
         return (
             ray.remote(HeadJaeger)
             .options(  # type: ignore[attr-defined]
@@ -165,15 +171,17 @@ class ClusterActors:
                 max_restarts=-1,
                 num_cpus=0,
                 resources=_pinned_to(spec.jaeger_host),
+                runtime_env=runtime_env_for(spec.installations.default),
             )
-            .remote(spec.run_dir, head_jaeger_program(spec), AgentPoller(spec.options.name).poll)
+            .remote(spec.run_dir, head_jaeger_program(spec), AgentPoller(spec.options.name).poll, relay)
         )
 
     def ensure_jaeger_responds(self) -> None:
-        """Create Jaeger's actor again, unless it responds within `JAEGER_SILENT_S_MAX`."""
+        """Create Jaeger's actor again, unless it responds within `JAEGER_SILENT_S_MAX`, and has its relay."""
         with contextlib.suppress(ValueError):  # there is none
             jaeger = ray.get_actor(JAEGER, namespace=self._spec.namespace)
-            if call_all({JAEGER: jaeger}, "wait_until_started", timeout_s=JAEGER_SILENT_S_MAX):
+            found = call_all({JAEGER: jaeger}, "__ray_call__", attrgetter("has_relay"), timeout_s=JAEGER_SILENT_S_MAX)
+            if found.get(JAEGER):
                 return
             self.kill([JAEGER])
         self.create_jaeger()
@@ -282,14 +290,17 @@ class AgentPoller:
             if ray.wait([call], timeout=0)[0]:
                 del self._pending[address]
                 results[address] = _collect_results({call: address}, 0).get(address, (None, ""))[0]
-        namespace = namespace_of(self._name)
-        for actor in (each["name"] for each in list_named_actors(True) if each["namespace"] == namespace):
-            address = actor.removeprefix(AGENT_PREFIX)
-            if address != actor and address not in self._pending.keys() | results.keys():
+        for address in self.hosts():
+            if address not in self._pending.keys() | results.keys():
                 with contextlib.suppress(ValueError):  # the agent was killed meanwhile
-                    agent = ray.get_actor(actor, namespace=namespace)
+                    agent = ray.get_actor(AGENT_PREFIX + address, namespace=namespace_of(self._name))
                     self._pending[address] = agent.request.remote(request, arguments_for(address))
         return results
+
+    def hosts(self) -> list[str]:
+        """Return the addresses of the hosts that have an agent, including those that are down."""
+        actors = (each["name"] for each in list_named_actors(True) if each["namespace"] == namespace_of(self._name))
+        return [actor.removeprefix(AGENT_PREFIX) for actor in actors if actor.startswith(AGENT_PREFIX)]
 
 
 def recreate_controller(spec: ClusterSpec) -> None:

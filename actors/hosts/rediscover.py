@@ -12,7 +12,8 @@ import orjson
 
 from flashblocks.actors.cluster.generated_accounts import ACCOUNTS_FILE, decode_generated_accounts
 from flashblocks.actors.cluster.plan import JWT_FILE, ClusterOptions
-from flashblocks.actors.cluster.run_directory import SPEC_FILE, RunDirectory
+from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.endpoints import describe_hosts

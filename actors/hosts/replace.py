@@ -14,7 +14,8 @@ import msgspec
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.placement import EDGE, SEQUENCER, PlacementError, read_hosts
 from flashblocks.actors.cluster.ray_actor import PROGRAM, STOP_S_MAX, settings_digest
-from flashblocks.actors.cluster.run_directory import SPEC_FILE, STATE_FILE, RunDirectory
+from flashblocks.actors.cluster.run_directory import STATE_FILE, RunDirectory
+from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.endpoints import listen_addresses

@@ -28,8 +28,9 @@ from flashblocks.actors.cluster.plan import (
 )
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT, ClusterPorts, placed_ports
 from flashblocks.actors.cluster.ray_environment import namespace_of
-from flashblocks.actors.cluster.run_directory import SPEC_FILE, RunState
+from flashblocks.actors.cluster.run_directory import RunState
 from flashblocks.actors.cluster.size import ClusterSize, resized_options
+from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE, FORK_FILE
 
 REQUEST_FILE = "join.json"

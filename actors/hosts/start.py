@@ -25,13 +25,13 @@ from flashblocks.actors.cluster.ray_nodes import watched_addresses, with_cluster
 from flashblocks.actors.cluster.reaper import raylet_gcs_addresses
 from flashblocks.actors.cluster.run_directory import (
     MARKER_VARIABLE,
-    SPEC_FILE,
     AlreadyRunning,
     RunDirectory,
     RunState,
     claim_name,
     running_clusters,
 )
+from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.cluster.storage.preflight import DirectoryInUse
 from flashblocks.actors.hosts.known_clusters import fetch_endpoints, forget_cluster
 from flashblocks.actors.hosts.ray_options import PORT_MAX

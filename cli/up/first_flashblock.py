@@ -14,7 +14,8 @@ from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan
 from flashblocks.actors.cluster.preparation import PREPARING_EVENT, extend_deadline
-from flashblocks.actors.cluster.run_directory import SPEC_FILE, RunDirectory
+from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.hosts.spec import ClusterSpec
 from flashblocks.actors.hosts.start import MultiHostClusterHandle

@@ -16,12 +16,12 @@ from flashblocks.actors.cluster.placement import Host, describe_missing_hosts, p
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.run_directory import (
     ROOT_VARIABLE,
-    SPEC_FILE,
     AlreadyRunning,
     RunDirectory,
     claim_name,
     clean_after_crash,
 )
+from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.hosts.controller_client import fetch_first
 from flashblocks.actors.hosts.endpoints import describe_hosts
 from flashblocks.actors.hosts.known_clusters import remember_cluster

@@ -28,6 +28,7 @@ from flashblocks.actors.cluster.reaper import descendants
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.actors.external.actor import ProgramSpec
 from flashblocks.actors.external.jaeger_failovers import STORE_S, FailoverKeeper, KeeperSpec
+from flashblocks.actors.hosts.collector_relay import CollectorRelay
 from flashblocks.actors.hosts.jaeger import StartOutcome, keep_running, read_trace_changes
 from flashblocks.cli.main import main
 from flashblocks.cli.output import CommandError
@@ -42,6 +43,7 @@ from flashblocks.tracing.reader import read_files, select_trace
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.summary import summarize
 from flashblocks.tracing.tracer import create_tracer
+from tests.actors.hosts.agents import StaticAgents
 from tests.support.ports import free_ports
 from tests.support.waiting import until, wait_until
 from tests.system.browser import CHROMIUM, browser
@@ -187,7 +189,7 @@ async def test_the_heads_jaeger_is_restarted_and_gets_the_hosts_failovers_again(
         pytest.skip(f"no {program} on the PATH")
     ports = JaegerPorts(*free_ports(2))
     run_dir = tmp_path / "runs" / "x"
-    spec = jaeger_program(*find_jaeger(program), ports, run_dir, run_dir / "log", BLOCK_SPANS, HEAD_ADDRESS)
+    spec = jaeger_program(*find_jaeger(program), ports, run_dir, run_dir / "log", BLOCK_SPANS)
     trace_id = write_failover(tmp_path / "host", 2, time.time())
     jaeger = Jaeger(spec["failover_keeper"]["query_url"])
     others = set(descendants(os.getpid()))
@@ -201,12 +203,13 @@ async def test_the_heads_jaeger_is_restarted_and_gets_the_hosts_failovers_again(
                 return next(iter(set(descendants(os.getpid())) - others), None)
         return None
 
+    relay = CollectorRelay(HEAD_ADDRESS, ports.otlp, StaticAgents({}))
     running = asyncio.create_task(
-        keep_running(run_dir, msgspec.convert(spec, ProgramSpec), poll_agents, StartOutcome())
+        keep_running(run_dir, msgspec.convert(spec, ProgramSpec), poll_agents, StartOutcome(), relay)
     )
     try:
         first = await until(pid_with_the_failover)
-        assert [can_listen(host, ports.otlp) for host in ("127.0.0.1", HEAD_ADDRESS)] == [True, False]
+        assert [can_listen(host, ports.otlp) for host in ("127.0.0.1", HEAD_ADDRESS)] == [False, False]
         assert [can_listen(host, ports.ui) for host in ("127.0.0.1", HEAD_ADDRESS)] == [False, True]
         os.kill(first, signal.SIGKILL)
         await until(lambda: pid_with_the_failover() not in (None, first))

@@ -1,19 +1,19 @@
 """What the head's Jaeger learns from the hosts' agents. tests/hosts/test_jaeger_on_the_head.py runs the real one."""
 
 import json
+import re
 import socket
 import time
 
 import pytest
 
 from flashblocks.actors.cluster.host_requests import HostPaths
-from flashblocks.actors.cluster.jaeger import JaegerPorts, jaeger_program
 from flashblocks.actors.cluster.placement import Host
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
 from flashblocks.actors.external.jaeger_failovers import FailoverKeeper, KeeperSpec
 from flashblocks.actors.hosts import join, ray_cluster
 from flashblocks.actors.hosts.endpoints import describe_hosts
-from flashblocks.actors.hosts.jaeger import HostFollower, read_trace_changes
+from flashblocks.actors.hosts.jaeger import HostFollower, head_jaeger_program, read_trace_changes
 from flashblocks.tracing.exporter_config import read_endpoints
 from flashblocks.tracing.reader import spans_from_otlp
 from tests.actors.hosts.example_spec import cluster_spec
@@ -23,11 +23,12 @@ from tests.tracing.tracer_harness import write_failover
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_only_the_collector_listens_on_the_cluster_address(tmp_path, version):
-    program = jaeger_program("jaeger", version, JaegerPorts(16686, 4318), tmp_path, tmp_path / "log", 1, "192.0.2.10")
+def test_jaeger_itself_listens_only_on_loopback(version):
+    program = head_jaeger_program(
+        cluster_spec(options=ClusterOptions(jaeger_version=version), jaeger_host="192.0.2.10")
+    )
     configuration = json.dumps([program["files"], program["environment"]])
-    assert configuration.count("192.0.2.10") == configuration.count("192.0.2.10:4318") == 1
-    assert "127.0.0.1:16686" in configuration
+    assert set(re.findall(r"([\d.]*):(\d+)", configuration)) == {("127.0.0.1", port) for port in ("0", "4318", "16686")}
 
 
 def test_up_refuses_another_host_or_a_busy_port_and_otherwise_sends_all_spans_to_the_head(monkeypatch):
@@ -39,8 +40,9 @@ def test_up_refuses_another_host_or_a_busy_port_and_otherwise_sends_all_spans_to
     with pytest.raises(OptionsError, match=r"run this command there, on 127\.0\.0\.3"):
         join.with_jaeger_on_head(spec, [Host(address="127.0.0.3", head=True)])
     hosts = [Host(address="127.0.0.2", head=True)]
-    with socket.create_server(("127.0.0.2", port)), pytest.raises(OptionsError, match=f"{port} is in use"):
-        join.with_jaeger_on_head(spec, hosts)
+    for host in ("127.0.0.1", "127.0.0.2"):
+        with socket.create_server((host, port)), pytest.raises(OptionsError, match=f"{host}:{port} is in use"):
+            join.with_jaeger_on_head(spec, hosts)
 
     spec = join.with_jaeger_on_head(spec, hosts)
     assert read_endpoints(spec.otel_variables) == ("", f"http://127.0.0.2:{port}")

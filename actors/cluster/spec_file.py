@@ -1,4 +1,4 @@
-"""The hosts of a multi-host cluster, for processes that do not load its whole spec."""
+"""The file with a multi-host cluster's spec, for processes that need only the hosts in it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from pathlib import Path
 import msgspec
 
 from flashblocks.actors.cluster.placement import Placement
-from flashblocks.actors.cluster.run_directory import SPEC_FILE
+
+SPEC_FILE = "order.json"
 
 
 class _Spec(msgspec.Struct):
