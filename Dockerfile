@@ -1,5 +1,6 @@
-# A development chain; see docs/how-to/test-an-app.md. Anyone who reaches its ports controls it, so publish them on
-# loopback only. Arguments of `docker run` are options of `flashblocks up`.
+# A development chain; see docs/how-to/test-an-app.md. Clients of a published port may appear as the gateway, which
+# controls the chain, so publish the ports on loopback only. Arguments of `docker run` are options of
+# `flashblocks up`.
 # docs/kuberay.yaml uses the same image: KubeRay replaces the entry point, and Kubernetes ignores the health check.
 FROM python:3.13-slim
 
@@ -17,4 +18,4 @@ ENV FLASHBLOCKS_CONTAINER=1
 # RPC, the two flashblock streams, ingress, live page
 EXPOSE 8545 8550 8560 8080 8090
 HEALTHCHECK --interval=5s --timeout=5s --start-period=2m CMD ["python", "-I", "-m", "flashblocks.cli.health_check"]
-ENTRYPOINT ["flashblocks", "up", "--host", "0.0.0.0", "--insecure-dev-access"]
+ENTRYPOINT ["flashblocks", "up", "--host", "0.0.0.0", "--gateway-dev-access"]

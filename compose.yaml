@@ -1,5 +1,5 @@
 # A development chain beside Jaeger: `docker compose up`. See docs/how-to/test-an-app.md.
-# Anyone who reaches these ports controls the chain, so they are published on loopback only.
+# The ports are published on loopback only, because their clients may control the chain. Other services cannot.
 name: flashblocks
 
 services:

@@ -76,6 +76,10 @@ class OptionsError(ValueError):
     """Cluster options conflict or are out of range. The message names the option."""
 
 
+DevAccess = Literal["off", "local", "operators", "open"]
+"""No client; local ones if the host is loopback; local ones and the operator addresses on any host; all clients."""
+
+
 class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     """The user's options for a cluster, with the defaults of ``flashblocks up``.
 
@@ -101,8 +105,8 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     trusted_proxy_addresses: tuple[str, ...] = ()
     operator_addresses: tuple[str, ...] = ()
     idle_timeout_s: int = int(ServerLimits().idle_s_max)
-    dev_access: Literal["off", "local", "open"] = "local"
-    """Access to unlocked accounts and development methods: off, local clients if `host` is loopback, or all clients."""
+    dev_access: DevAccess = "local"
+    """Who may use the unlocked accounts and the development methods."""
     chain_id: int = 901
     log_level: str = "info"
     rewindable: bool = False
@@ -125,6 +129,11 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     jaeger: str = ""
     """Path of a Jaeger binary to run with the cluster; empty for none. On multiple hosts, it is on the head."""
     jaeger_version: int = 2
+
+    @property
+    def has_remote_dev_access(self) -> bool:
+        """Whether the development methods and the live page are served beyond loopback."""
+        return self.dev_access in ("operators", "open")
 
     def check(self) -> None:
         """Raise `OptionsError` for the first invalid option."""
@@ -411,6 +420,10 @@ class _PlanBuilder:
         addresses = [*self.options.operator_addresses, *self._excluded_proxies]
         return {**self._jwt_settings(), "operator_addresses": addresses}
 
+    @property
+    def _dev_operators(self) -> list[str]:
+        return ["*"] if self.options.dev_access == "open" else list(self.options.operator_addresses)
+
     def _trusted_proxy_settings(self, *others: str) -> dict[str, Any]:
         """Trust client IP headers from this machine, the operator's load balancers and *others*."""
         own = {"127.0.0.1", "::1", *others} - set(ANY_ADDRESS)
@@ -584,7 +597,9 @@ class _PlanBuilder:
         stale_after_ms = STALE_AFTER_FLASHBLOCKS * self.options.flashblock_time_ms
         if stale_after_ms > PROXY_STALE_AFTER_MS_DEFAULT:
             settings["stale_after_ms"] = stale_after_ms
-        if self.options.dev_access != "local":
+        if self.options.dev_access == "operators":
+            settings["fault_addresses"] = [LOOPBACK, *self.options.operator_addresses]
+        elif self.options.dev_access != "local":
             settings["allow_faults"] = "always" if self.options.dev_access == "open" else "never"
         return self._plan("websocket-proxy", f"proxy-{index}", index, host, addresses, settings)
 
@@ -605,10 +620,12 @@ class _PlanBuilder:
             "flashblock_time_ms": self.options.flashblock_time_ms,
             "idle_s_max": self.options.idle_timeout_s,
             "trusted_proxy_addresses": [*self.options.trusted_proxy_addresses, LOCAL],
-            "operator_addresses": ["*"] if access == "open" else list(self.options.operator_addresses),
-            "unlock_accounts": {"off": "never", "local": "loopback", "open": "always"}[access],
+            "operator_addresses": self._dev_operators,
+            "unlock_accounts": {"off": "never", "local": "loopback", "operators": "operators", "open": "always"}[
+                access
+            ],
         }
-        if not self.is_placed and (access == "open" or (access == "local" and is_loopback(host))):
+        if not self.is_placed and (self.options.has_remote_dev_access or (access == "local" and is_loopback(host))):
             settings |= {"op_node_urls": [http_url(LOOPBACK, own.op_node_rpc) for own in self.ports.groups]}
         if self.options.rewindable:
             groups = list(zip(self.placement.groups, self.ports.groups, strict=True))
@@ -693,9 +710,9 @@ class _PlanBuilder:
         return msgspec.structs.replace(plan, settings=settings)
 
     def page(self) -> ComponentPlan:
-        is_open = self.options.dev_access == "open"
+        is_open = self.options.has_remote_dev_access
         host = self.options.host if is_open else LOOPBACK
         port = self.ports.page
         settings = {**self._jwt_settings(), "port": port, "endpoints_path": str(self.data_dir / ENDPOINTS_FILE)}
-        settings["operator_addresses"] = [*(["*"] if is_open else []), *self._excluded_proxies]
+        settings["operator_addresses"] = [*(self._dev_operators if is_open else []), *self._excluded_proxies]
         return self._plan("page", "page-0", 0, host, Addresses(http=http_url(host, port)), settings)

@@ -10,6 +10,7 @@ from typing import Any, Literal
 import orjson
 
 from flashblocks.actors.execution.time_slicing import StepRunner, as_single_step
+from flashblocks.actors.links.jsonrpc.operator_methods import Operators
 from flashblocks.actors.links.jsonrpc.parsing import encode_bounded
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.rpc_node.sender import RpcSender
@@ -31,7 +32,7 @@ MESSAGE_BYTES_MAX = 256 * 1024
 """Maximum JSON size of a message or typed data to sign."""
 
 
-UnlockAccounts = Literal["loopback", "always", "never"]
+UnlockAccounts = Literal["loopback", "operators", "always", "never"]
 
 
 def unlocked_accounts(host: str, genesis: WorldState, when: UnlockAccounts = "loopback") -> tuple[FundedAccount, ...]:
@@ -42,7 +43,10 @@ def unlocked_accounts(host: str, genesis: WorldState, when: UnlockAccounts = "lo
 
 
 class RpcKeys:
-    """The signing methods. Signed transactions are sent like any other. `run` hashes messages off the event loop."""
+    """The signing methods. Signed transactions are sent like any other. `run` hashes messages off the event loop.
+
+    With `operators`, only they see the accounts.
+    """
 
     def __init__(
         self,
@@ -50,13 +54,19 @@ class RpcKeys:
         filler: TransactionFiller,
         sender: RpcSender,
         run: StepRunner,
+        operators: Operators | None,
     ) -> None:
-        self._keys = {account.address: account.private_key for account in accounts}
+        self._all_keys = {account.address: account.private_key for account in accounts}
+        self._operators = operators
         self._filler = filler
         self._sender = sender
         self._run = run
         self._send_lock = asyncio.Lock()
         self.has_keys = bool(accounts)
+
+    @property
+    def _keys(self) -> dict[bytes, bytes]:
+        return self._all_keys if self._operators is None or self._operators.include_caller() else {}
 
     def methods(self) -> dict[str, Method]:
         """Return the RPC handlers by method name."""

@@ -92,8 +92,8 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
     unlock_accounts: Annotated[
         UnlockAccounts,
         Meta(
-            description="When to sign with the funded development accounts: always, never, or only if --host is "
-            "loopback"
+            description="When to sign with the funded development accounts: always, never, only for operators, or only "
+            "if --host is loopback"
         ),
     ] = "loopback"
     operator_addresses: Annotated[

@@ -168,3 +168,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             "--host is a loopback address and the request was not forwarded"
         ),
     ] = "loopback"
+    fault_addresses: Annotated[
+        tuple[str, ...],
+        Meta(description="IP addresses or networks that may ask for faults, whatever --allow-faults says"),
+    ] = ()

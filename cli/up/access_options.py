@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from flashblocks.actors.cluster.plan import ClusterOptions
+from flashblocks.actors.cluster.container import default_gateways
+from flashblocks.actors.cluster.plan import ClusterOptions, DevAccess
 from flashblocks.wire.forwarded_for import AddressAllowlist, is_loopback
 
 
@@ -49,8 +50,29 @@ def configure(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
         "--insecure-dev-access",
         action="store_true",
         help="open the unlocked accounts, the development methods and the live page with its fault controls to anyone "
-        "who reaches --host; for containers",
+        "who reaches --host",
     )
+    group.add_argument(
+        "--gateway-dev-access",
+        action="store_true",
+        help="open them only to local programs, the default gateway and --operator-addresses, as the container does; "
+        "--no-dev-methods and --insecure-dev-access override this",
+    )
+
+
+def read_dev_access(options: argparse.Namespace) -> DevAccess:
+    """Return who may call the development methods."""
+    if options.insecure_dev_access:
+        return "open"
+    if options.no_dev_methods:
+        return "off"
+    return "operators" if options.gateway_dev_access else "local"
+
+
+def read_operator_addresses(options: argparse.Namespace) -> tuple[str, ...]:
+    """Return the remote addresses that need no JWT."""
+    gateways = default_gateways() if read_dev_access(options) == "operators" else ()
+    return (*gateways, *options.operator_addresses)
 
 
 def _parse_addresses(text: str) -> tuple[str, ...]:
@@ -70,6 +92,9 @@ def format_development_access(options: argparse.Namespace) -> list[str]:
             f"WARNING: development methods are on for anyone who can reach {options.host} (--insecure-dev-access): "
             f"they can set balances and act as any account{page}"
         ]
+    if read_dev_access(options) == "operators":
+        callers = ", ".join(("local programs", *read_operator_addresses(options)))
+        return [f"development methods are on for {callers}; --operator-addresses adds other callers"]
     can_change_state = options.address is None and is_loopback(options.host) and not options.no_dev_methods
     if options.rpc_nodes == 0 or not (can_change_state or options.rewindable):
         return []

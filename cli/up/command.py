@@ -388,9 +388,9 @@ def run(options: argparse.Namespace) -> int:
         host=options.host,
         rpc_port=options.port,
         trusted_proxy_addresses=options.trusted_proxy_addresses,
-        operator_addresses=options.operator_addresses,
+        operator_addresses=access_options.read_operator_addresses(options),
         idle_timeout_s=options.idle_timeout,
-        dev_access="open" if options.insecure_dev_access else "off" if options.no_dev_methods else "local",
+        dev_access=access_options.read_dev_access(options),
         chain_id=_chain_id(options, custom) if fork is None else fork.chain_id,
         upgrades=dict(options.upgrade),
         seats={
@@ -487,8 +487,9 @@ def _start(
         return start(wanted, options.data_dir, command_at, custom, install_chain, progress, omitted, owner)
     if wanted.dashboard:
         raise OptionsError("with --address, the Ray head runs the dashboard: flashblocks ray start --head --dashboard")
-    if wanted.dev_access == "open":
-        raise OptionsError("--insecure-dev-access is for a single machine; it cannot be used with --address")
+    if wanted.has_remote_dev_access:
+        flag = "--insecure-dev-access" if wanted.dev_access == "open" else "--gateway-dev-access"
+        raise OptionsError(f"{flag} is for a single machine; it cannot be used with --address")
     if custom is not None:
         raise OptionsError(
             "--genesis and --alloc cannot be used with --address; put genesis.json into --data-dir on one host"
@@ -590,7 +591,7 @@ async def _run_cluster(
         show(line)
     summary = [
         *format_summary(endpoints, launched.rewindable),
-        *format_exposed_ports(options.host, endpoints, options.insecure_dev_access),
+        *format_exposed_ports(options.host, endpoints, launched.has_remote_dev_access),
     ]
     if options.json:
         print_json(msgspec.to_builtins(endpoints))

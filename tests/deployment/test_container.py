@@ -126,7 +126,7 @@ def test_how_to(image: Image) -> None:
         running(host, PUBLISH, MACHINE_ADDRESS, *ports),
         started(image, network, options, hostname="0123456789ab") as container,
     ):
-        assert "WARNING: development methods are on for anyone" in container.output()
+        assert f"development methods are on for local programs, {NEIGHBOUR_ADDRESS};" in container.output()
         assert "docker exec 0123456789ab flashblocks leader kill" in container.output()
         assert container.run("id", "-u") != "0\n"
         assert {f"{port}/tcp" for port in network.exposed_ports()} == set(image.config["ExposedPorts"])

@@ -23,6 +23,8 @@ def notice(arguments: str) -> str:
         ("--trusted-proxy-addresses 127.0.0.1", "127.0.0.1 needs a JWT"),
         ("--host 0.0.0.0 --rewindable", "evm_revert"),
         ("--host 0.0.0.0 --insecure-dev-access", "WARNING: development methods are on for anyone"),
+        ("--host 0.0.0.0 --gateway-dev-access --insecure-dev-access", "WARNING: development methods are on for anyone"),
+        ("--host 0.0.0.0 --gateway-dev-access --operator-addresses 10.1.0.0/16", ", 10.1.0.0/16;"),
     ],
 )
 def test_up_says_that_development_methods_are_on(arguments: str, expected: str) -> None:
@@ -36,7 +38,10 @@ def test_first_start_gets_one_short_line(arguments: str) -> None:
     assert ("--dev" in line) == (arguments == "")
 
 
-@pytest.mark.parametrize("arguments", ["--no-dev-methods", "--host 0.0.0.0", "--address auto", "--rpc-nodes 0"])
+@pytest.mark.parametrize(
+    "arguments",
+    ["--no-dev-methods", "--gateway-dev-access --no-dev-methods", "--host 0.0.0.0", "--address auto", "--rpc-nodes 0"],
+)
 def test_up_says_nothing_if_they_are_off(arguments: str) -> None:
     assert notice(arguments) == ""
 
@@ -46,6 +51,7 @@ def test_up_says_nothing_if_they_are_off(arguments: str) -> None:
     [
         ("--no-dev-methods --rewindable", "cannot be used with --no-dev-methods"),
         ("--insecure-dev-access --address auto", "cannot be used with --address"),
+        ("--gateway-dev-access --address auto", "--gateway-dev-access is for a single machine"),
         ("--idle-timeout 5", "must be between 30 and"),
     ],
 )
