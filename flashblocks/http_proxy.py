@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import urllib.request
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import cache, lru_cache
 from http.client import HTTPResponse
@@ -16,6 +16,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from urllib.parse import urlsplit
 
 PRIVATE_DOMAINS = (".localhost", ".local", ".internal", ".home.arpa", ".svc")
+PRIVATE_NETWORKS = ("127.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "::1", "fc00::/7")
 URLS_CACHED_MAX = 256
 
 _direct_hosts: set[str] = set()
@@ -47,6 +48,13 @@ def open_url(request: urllib.request.Request, timeout_s: float) -> HTTPResponse:
     opener = _direct_opener() if bypasses_proxy(request.full_url) else urllib.request.build_opener()
     response: HTTPResponse = opener.open(request, timeout=timeout_s)
     return response
+
+
+def no_proxy_variables(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables to add so that another program follows `bypasses_proxy`, as far as NO_PROXY can say it."""
+    exempt = variables.get("no_proxy") or variables.get("NO_PROXY", "")
+    entries = (exempt, "localhost", *PRIVATE_DOMAINS, *PRIVATE_NETWORKS, *sorted(_direct_hosts))
+    return {} if exempt == "*" else dict.fromkeys(("no_proxy", "NO_PROXY"), ",".join(filter(None, entries)))
 
 
 def source_address(destination: str) -> str:

@@ -621,9 +621,7 @@ class _PlanBuilder:
             "idle_s_max": self.options.idle_timeout_s,
             "trusted_proxy_addresses": [*self.options.trusted_proxy_addresses, LOCAL],
             "operator_addresses": self._dev_operators,
-            "unlock_accounts": {"off": "never", "local": "loopback", "operators": "operators", "open": "always"}[
-                access
-            ],
+            "unlock_accounts": {"off": "never", "local": "loopback", "open": "always"}.get(access, access),
         }
         if not self.is_placed and (self.options.has_remote_dev_access or (access == "local" and is_loopback(host))):
             settings |= {"op_node_urls": [http_url(LOOPBACK, own.op_node_rpc) for own in self.ports.groups]}

@@ -21,6 +21,6 @@ def read_cluster_hosts(run_dir: Path) -> list[str]:
     """Return the addresses of the hosts and the head, or none if *run_dir* is that of a single-machine cluster."""
     try:
         spec = msgspec.json.decode((run_dir / SPEC_FILE).read_bytes(), type=_Spec)
-    except FileNotFoundError:
+    except (OSError, msgspec.DecodeError):
         return []
     return [*spec.placement.hosts(), *filter(None, (spec.ray_address, spec.jaeger_host))]

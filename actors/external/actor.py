@@ -25,6 +25,7 @@ from flashblocks.actors.external.jaeger_failovers import FailoverKeeper, KeeperS
 from flashblocks.actors.external.output import ProgramOutput
 from flashblocks.actors.external.readiness import wait_until_ready
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
+from flashblocks.http_proxy import no_proxy_variables
 from flashblocks.tracing.logs import Logger
 
 PARENT_DEATH_WRAPPER = (
@@ -169,7 +170,7 @@ class ExternalBinary:
             stdin=subprocess.DEVNULL,
             stdout=self._output.descriptor,
             stderr=subprocess.STDOUT,
-            env={**os.environ, **self._program.environment},
+            env={**os.environ, **no_proxy_variables(os.environ), **self._program.environment},
         )
 
     async def _wait_until_ready(self, url: URL | None) -> None:

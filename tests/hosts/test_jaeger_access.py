@@ -1,4 +1,4 @@
-"""Only the cluster's current hosts can write to the head's Jaeger, and their spans bypass the HTTP proxy."""
+"""Only the cluster's current hosts can write to the head's Jaeger. All commands run with an HTTP proxy that is down."""
 
 import json
 import shutil

@@ -12,6 +12,7 @@ from flashblocks.actors.component.process import CannotStart, create_component
 from flashblocks.actors.external import relay
 from flashblocks.actors.external.readiness import wait_until_ready
 from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.http_proxy import add_cluster_hosts
 from flashblocks.tracing.log_sinks import flush_logs
 from tests.support.ports import free_ports
 from tests.tracing.broken_sinks import CONDITIONS, broken_file
@@ -87,6 +88,20 @@ async def test_missing_executable_is_reported(tmp_path: Path) -> None:
     external._program.command[0] = "/no/such/op-node"
     with pytest.raises(CannotStart, match="/no/such/op-node: program not found"):
         await external.start()
+
+
+@pytest.mark.usefixtures("own_names")
+async def test_program_reaches_the_clusters_hosts_without_the_proxy(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("NO_PROXY", "own.example")
+    add_cluster_hosts(["http://edge.example:8545"])
+    hosts = ["127.0.0.1", "own.example", "edge.example", "public.example"]
+    code = (
+        f"from requests.utils import should_bypass_proxies as it; print([it('http://' + at, None) for at in {hosts}])"
+    )
+    external = create_external(tmp_path, free_ports(1)[0], code)
+    with pytest.raises(CannotStart, match=r"\[True, True, True, False\]"):
+        await external.start()
+    await external.close()
 
 
 async def test_relay_copies_both_directions_and_resets_when_target_is_down() -> None:
