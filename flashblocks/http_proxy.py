@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import urllib.request
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, lru_cache
 from http.client import HTTPResponse
@@ -16,7 +16,11 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from urllib.parse import urlsplit
 
 PRIVATE_DOMAINS = (".localhost", ".local", ".internal", ".home.arpa", ".svc")
-PRIVATE_NETWORKS = ("127.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "::1", "fc00::/7")
+PRIVATE_HOSTS = (
+    *("localhost", "127.0.0.1", "::1", "127.0.0.0/8"),
+    *("10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"),
+)
+NO_PROXY_NAMES = ("no_proxy", "NO_PROXY")
 URLS_CACHED_MAX = 256
 
 _direct_hosts: set[str] = set()
@@ -50,11 +54,13 @@ def open_url(request: urllib.request.Request, timeout_s: float) -> HTTPResponse:
     return response
 
 
-def no_proxy_variables(variables: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables to add so that another program follows `bypasses_proxy`, as far as NO_PROXY can say it."""
-    exempt = variables.get("no_proxy") or variables.get("NO_PROXY", "")
-    entries = (exempt, "localhost", *PRIVATE_DOMAINS, *PRIVATE_NETWORKS, *sorted(_direct_hosts))
-    return {} if exempt == "*" else dict.fromkeys(("no_proxy", "NO_PROXY"), ",".join(filter(None, entries)))
+def no_proxy_variables(variables: Mapping[str, str], names: Sequence[str] = NO_PROXY_NAMES) -> dict[str, str]:
+    """Return the values of *names* with which another program follows `bypasses_proxy`, as far as a list can say it."""
+    own = next(filter(None, map(variables.get, (*names, *NO_PROXY_NAMES))), "")
+    if own == "*" and names == NO_PROXY_NAMES:  # some programs accept it only alone
+        return {}
+    entries = dict.fromkeys((*own.split(","), *PRIVATE_HOSTS, *PRIVATE_DOMAINS, *sorted(_direct_hosts)))
+    return dict.fromkeys(names, ",".join(filter(None, entries)))
 
 
 def source_address(destination: str) -> str:

@@ -23,6 +23,7 @@ HOST_DIRECTORY = "~/.flashblocks"  # on each host of a multi-host cluster
 GCS = "gcs_server"
 RAY_PROCESSES = ("raylet", GCS)
 """The processes without which Ray does not work."""
+GRPC_PROXY_VARIABLES = ("grpc_proxy", "https_proxy", "http_proxy")
 SITE_DIRECTORY = Path(__file__).with_name("ray_site")
 
 CLIENT_ENVIRONMENT = {"RAY_AUTH_MODE": "token", "RAY_USAGE_STATS_ENABLED": "0"}
@@ -79,9 +80,21 @@ def read_token(environment: Mapping[str, str] = os.environ) -> bytes:
     return (os.fsencode(environment.get("RAY_AUTH_TOKEN", "")) or token_path(environment).read_bytes()).strip()
 
 
+def proxy_exemptions(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables to add so that no process of Ray sends its metrics through an HTTP proxy.
+
+    They go to an agent on loopback. Ray's other gRPC connections ignore the proxy variables.
+    """
+    if not any(map(environment.get, GRPC_PROXY_VARIABLES)):
+        return {}
+    from flashblocks.http_proxy import no_proxy_variables  # every command imports this module
+
+    return no_proxy_variables(environment, ("no_grpc_proxy",))
+
+
 def driver_environment(environment: Mapping[str, str]) -> dict[str, str]:
     """Return *environment* with the defaults for connecting to Ray, including token authentication."""
-    return {**CLIENT_ENVIRONMENT, **PYTHON_MATCH_ENVIRONMENT, **environment}
+    return {**CLIENT_ENVIRONMENT, **PYTHON_MATCH_ENVIRONMENT, **environment, **proxy_exemptions(environment)}
 
 
 def server_environment(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
@@ -93,7 +106,8 @@ def server_environment(environment: Mapping[str, str] = os.environ) -> dict[str,
     kept = [
         each for each in entries if os.path.realpath(each) != os.getcwd() and Path(each).name != SITE_DIRECTORY.name
     ]
-    return {**SERVER_ENVIRONMENT, "PYTHONPATH": os.pathsep.join([str(SITE_DIRECTORY), *kept])}
+    import_path = os.pathsep.join([str(SITE_DIRECTORY), *kept])
+    return {**SERVER_ENVIRONMENT, **proxy_exemptions(environment), "PYTHONPATH": import_path}
 
 
 def local_ray_environment(workers: int, token_path: Path, *, dashboard: bool = False) -> dict[str, str]:

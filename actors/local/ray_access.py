@@ -18,6 +18,7 @@ from flashblocks.actors.cluster.ray_environment import (
     TOKEN_FILE,
     driver_environment,
     namespace_of,
+    proxy_exemptions,
     token_path,
 )
 from flashblocks.actors.cluster.ray_nodes import (
@@ -74,6 +75,7 @@ def request_access(directory: RunDirectory) -> dict[str, str | None]:
         **LOCAL_CLIENT_ENVIRONMENT,
         "RAY_AUTH_TOKEN": None,  # it would override the file
         **_tls_variables(without_generated_tls(os.environ)),
+        **proxy_exemptions(os.environ),
     }
 
 
@@ -87,6 +89,7 @@ def _multi_host_variables(name: str, address: str) -> dict[str, str | None]:
         NAMESPACE_VARIABLE: namespace_of(name),
         TOKEN_PATH_VARIABLE: str(token_path(own)),
         **_tls_variables(with_cluster_tls(own)),
+        **proxy_exemptions(own),
     }
 
 

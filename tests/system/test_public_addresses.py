@@ -1,9 +1,11 @@
 """A cluster whose hosts have public addresses and an HTTP proxy. The two namespaces have no route to anything else."""
 
 import json
+import subprocess
 import sys
 import tempfile
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
@@ -19,6 +21,14 @@ HEAD = "11.0.0.1"
 WORKER_SOURCE = "11.0.0.2"
 """The worker's first address, from which it connects. Ray knows it by its second."""
 WORKER = "11.0.0.3"
+PROXY = """
+import socket, sys
+
+with socket.create_server(("127.0.0.1", 3128)) as server:
+    while True:
+        with server.accept()[0] as client, open(sys.argv[1], "ab") as log:
+            log.write(client.recv(100))
+"""
 READ_STREAM = """
 import asyncio
 from flashblocks.chaos.api import connect
@@ -41,13 +51,18 @@ def test_spans_and_clients_bypass_the_proxy() -> None:
         ExitStack() as stack,
     ):
         variables = [f"HOME={home}", f"RAY_TMPDIR={home}", f"{ROOT_VARIABLE}={home}/run", "no_proxy=", "NO_PROXY="]
-        variables += (f"{name}_proxy=http://127.0.0.1:1" for name in ("http", "https", "all", "grpc"))  # it is down
+        variables += (f"{name}_proxy=http://127.0.0.1:3128" for name in ("http", "https", "all", "grpc"))
 
         def run(host: Namespace, *words: str) -> str:
             return host.run("env", *variables, FLASHBLOCKS, *words)
 
         for host, address in ((head, HEAD), (worker, WORKER_SOURCE), (worker, WORKER)):
             host.run("ip", "address", "add", f"{address}/24", "dev", "eth0")
+        (proxied := Path(home, "proxied")).touch()
+        for host in (head, worker):
+            stack.callback(
+                stack.enter_context(subprocess.Popen(host.command(sys.executable, "-c", PROXY, proxied))).kill
+            )
         run(head, "ray", "token")
         roles = ("--resources", json.dumps({"sequencer": 1, "edge": 1}), "--port-offset=1000")
         for host, address, role in (
@@ -62,3 +77,4 @@ def test_spans_and_clients_bypass_the_proxy() -> None:
         services = ("curl", "--silent", "--noproxy", "*", f"{STANDARD_JAEGER}/api/services")
         wait_until(lambda: '"rpc-node"' in head.run(*services), "Jaeger has the worker's spans")
         head.run("env", *variables, sys.executable, "-c", READ_STREAM)
+        assert not proxied.read_bytes(), proxied.read_text()
