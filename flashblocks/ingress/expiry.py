@@ -5,12 +5,14 @@ transaction of a sender, so it compares each sender's queue with the chain and t
 """
 
 from flashblocks.ingress.transaction_table import OutboxEntry
-from flashblocks.ingress.validation import max_cost_wei
+from flashblocks.ingress.validation import BlockParameters, max_cost_wei
 
 CHECKS_PER_LIFETIME = 20
+SYSTEM_GAS = 100_000
+"""An upper estimate of the gas of the deposits that begin every block. Our pools accept a gas limit that needs it."""
 
 
-def is_stuck(entry: OutboxEntry, first_gap: int, balance: int, base_fee: int) -> bool:
+def is_stuck(entry: OutboxEntry, first_gap: int, balance: int, block: BlockParameters) -> bool:
     """Return whether a transaction could not run even if all earlier ones of its sender had.
 
     `first_gap` is the sender's first nonce that no block, pool or entry has.
@@ -19,7 +21,9 @@ def is_stuck(entry: OutboxEntry, first_gap: int, balance: int, base_fee: int) ->
     results = entry.pool_results.values()
     return (
         transaction.nonce > first_gap
-        or transaction.max_fee_per_gas < base_fee
+        or transaction.max_fee_per_gas < block.base_fee
+        or transaction.gas_limit > block.gas_limit - SYSTEM_GAS
         or max_cost_wei(transaction) > balance
-        or (bool(results) and all(result and result.lacks_funds for result in results))  # the pools add the L1 fee
+        # Only the pools know the L1 fee and the minimum tip.
+        or (bool(results) and all(result and (result.lacks_funds or result.is_below_minimum) for result in results))
     )

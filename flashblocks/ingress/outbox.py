@@ -30,7 +30,7 @@ from flashblocks.ingress.rejections import DROPPED_BY_OPERATOR, POOL_FULL, Rejec
 from flashblocks.ingress.routing import TargetRouter
 from flashblocks.ingress.target_queues import BATCH_INTERVAL_S, BATCH_TRANSACTIONS_MAX, TargetQueues
 from flashblocks.ingress.transaction_table import DEFAULT_LIMITS, OutboxEntry, OutboxLimits, TransactionTable
-from flashblocks.ingress.validation import AccountState
+from flashblocks.ingress.validation import AccountState, BlockParameters
 
 T = TypeVar("T")
 
@@ -273,7 +273,7 @@ class Outbox:
         return list(dict.fromkeys(entry.transaction.sender for entry in old))
 
     def on_sender_checked(
-        self, now: float, sender: bytes, account: AccountState, pool_nonce: int, base_fee: int
+        self, now: float, sender: bytes, account: AccountState, pool_nonce: int, block: BlockParameters
     ) -> list[Action]:
         """Expire the sender's transactions that have been unable to run at every check for a whole lifetime.
 
@@ -287,7 +287,7 @@ class Outbox:
                 if entry.replied:  # the flashblock that has used the nonce may have been discarded
                     actions.append(LookUpReceiptAction(entry.transaction.hash))
                 continue
-            is_blocked = is_blocked or is_stuck(entry, first_gap, account.balance, base_fee)
+            is_blocked = is_blocked or is_stuck(entry, first_gap, account.balance, block)
             if not is_blocked:
                 entry.stuck_since = None
             elif entry.stuck_since is None:

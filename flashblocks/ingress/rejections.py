@@ -25,6 +25,7 @@ TRANSIENT_TEXTS = (
 )
 """Rejections whose cause can change soon: the balance, the sender's other transactions, pool capacity, the fee."""
 NONCE_USED_TEXT = "nonce too low"
+MINIMUM_FEE_TEXTS = ("below minimum", "minimum needed")
 
 RejectionCause = Literal[
     "target",  # the pools rejected it
@@ -68,6 +69,11 @@ class Rejection(msgspec.Struct, frozen=True):
     def lacks_funds(self) -> bool:
         """Whether the sender cannot pay for the transaction."""
         return NO_FUNDS_TEXT in self.message.lower()
+
+    @property
+    def is_below_minimum(self) -> bool:
+        """Whether the pool demands more of every transaction, however empty it is."""
+        return any(text in self.message.lower() for text in MINIMUM_FEE_TEXTS)
 
     @property
     def is_transient(self) -> bool:

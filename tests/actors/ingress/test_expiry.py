@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from flashblocks.execution.errors import InvalidTransaction
+from flashblocks.ingress.expiry import SYSTEM_GAS
 from flashblocks.ingress.outbox import RESEND_AFTER_S
 from tests.actors.ingress.ingress_harness import IngressHarness, hash_of, transfer
 from tests.actors.ingress.simulated import SEND, client_of
@@ -122,3 +123,32 @@ async def test_transaction_whose_l1_fee_exceeds_the_funds_expires_with_its_succe
         pool.component.pool.validate_stateless = raising(InvalidTransaction("insufficient funds"))
     await asyncio.sleep(RESEND_AFTER_S + 1.5 * LIFETIME_S)
     assert await harness.queued() == []
+
+
+@on_virtual_clock
+async def test_transaction_that_leaves_no_gas_for_the_system_deposits_expires(world, tmp_path):
+    harness = await IngressHarness.start(world, tmp_path, lifetime_s=LIFETIME_S)
+    gas_limit = harness.pools[0].component.genesis.header.gas_limit
+    fitting = transfer(0, gas=gas_limit - 2 * SYSTEM_GAS)
+    for raw in fitting, transfer(1, gas=gas_limit):
+        await harness.call(SEND, raw)
+    await asyncio.sleep(1.5 * LIFETIME_S)
+    assert await harness.call("admin_queuedTransactions") == [fitting]
+
+
+@pytest.mark.parametrize(
+    "rejection",
+    [
+        "transaction underpriced: gas tip cap 1, minimum needed 2",
+        "transaction priority fee below minimum required priority fee 2",
+    ],
+)
+@on_virtual_clock
+async def test_transaction_that_every_pool_rejects_for_its_minimum_tip_expires(world, tmp_path, rejection):
+    harness = await IngressHarness.start(world, tmp_path, lifetime_s=LIFETIME_S)
+    await harness.send(0)
+    await harness.empty_pools()
+    for pool in harness.pools:
+        pool.component.pool.validate_stateless = raising(InvalidTransaction(rejection))
+    await asyncio.sleep(RESEND_AFTER_S + 1.5 * LIFETIME_S)
+    assert harness.reported_drops == {hash_of(0): "not included within 2 s"}
