@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from flashblocks.actors.component.secret_files import follow_secret
-from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity, LiveChain
+from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.files import FileError, parse_uint, read_json, read_text, with_canonical_keys
+from flashblocks.wire.fork_origin import ForkOrigin
 from flashblocks.wire.genesis_outline import read_json_outline
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.keys import Secret
@@ -142,13 +143,13 @@ def read_cluster_identity(directory: Path) -> ChainIdentity:
         return UNKNOWN_CHAIN
 
 
-def read_live_chain(genesis_path: str, data_dir: str = "") -> LiveChain | None:
+def read_live_chain(genesis_path: str, data_dir: str = "") -> ForkOrigin | None:
     """Return the chain that a genesis was forked from, if any. Without one, use the cluster's above `data_dir`."""
     if not genesis_path and data_dir:
         genesis_path = str(Path(data_dir).parent.parent / CHAIN_FILE)
     for path in _chain_file_paths(genesis_path):
         with suppress(OSError, ValueError, AttributeError):
-            return LiveChain.from_genesis(read_json_outline(path))
+            return ForkOrigin.from_genesis(read_json_outline(path))
     return None
 
 

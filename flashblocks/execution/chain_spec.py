@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.wire.chain_identity import LiveChain
+from flashblocks.wire.fork_origin import ForkOrigin
 
 DEFAULT_EIP1559_DENOMINATOR = 250  # Canyon
 DEFAULT_EIP1559_ELASTICITY = 6
@@ -83,7 +83,7 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a rewound development chain resumes at the current time. Other chains never skip a 200 ms slot."""
     is_dev_chain: bool = False
     """Whether blocks may contain state edits (see `block.state_edits`)."""
-    live_chain: LiveChain | None = None
+    live_chain: ForkOrigin | None = None
     eip1559_denominator: int = DEFAULT_EIP1559_DENOMINATOR
     eip1559_elasticity: int = DEFAULT_EIP1559_ELASTICITY
 
@@ -179,7 +179,7 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
             denim_time=denim,
             skips_lost_time=bool(config.get("skipsLostTime")),
             is_dev_chain=config.get("devChain") is True,
-            live_chain=LiveChain.from_genesis(genesis),
+            live_chain=ForkOrigin.from_genesis(genesis),
             eip1559_denominator=optimism.get("eip1559DenominatorCanyon", DEFAULT_EIP1559_DENOMINATOR),
             eip1559_elasticity=optimism.get("eip1559Elasticity", DEFAULT_EIP1559_ELASTICITY),
         )

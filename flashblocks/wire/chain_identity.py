@@ -17,10 +17,9 @@ follows a new genesis, but never another chain id.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -28,20 +27,6 @@ from flashblocks.wire.durable import make_directory, write_file
 
 CHAIN_HEADER: Final = "Flashblocks-Chain"
 IDENTITY_FILE: Final = "chain-identity"
-
-
-class LiveChain(msgspec.Struct, frozen=True, rename="camel"):
-    """The chain that a fork continues, as in the `forked` entry of its genesis."""
-
-    chain_id: int
-    requires_replay_protection: bool = False
-    """Whether the fork rejects transactions without a chain id, which would also be valid on the live chain."""
-
-    @staticmethod
-    def from_genesis(genesis: Mapping[str, Any]) -> LiveChain | None:
-        """Read a genesis or `chain.json`. Return None if the chain is no fork; raise ValueError if it is malformed."""
-        found: LiveChain | None = msgspec.convert(genesis.get("forked"), LiveChain | None)
-        return found
 
 
 class ChainIdentity(msgspec.Struct, frozen=True, array_like=True):

@@ -17,7 +17,7 @@ from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.transaction import BLOB_TYPE, Transaction, decode_transaction
 from flashblocks.execution.state.journal import Journal
 from flashblocks.execution.state.world import Account, WorldState
-from flashblocks.wire.chain_identity import LiveChain
+from flashblocks.wire.fork_origin import ForkOrigin
 from flashblocks.wire.sizes import TRANSACTION_SIZE_BYTES_MAX
 
 INITCODE_SIZE_BYTES_MAX = 49_152  # EIP-3860
@@ -76,7 +76,7 @@ def decode_for_pool(raw: bytes, size_bytes_max: int = TRANSACTION_SIZE_BYTES_MAX
     return tx
 
 
-def validate_not_for_live_chain(tx: Transaction, chain_id: int, live: LiveChain | None) -> None:
+def validate_not_for_live_chain(tx: Transaction, chain_id: int, live: ForkOrigin | None) -> None:
     """On a fork with its own id, raise InvalidTransaction if a signature would take effect on the live chain."""
     if live is None or live.chain_id == chain_id:
         return
@@ -94,7 +94,7 @@ def validate_not_for_live_chain(tx: Transaction, chain_id: int, live: LiveChain 
         )
 
 
-def describe_live_chain_id(chain_id: int, live: LiveChain) -> str:
+def describe_live_chain_id(chain_id: int, live: ForkOrigin) -> str:
     """Return the advice for a client that uses the live chain's id on a fork."""
     return (
         f"this fork has its own id, so sign for chain {chain_id}, or start a new fork with --chain-id {live.chain_id}"
