@@ -235,7 +235,9 @@ def _record_mode_of_head(files: ray_watchdog.WatchdogFiles, config: ray_watchdog
     running = files.read_config() if files.read_status() is not None else None
     mode = (running and probe_server(f"{address}:{running.option('--port')}")) or tls.read_mode()
     if mode is None:  # a new head, or one of 0.7.0 whose workers may be waiting for it
-        is_plain = files.config.exists() or (files.log.exists() and has_plain_clients(int(config.option("--port"))))
+        storage = ray_options.gcs_storage_of(config.environment)
+        may_have_run = files.log.exists() or (os.path.exists(storage) if storage.startswith("/") else bool(storage))
+        is_plain = files.config.exists() or (may_have_run and has_plain_clients(int(config.option("--port"))))
         mode = Mode.PLAIN if is_plain else Mode.TLS
     files.create_root()
     tls.record_mode(mode)

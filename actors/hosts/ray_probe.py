@@ -13,6 +13,7 @@ from flashblocks.actors.hosts.host_addresses import split_address
 
 RESPONSE_S_MAX = 3.0
 RECONNECT_S_MAX = 6.0  # a raylet that has lost its head tries again every 2 s
+GREETING_S_MAX = 0.2
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HTTP2_FRAME_START = b"\x00"  # the high byte of a frame's length
 TLS_HANDSHAKE_START = b"\x16"
@@ -42,9 +43,10 @@ def has_plain_clients(port: int) -> bool:
         while (remaining_s := deadline - time.monotonic()) > 0:
             server.settimeout(remaining_s)
             with server.accept()[0] as connection, contextlib.suppress(OSError):
-                connection.settimeout(RESPONSE_S_MAX)
-                if connection.recv(len(HTTP2_PREFACE)) == HTTP2_PREFACE:
-                    return True
+                connection.settimeout(GREETING_S_MAX)
+                with connection.makefile("rb") as stream:  # gRPC sends a frame after the preface, and a probe does not
+                    if stream.read(len(HTTP2_PREFACE) + 1) == HTTP2_PREFACE + HTTP2_FRAME_START:
+                        return True
     return False
 
 
@@ -71,9 +73,9 @@ def _exchange(address: str, greeting: bytes) -> bytes:
 
 
 def _client_hello() -> bytes:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False  # gRPC logs an error for a server name that it lacks
     outgoing = ssl.MemoryBIO()
     with contextlib.suppress(ssl.SSLWantReadError):
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(
-            ssl.MemoryBIO(), outgoing, server_hostname="ray"
-        ).do_handshake()
+        context.wrap_bio(ssl.MemoryBIO(), outgoing).do_handshake()
     return outgoing.read()

@@ -101,7 +101,7 @@ class NodeTls:
                 reason = error.verify_message.rstrip(".")
         raise RayTlsError(
             f"cannot verify the Ray head at {head} ({reason}); check that this host has the head's token, and that "
-            "--head-address is an address of the head itself"
+            "the head's certificate names that address; see docs/reference/security.md#rays-tls"
         )
 
     def _follow(self, head: str) -> None:

@@ -136,10 +136,11 @@ def test_driver_follows_the_running_node_instead_of_its_shell() -> None:
         assert with_cluster_tls(generated) == {}
 
 
-def start_head(monkeypatch, port: int) -> Mode | None:
+def start_head(monkeypatch, port: int, *options: str) -> Mode | None:
     monkeypatch.setattr(host_ray, "_start_watchdog", lambda *_: 0)
     monkeypatch.setattr(host_ray, "_restart_watchdog", lambda *_: 0)
-    assert host_ray.app(["start", "--restart", "--head", "--node-address", HEAD, f"--port-offset={port - 6379}"]) == 0
+    words = ["start", "--restart", "--head", "--node-address", HEAD, f"--port-offset={port - 6379}"]
+    assert host_ray.app([*words, *options]) == 0
     return NodeTls(HEAD).read_mode()
 
 
@@ -160,19 +161,33 @@ def test_head_without_a_record_stays_plain_after_a_power_loss(monkeypatch) -> No
     assert start_head(monkeypatch, 6379) is Mode.PLAIN
 
 
-@pytest.mark.parametrize(("is_worker_waiting", "mode"), [(True, Mode.PLAIN), (False, Mode.TLS)])
-def test_stopped_head_without_a_record_stays_plain_only_for_waiting_workers(is_worker_waiting, mode, monkeypatch):
-    monkeypatch.setattr(ray_probe, "RECONNECT_S_MAX", 60 if is_worker_waiting else 0.01)
-    WatchdogFiles(HEAD).create_root()
-    WatchdogFiles(HEAD).log.touch()
-    with socket.create_server((HEAD, 0)) as unused:
-        port = unused.getsockname()[1]
+@pytest.fixture
+def free_port(monkeypatch) -> int:
     monkeypatch.setattr(host_ray.ray_options, "PORT_MAX", 2**17)  # for the workers' ports above an ephemeral one
+    with socket.create_server((HEAD, 0)) as unused:
+        return unused.getsockname()[1]
+
+
+@pytest.mark.parametrize("storage", ["", "rocksdb:~/.ray", "redis://127.0.0.1:1"])
+def test_stopped_head_without_a_record_stays_plain_for_a_waiting_worker(storage, free_port, monkeypatch) -> None:
+    monkeypatch.setattr(ray_probe, "RECONNECT_S_MAX", 60)
+    if not storage:  # a head in the foreground writes no log
+        WatchdogFiles(HEAD).create_root()
+        WatchdogFiles(HEAD).log.touch()
     options = [("grpc.max_reconnect_backoff_ms", 100), ("grpc.enable_http_proxy", 0)]
-    with grpc.insecure_channel(f"{HEAD}:{port}", options) as channel:
-        call = channel.unary_unary("/ray/Call").future(b"", wait_for_ready=True) if is_worker_waiting else None
-        assert start_head(monkeypatch, port) is mode
-        assert call is None or call.cancel()
+    with grpc.insecure_channel(f"{HEAD}:{free_port}", options) as channel:
+        call = channel.unary_unary("/ray/Call").future(b"", wait_for_ready=True)
+        assert start_head(monkeypatch, free_port, *(["--gcs-storage", storage] if storage else [])) is Mode.PLAIN
+        assert call.cancel()
+
+
+def test_worker_that_only_asks_for_the_mode_does_not_keep_the_head_plain(free_port, monkeypatch) -> None:
+    monkeypatch.setattr(ray_probe, "RECONNECT_S_MAX", 0.5)
+    with ThreadPoolExecutor(1) as thread:
+        head = thread.submit(start_head, monkeypatch, free_port, "--gcs-storage", "rocksdb:~/.ray")
+        while not head.done():
+            assert probe_server(f"{HEAD}:{free_port}") is None
+    assert head.result() is Mode.TLS
 
 
 @pytest.mark.parametrize(("mode", "restarts"), [(Mode.PLAIN, 0), (Mode.TLS, 1)])
