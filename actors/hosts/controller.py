@@ -84,7 +84,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     order: Annotated[ClusterSpec, Meta(description="First version of the cluster spec; hosts may store a newer one")]
     brought: Annotated[
         dict[str, str],
-        Meta(description="Files of a prebuilt chain, by name, used if no host has a chain; empty generates a new one"),
+        Meta(description="Names of a prebuilt chain's files, used if no host has a chain; empty generates a new one"),
     ] = {}
 
 
@@ -113,7 +113,10 @@ class Controller:
         self._ray = ray_cluster
         self._log = log
         self._spec = settings.order
-        self._seed_files = {name: text.encode() for name, text in settings.brought.items()}
+        self._seed_files: dict[str, bytes] = {}
+        self._has_seed_files = asyncio.Event()
+        if not settings.brought:
+            self._has_seed_files.set()
         self._events: list[dict[str, Any]] = []
         self._event_count = 0
         self._address = ray_cluster.own_address()
@@ -186,6 +189,7 @@ class Controller:
         return {
             "renew-lease": self._lease.renew,
             "release-lease": self._lease.release,
+            "seed": self._seed,
             "endpoints": self._current_endpoints,
             "secret": self._current_secret,
             "read-secrets": self._read_secrets,
@@ -196,6 +200,11 @@ class Controller:
             "size": self._size,
             "resize": self._resize,
         }
+
+    async def _seed(self, files: dict[str, bytes]) -> None:
+        """Take the files of a prebuilt chain. They hold keys, and Ray would store them if they were settings."""
+        self._seed_files = files
+        self._has_seed_files.set()
 
     async def _current_endpoints(self) -> bytes:
         if not self._endpoints:
@@ -340,6 +349,7 @@ class Controller:
         self._emit("keeper-up", components=len(self._plan), address=self._address)
         files: list[Mapping[str, bytes]] = list(files_by_host.values())
         if not any(GENESIS_FILE in each for each in files):
+            await self._has_seed_files.wait()
             files.append(self._seed_files)
         self._files, self._chain = await asyncio.to_thread(complete_files, files, self._spec)
         self._emit("chain-prepared", **self._chain)
@@ -592,7 +602,10 @@ def complete_files(
             for content in contents:
                 (directory / file).write_bytes(content)
         secrets = merge_secrets(files_by_host)
-        chain = data_directory.prepare_data_directory(directory, spec.options, int(time.time()), is_multi_host=True)
+        try:
+            chain = data_directory.prepare_data_directory(directory, spec.options, int(time.time()), is_multi_host=True)
+        except data_directory.ChainMismatch as error:
+            raise data_directory.ChainMismatch(str(error).replace(name, spec.data_dir)) from None
         # Hosts write the files in this order, so that none has a genesis without the keys of its accounts.
         names = [*(file for file in OPTIONAL_FILES if (directory / file).exists()), *DATA_FILES]
         names += [DEPENDENCY_SET_FILE] if spec.options.seats.get("op-node") else []

@@ -39,7 +39,7 @@ from flashblocks.actors.component.override_file import StoredOverride
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.endpoints import parse_host_port
 from flashblocks.actors.hosts.known_clusters import remember_cluster
-from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, ClusterSpec, JoinRequest
+from flashblocks.actors.hosts.spec import CONTROLLER_NAME, REQUEST_FILE, SEED_FILES_DIRECTORY, ClusterSpec, JoinRequest
 from flashblocks.tracing.cluster_variables import cluster_variables
 from flashblocks.wire.durable import write_file
 
@@ -254,7 +254,7 @@ def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter
     write_file(directory.path / SPEC_FILE, msgspec.json.encode(spec), private=True)
     write_file(directory.state, msgspec.json.encode(spec.run_state()), durable=False)
     remember_cluster(spec.run_state())
-    seed_files = {path.name: path.read_text() for path in (directory.path / SEED_FILES_DIRECTORY).glob("*")}
+    seed_files = {path.name: path.read_bytes() for path in (directory.path / SEED_FILES_DIRECTORY).glob("*")}
     actors = ray_cluster.ClusterActors(spec)
     jaeger = None
     try:
@@ -270,7 +270,7 @@ def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter
             ray_cluster.kill_actor(jaeger)
         (directory.path / SPEC_FILE).unlink()  # so that this one tears nothing down
         raise already_deployed(request.options.name, request.address) from None
-    return forward_controller_events(controller, spec, directory, progress)
+    return forward_controller_events(controller, spec, directory, progress, seed_files)
 
 
 def fetch_jwt_secret(spec: ClusterSpec, directory: RunDirectory) -> None:
@@ -284,14 +284,21 @@ def fetch_jwt_secret(spec: ClusterSpec, directory: RunDirectory) -> None:
 
 
 def forward_controller_events(
-    controller: Any, spec: ClusterSpec, directory: RunDirectory, progress: ProgressWriter
+    controller: Any, spec: ClusterSpec, directory: RunDirectory, progress: ProgressWriter, seed_files: dict[str, bytes]
 ) -> bool:
     """Copy the controller's events to *progress* until startup finishes, and return whether it succeeded.
+
+    Each process of the controller first gets the *seed_files*, if there are any.
 
     Raises:
         TimeoutError: If the controller does not respond for `CONTROLLER_SILENT_S_MAX`.
     """
+    seeded_pid = 0
     for status, events in ray_cluster.poll_controller(controller, spec.version, CONTROLLER_SILENT_S_MAX):
+        if seed_files and status["pid"] != seeded_pid:
+            asked = {CONTROLLER_NAME: controller}
+            if ray_cluster.call_all(asked, "request", "seed", {"files": seed_files}, timeout_s=SECRET_S_MAX):
+                seeded_pid = status["pid"]
         for event in events:
             if event["event"] == "ready":
                 write_file(directory.endpoints, status["endpoints"].encode(), private=True, durable=False)

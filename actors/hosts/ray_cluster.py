@@ -111,18 +111,18 @@ class ClusterActors:
         """Return the names of the actors that are running, or that Ray will start or restart."""
         return {each["name"] for each in list_named_actors(True) if each["namespace"] == self._spec.namespace}
 
-    def ensure_controller(self, seed_files: Mapping[str, str], *, is_first: bool = False) -> Any:
+    def ensure_controller(self, seed_files: Collection[str], *, is_first: bool = False) -> Any:
         """Return the controller actor, creating it on any host of the right role if needed.
 
         Args:
-            seed_files: The files of a prebuilt chain by name, used if no host has a chain.
+            seed_files: The names of a prebuilt chain's files. If no host has a chain, the controller waits for them.
             is_first: Whether to raise `ValueError` if there is a controller already.
         """
         settings = {
             "order": msgspec.to_builtins(self._spec),
             "data_dir": self._spec.data_dir,
             "log_level": self._spec.options.log_level,
-            "brought": dict(seed_files),
+            "brought": dict.fromkeys(seed_files, ""),
         }
         kind = {self._spec.placement.keeper_kind: PIN_AMOUNT}
         return self._ensure_component_actor(
@@ -307,7 +307,7 @@ def recreate_controller(spec: ClusterSpec) -> None:
     """Create the controller of *spec* again if `ray.kill` removed it."""
     actors = ClusterActors(spec)
     if CONTROLLER_NAME not in actors.existing_names():
-        actors.ensure_controller({})
+        actors.ensure_controller(())
 
 
 def _pinned_to(address: str) -> dict[str, float]:

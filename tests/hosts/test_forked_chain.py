@@ -23,6 +23,7 @@ pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(600)]
 
 NAME = "forked"
 UP_S_MAX = 300.0
+GCS_STORAGE = "/root/gcs"
 
 
 @pytest.fixture
@@ -33,7 +34,7 @@ def host() -> Iterator[Machine]:
         address = machines.address("host")
         machine.run("flashblocks", "ray", "token")
         roles = ("--node-address", address, "--resources", json.dumps({"sequencer": 1, "edge": 1}))
-        machine.run("flashblocks", "ray", "start", "--head", *roles)
+        machine.run("flashblocks", "ray", "start", "--head", "--gcs-storage", f"rocksdb:{GCS_STORAGE}", *roles)
         yield machine
         machine.run("flashblocks", "ray", "stop")
 
@@ -66,6 +67,10 @@ async def test_joined_host_serves_forked_chain(host: Machine, live_chain: Any) -
     )
     endpoints = json.loads(host.run(*up, timeout_s=UP_S_MAX).stdout)
     assert endpoints["forked"]["endpoints"] == [live_chain["url"].partition("/v3")[0]]
+    stored = b"".join(path.read_bytes() for path in host.file(GCS_STORAGE).rglob("*") if path.is_file())
+    assert endpoints["data_dir"].encode() in stored, "Ray stores the controller's settings"
+    assert endpoints["accounts"][0]["private_key"][2:].encode() not in stored
+    assert live_chain["url"].encode() not in stored
     owner = WalletSession(endpoints["rpc"]["http"], endpoints["accounts"][0]["private_key"])
     assert owner.web3.eth.get_balance(address_of(BOB)) == 0
     owner.send({"to": address_of(BOB), "value": 10**18})  # for the gas with which he swaps his tokens
