@@ -20,6 +20,11 @@ class _Named(msgspec.Struct):
     name: str
 
 
+def temporary_data_dir(name: str) -> Path:
+    """Return the data directory of a cluster without ``--data-dir``. Unlike /tmp, it outlasts a reboot."""
+    return Path(HOST_DIRECTORY, "temporary", name).expanduser()
+
+
 def remember_cluster(state: RunState) -> None:
     """Store where the cluster's controller listens. A cluster also runs if that fails."""
     path = Path(DIRECTORY, state.name).expanduser()

@@ -27,12 +27,13 @@ from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.inventory import runtime_env_for
 from flashblocks.actors.cluster.jaeger import JAEGER, head_jaeger_ports
-from flashblocks.actors.cluster.placement import NODE_PREFIX, SEQUENCER
+from flashblocks.actors.cluster.placement import NODE_PREFIX, SEQUENCER, read_hosts
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY, ClusterOptions, ComponentPlan
 from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.ray_actor import actor_class
 from flashblocks.actors.cluster.ray_environment import NAMESPACE, namespace_of
 from flashblocks.actors.cluster.ray_nodes import without_generated_tls
+from flashblocks.actors.cluster.reaper import remove_path
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY, RunDirectory
 from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.cluster.storage.stored_cluster import StoredCluster, read_stored_cluster
@@ -457,6 +458,18 @@ def remove_run_directories(addresses: Collection[str], directory: RunDirectory, 
             directory.remove()
 
     ask_hosts(addresses, remove, directory, timeout_s)
+
+
+def remove_temporary_data(path: Path, timeout_s: float) -> dict[str, Any]:
+    """Remove a stopped cluster's temporary data directory on all hosts. Return those that had it, as keys."""
+
+    def remove(path: Path) -> bool:
+        existed = path.exists()
+        remove_path(str(path))
+        return existed
+
+    addresses = [host.address for host in read_hosts(nodes())]
+    return {address: True for address, existed in ask_hosts(addresses, remove, path, timeout_s).items() if existed}
 
 
 def find_hosts_with_busy_port(addresses: Collection[str], port: int, timeout_s: float) -> list[str]:

@@ -20,7 +20,7 @@ from flashblocks.actors.cluster.jaeger import head_jaeger_ports
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
 from flashblocks.actors.cluster.ports import largest_cluster_ports
 from flashblocks.actors.cluster.progress import ProgressReader
-from flashblocks.actors.cluster.ray_environment import HOST_DIRECTORY, driver_environment, token_path
+from flashblocks.actors.cluster.ray_environment import driver_environment, token_path
 from flashblocks.actors.cluster.ray_nodes import watched_addresses, with_cluster_tls
 from flashblocks.actors.cluster.reaper import raylet_gcs_addresses
 from flashblocks.actors.cluster.run_directory import (
@@ -33,7 +33,7 @@ from flashblocks.actors.cluster.run_directory import (
 )
 from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.cluster.storage.preflight import DirectoryInUse
-from flashblocks.actors.hosts.known_clusters import fetch_endpoints, forget_cluster
+from flashblocks.actors.hosts.known_clusters import fetch_endpoints, forget_cluster, temporary_data_dir
 from flashblocks.actors.hosts.ray_options import PORT_MAX
 from flashblocks.actors.hosts.ray_watchdog import is_ray_running
 from flashblocks.actors.hosts.spec import REQUEST_FILE, SEED_FILES_DIRECTORY, JoinRequest
@@ -42,7 +42,6 @@ from flashblocks.wire.durable import write_file
 
 TEARDOWN_S_MAX = 120.0
 REDISCOVERY_S_MAX = 60.0
-TEMPORARY_DATA_DIRECTORY = f"{HOST_DIRECTORY}/temporary"  # not in /tmp, which a reboot or a cleaner empties
 
 
 class MissingRayToken(Exception):
@@ -119,7 +118,7 @@ def start(
     claim = claim_name(options.name)
     try:
         directory = claim.directory
-        data = (data_dir or Path(TEMPORARY_DATA_DIRECTORY, options.name).expanduser()).absolute()
+        data = (data_dir or temporary_data_dir(options.name)).absolute()
         request = JoinRequest(
             options=options,
             address=address,

@@ -17,6 +17,7 @@ import orjson
 from flashblocks.actors.cluster.placement import read_hosts
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.hosts import ray_cluster
+from flashblocks.actors.hosts.known_clusters import temporary_data_dir
 from flashblocks.actors.hosts.spec import decode_specs
 
 STOP_S_MAX = 6.0
@@ -56,12 +57,15 @@ def tear_down(name: str, marker: str = "", *, is_failed_start: bool = False) -> 
     if agents:
         others = {host.address for host in read_hosts(ray_cluster.nodes())} - agents.keys()
         ray_cluster.remove_run_directories(others, RunDirectory(name), ray_cluster.REMOVE_S_MAX)
+    running = ray_cluster.cluster_names() - {name}
+    if not (agents or marker or running):  # Ray has forgotten the cluster, as after a reboot
+        cleaned = ray_cluster.remove_temporary_data(temporary_data_dir(name), ray_cluster.REMOVE_S_MAX)
     return {
         "actors": len(components) + len(agents) + (controller is not None),
         "ended_cleanly": sum(1 for result in stopped.values() if result),
         "cleaned": sorted(cleaned),
         "silent": sorted(agents.keys() - cleaned.keys()),
-        "others": sorted(ray_cluster.cluster_names() - {name}),
+        "others": sorted(running),
     }
 
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -77,6 +78,15 @@ def environment() -> Iterator[Path]:
     subprocess.run(["rm", "-r", str(root)], check=True)
 
 
+def start_ray(node: str, head_address: str) -> None:
+    offset = int(head_address.rpartition(":")[2]) - GCS_PORT + 10 * [HEAD, *dict(NODES)].index(node)
+    if node == HEAD:
+        role = ("--head", "--temp-dir", str(Path.home() / "r"))
+    else:
+        role = ("--head-address", head_address, "--resources", json.dumps({dict(NODES)[node]: 1}))
+    run_cli("ray", "start", "--node-address", node, "--port-offset", str(offset), *role)
+
+
 @pytest.fixture(scope="module")
 def ray_address(environment: Path) -> Iterator[str]:
     """A Ray cluster with a head, two sequencer hosts and an edge host, all on this machine."""
@@ -84,15 +94,8 @@ def ray_address(environment: Path) -> Iterator[str]:
     address = f"{HEAD}:{GCS_PORT + offset}"
     run_cli("ray", "token")
     try:
-        run_cli(
-            *("ray", "start", "--head", "--node-address", HEAD),
-            *("--port-offset", str(offset), "--temp-dir", str(environment / "r")),
-        )
-        for place, (node, kind) in enumerate(NODES, start=1):
-            run_cli(
-                *("ray", "start", "--head-address", address, "--node-address", node),
-                *("--port-offset", str(offset + 10 * place), "--resources", json.dumps({kind: 1})),
-            )
+        for node in (HEAD, *dict(NODES)):
+            start_ray(node, address)
         yield address
     finally:
         for node in (SPARE, EDGE, SEQUENCER, HEAD):
@@ -226,3 +229,24 @@ def test_up_keeps_the_blocks_of_an_override(ray_address: str, tmp_path: Path) ->
         assert_chain_continues(orjson.loads(done.stdout), transfer)
     finally:
         run_cli("down", "--name", NAME)
+
+
+def test_chain_without_a_data_directory_outlasts_ray_until_down(ray_address: str) -> None:
+    up = ("up", "--address", ray_address, "--name", NAME, "--groups", "1", "--proxies", "1", "--detach", "--json")
+
+    def reboot() -> None:
+        for node in (SPARE, EDGE, HEAD):
+            run_cli("ray", "stop", "--node-address", node)
+        shutil.rmtree(RunDirectory(NAME).path)
+        for node in (HEAD, EDGE, SPARE):
+            start_ray(node, ray_address)
+
+    first = orjson.loads(run_cli(*up).stdout)
+    reboot()
+    refused = run_cli(*up, "--chain-id", "777", check=False)
+    assert f"{first['data_dir']} holds a chain with chain_id 901" in " ".join(refused.stderr.split())
+    second = orjson.loads(run_cli(*up).stdout)
+    assert (second["genesis_hash"], second["accounts"]) == (first["genesis_hash"], first["accounts"])
+    reboot()
+    run_cli("down", "--name", NAME, "--address", ray_address)
+    assert not Path(first["data_dir"]).exists()
