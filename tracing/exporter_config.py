@@ -9,9 +9,8 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any
 
 import msgspec
 from opentelemetry.sdk.trace.export import SpanExporter
@@ -116,7 +115,6 @@ def create_otlp_exporter(variables: Mapping[str, str], timeout_s: float | None =
     is_configured = traces_endpoint or base_endpoint or variables.get("OTEL_TRACES_EXPORTER") == "otlp"
     if not is_configured or not is_tracing_enabled(variables):
         return None
-    exporter: SpanExporter
     if read_protocol(variables) == GRPC:
         endpoint = traces_endpoint or base_endpoint
         insecure = endpoint.startswith("http://") or None  # None defers to OTEL_EXPORTER_OTLP_INSECURE
@@ -140,7 +138,7 @@ def read_protocol(variables: Mapping[str, str]) -> str:
     return GRPC if requested == GRPC else HTTP
 
 
-def import_otlp(requested: str) -> Any:
+def import_otlp(requested: str) -> Callable[..., SpanExporter]:
     """Import and return the OTLP exporter class for a protocol. The import is lazy because it takes 0.1 to 0.2 s."""
     if requested == GRPC:
         from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter as OverGrpc

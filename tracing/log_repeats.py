@@ -6,7 +6,7 @@ import re
 import sys
 import time
 import traceback
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, ClassVar
 
@@ -41,7 +41,7 @@ class RepeatLimiter:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._repeats_of: Callable[[Hashable], _Repeats] = lru_cache(KINDS_MAX)(lambda _kind: _Repeats())
+        self._repeats_of: Callable[[tuple[object, ...]], _Repeats] = lru_cache(KINDS_MAX)(lambda _kind: _Repeats())
 
     def __call__(self, _logger: Any, _method: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:
         """Return the event, possibly without its traceback, or raise `DropEvent`."""
@@ -77,7 +77,7 @@ def _exception_of(exc_info: Any) -> BaseException | None:
     return sys.exception() if exc_info else None
 
 
-def _kind(text: str, error: BaseException | None) -> Hashable:
+def _kind(text: str, error: BaseException | None) -> tuple[object, ...]:
     if error is None or error.__traceback__ is None:
         return type(error), NUMBER.sub("", text[:KIND_LENGTH_MAX])
     places = [(frame.f_code.co_filename, line) for frame, line in traceback.walk_tb(error.__traceback__)]

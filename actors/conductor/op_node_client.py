@@ -263,7 +263,8 @@ def _parse_status(
         if response is None or (response[1] is not None and not without_p2p):
             raise WireError(f"{method}: {response}")
     results: list[Any] = [None if response is None else response[0] for response in responses]
-    status, active, rollup, peers = (*results, None)[: len(STATUS_METHODS)]
+    status, active, rollup = results[:3]
+    peers = results[3] if len(results) > 3 else None
     try:
         unsafe = status["unsafe_l2"]
         return OpNodeStatus(

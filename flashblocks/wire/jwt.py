@@ -12,6 +12,7 @@ from jwt.types import Options
 
 from flashblocks.wire.keys import Keys, Secret, keys_of
 
+ALGORITHM = "HS256"
 BEARER_PREFIX = "Bearer "
 REVOKED_MESSAGE = "the JWT secret has been rotated"
 SECRET_BYTES = 32
@@ -39,7 +40,7 @@ def read_secret(text: str) -> bytes:
 @lru_cache(TOKEN_CACHE_SIZE)
 def create_token(secret: bytes, now: float) -> str:
     """Sign a token issued at `now` (Unix seconds)."""
-    return pyjwt.encode({"iat": int(now)}, secret, algorithm="HS256")
+    return pyjwt.encode({"iat": int(now)}, pyjwt.Key.from_secret(secret, ALGORITHM), algorithm=ALGORITHM)
 
 
 def derive_stream_secret(secret: Secret | None) -> Secret | None:
@@ -149,7 +150,9 @@ def _decode_claims(keys: tuple[bytes, ...], token: str) -> tuple[bytes, dict[str
     reason = ""
     for key in keys:
         try:
-            return key, pyjwt.decode(token, key, algorithms=["HS256"], options=options)
+            return key, pyjwt.decode(
+                token, pyjwt.Key.from_secret(key, ALGORITHM), algorithms=[ALGORITHM], options=options
+            )
         except (pyjwt.InvalidTokenError, UnicodeError) as error:
             reason = str(error)
     raise TokenError(f"invalid token: {reason}")

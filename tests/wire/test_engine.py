@@ -10,6 +10,7 @@ from flashblocks.wire.jwt import TokenError, check_token, create_token, read_sec
 from flashblocks.wire.payload_id import ERAS, payload_era, payload_id
 
 SECRET = bytes(range(32))
+KEY = pyjwt.Key.from_secret(SECRET, "HS256")
 NOW = 1_700_000_000.0
 
 ATTRIBUTES = {
@@ -128,9 +129,9 @@ def test_accepts_fresh_token():
         (f"Bearer {create_token(SECRET, NOW - 61)}", "stale token"),
         (f"Bearer {create_token(SECRET, NOW + 61)}", "future token"),
         (f"Bearer {create_token(SECRET[::-1], NOW)}", "invalid token"),
-        (f"Bearer {pyjwt.encode({}, SECRET, algorithm='HS256')}", "missing issued-at"),
+        (f"Bearer {pyjwt.encode({}, KEY, algorithm='HS256')}", "missing issued-at"),
         (f"Bearer {pyjwt.encode({'iat': NOW}, None, algorithm='none')}", "invalid token"),
-        (f"Bearer {pyjwt.encode({'iat': NOW, 'exp': NOW - 1}, SECRET, algorithm='HS256')}", "token is expired"),
+        (f"Bearer {pyjwt.encode({'iat': NOW, 'exp': NOW - 1}, KEY, algorithm='HS256')}", "token is expired"),
     ],
 )
 def test_rejects_invalid_token_with_reason(header, text):
