@@ -22,8 +22,8 @@ def usable_variables(monkeypatch):
 @pytest.mark.parametrize(
     "unusable",
     [
-        {"OTEL_EXPORTER_OTLP_TIMEOUT": "10s"},
-        {"OTEL_EXPORTER_OTLP_TRACES_TIMEOUT": "", "OTEL_EXPORTER_OTLP_COMPRESSION": "zstd"},
+        {"OTEL_EXPORTER_OTLP_COMPRESSION": "zstd"},
+        {"OTEL_EXPORTER_OTLP_TRACES_COMPRESSION": "brotli", "OTEL_EXPORTER_OTLP_COMPRESSION": "zstd"},
         {"OTEL_EXPORTER_OTLP_TRACES_ENDPOINT": "http://["},
     ],
 )
