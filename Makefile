@@ -45,17 +45,6 @@ explore: tools  ## search for faults with new seeds for MINUTES=60; narrow with 
 test-all: tools  ## every suite of the release tier, with a new seed (as root; hours); resumes an interrupted run; narrow with SUITE=drills
 	@$(RUN_TIER) release $(SUITE)
 
-# The targets of release 0.5.0 and earlier, which are now suites of `make test-all`.
-.PHONY: test-install test-part stalls pythons web3-7
-PARTS := components execution simulator cluster drills earlier-releases manual hosts second-day upstream
-test-install: SUITE = installation
-test-part: SUITE = $(or $(word $(or $(PART),11),$(PARTS)),$(error choose a part from 1 to 10, as in: make test-part PART=1))
-stalls: SUITE = stalls
-pythons: SUITE = python3.11 python3.12 python3.13 python3.14
-web3-7: SUITE = lowest lowest-cluster
-test-install test-part stalls pythons web3-7: tools
-	@$(RUN_TIER) release $(SUITE)
-
 mutants: tools  ## list the mutants of the high-availability code that no quick test catches (hours); narrow with ONLY='*.rejoin.*'
 	@$(PIP) mutmut==3.10.0
 	PYTHONHASHSEED=0 $(BIN)/python -P tests/support/mutation.py run --max-children $(shell expr 2 \* $$(nproc)) $(if $(ONLY),'$(ONLY)')

@@ -2,8 +2,7 @@
 # Installs the source tree that `ray up` has copied to a host, from a checkout or an installation. It runs at every
 # `ray up`, also while the chain runs. Its argument is the Python with which it creates the virtual environment.
 #
-# The launcher files of 0.4.0 contain the same steps, and an operator may alternate between those files and this script.
-# STAMP and INSTALLED_HASH must therefore keep their paths and their meaning. `flashblocks rollout` reads both too.
+# `flashblocks rollout` of this release and of the previous one reads STAMP and INSTALLED_HASH, so keep their paths.
 set -euo pipefail
 
 PYTHON=${1:-python3}

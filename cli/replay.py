@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import argparse
 import time
-from pathlib import Path
 from typing import Any
 
-from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
+from flashblocks.cli.output import CommandError, print_json, print_line
 
 MISMATCH_STATUS = 1
 
@@ -20,14 +19,6 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     parser.add_argument(
         "--sub-blocks", type=int, default=1, metavar="N", help="number of flashblocks to split each block into"
     )
-    parser.add_argument(
-        "--trace-cache",
-        metavar="DIR",
-        type=Path,
-        help="has no effect; accepted for compatibility with earlier releases (default: none)",
-    )
-    # Accepted for compatibility with earlier releases.
-    parser.add_argument("--engine", choices=("fast", "stock"), help=argparse.SUPPRESS)
     parser.add_argument("--json", action="store_true", help="print the results of all files as JSON")
 
 
@@ -37,12 +28,8 @@ def run(options: argparse.Namespace) -> int:
     from flashblocks.actors.execution.garbage_collection import ManualCollector
     from flashblocks.execution.replay import ReplayResult
 
-    if options.engine is not None:
-        print_notice("--engine has no effect: there is only one engine")
     if options.sub_blocks < 1:
         raise CommandError("--sub-blocks must be at least 1", 2)
-    if options.trace_cache is not None:
-        print_notice("--trace-cache has no effect: contracts are no longer compiled")
     load_engine()
     results: list[ReplayResult] = []
     with ManualCollector() as collector:  # as in the components, garbage collection runs only between blocks

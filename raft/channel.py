@@ -17,7 +17,7 @@ from flashblocks.wire.keys import keys_of
 
 LENGTH_BYTES: Final = 4
 MESSAGE_BYTES_MAX: Final = 96 * 1024 * 1024
-"""Maximum message size. A leader of release 0.5.0 sends up to 64 MiB of entries, and one more, in a message."""
+"""Maximum size of a message from an authenticated peer."""
 HANDSHAKE_BYTES_MAX: Final = 8 * 1024
 """Maximum bytes from a peer that is not yet authenticated, which bounds the certificates that it can have parsed."""
 CHUNK_BYTES: Final = 128 * 1024

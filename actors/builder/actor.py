@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from typing import Annotated, Any, NoReturn
+from typing import Annotated, Any
 
 from msgspec import Meta
 
@@ -43,7 +43,7 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.upstream_metrics import version_info
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.hexadecimal import data, to_bytes
-from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, SERVER_ERROR, RpcError
+from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, RpcError
 from flashblocks.wire.seal_request import FLUSH_METHOD
 
 SUBSCRIBERS_MAX_DEFAULT = 256
@@ -116,7 +116,6 @@ class Builder:
             ),
             rpc_methods={
                 "eth_sendBundle": self._send_bundle,
-                "eth_sendBackrunBundle": _reject_backrun_bundle,
                 FLUSH_METHOD: self._flush,
             },
             status=self._status,
@@ -242,7 +241,3 @@ def metric_flags(settings: Settings) -> dict[str, float]:
     """Return the numeric and boolean settings, which op-rbuilder exports as ``op_rbuilder_flags_…``."""
     named = {name: getattr(settings, name) for name in settings.__struct_fields__}
     return {name: float(value) for name, value in named.items() if isinstance(value, bool | int | float)}
-
-
-async def _reject_backrun_bundle(*_: Any) -> NoReturn:
-    raise RpcError(SERVER_ERROR, "eth_sendBackrunBundle is not supported; use eth_sendBundle instead")

@@ -160,11 +160,11 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
             if not low <= value <= high:
                 raise OptionsError(f"{flag} {value}: must be between {low} and {high}")
         if self.rewindable and self.dev_access == "off":
-            raise OptionsError("--dev (--rewindable) enables test methods; it cannot be used with --no-dev-methods")
+            raise OptionsError("--dev enables test methods; it cannot be used with --no-dev-methods")
         if not 0 <= self.keep_blocks <= UINT64_MAX:
             raise OptionsError(f"--keep-blocks {self.keep_blocks}: must be positive and below 2^64, or 0 to keep all")
         if self.keep_blocks and self.rewindable:
-            raise OptionsError("--keep-blocks cannot be used with --dev (--rewindable), which needs every block")
+            raise OptionsError("--keep-blocks cannot be used with --dev, which needs every block")
         if self.rpc_port and not self.rpc_nodes:
             raise OptionsError("--port is the port of an rpc-node; it cannot be used with --rpc-nodes 0")
         if self.rpc_nodes and not self.ingresses:

@@ -38,7 +38,7 @@ class AddressWatcher:
         self._log = log
         self._modified_at_ns = 0
         self._values = self._read_if_modified() or values
-        self.component: Component = create_component(kind, self._values, log)
+        self.component: Component = create_component(kind, settings_loader.migrate(self._values), log)
 
     @property
     def pid(self) -> int | None:
@@ -77,7 +77,8 @@ class AddressWatcher:
             if values is not None and values != self._values:
                 changed = sorted(name for name, value in values.items() if value != self._values.get(name))
                 self._values = values
-                await component.update_addresses(settings_loader.load(settings_type(self._kind), values))
+                settings = settings_loader.load(settings_type(self._kind), settings_loader.migrate(values))
+                await component.update_addresses(settings)
                 self._log.info("addresses updated", settings=changed)
 
     def _read_if_modified(self) -> dict[str, Any] | None:

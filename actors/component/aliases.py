@@ -221,7 +221,6 @@ _ALIASES: Mapping[str, Mapping[str, Alias]] = {
 }
 
 
-RAFT_ALWAYS_SYNCS = "Raft always syncs entries to disk before acknowledging them"
 _RAFT_LOG = "the Raft journal is compacted automatically, by entry count, size and age"
 _RAFT_TIMEOUTS = "Raft timeouts follow the measured round trip, or --round-trip-ms"
 _EXECUTION_PEERS = "execution clients have no p2p peers; blocks are distributed by the conductors"
@@ -272,11 +271,6 @@ _EXECUTION_FLAGS = {
 }
 _EXECUTION_SERVERS = _OVERRIDES | {flag: why for flags, why in _EXECUTION_FLAGS.items() for flag in flags.split()}
 
-# Flags accepted by earlier releases of this project.
-_BACKRUNS = "enabled max-considered-per-block max-considered-per-target max-landed-per-block max-landed-per-target"
-_GAS_LIMITER = "enabled max-gas-per-address refill-rate-per-block cleanup-interval"
-_COMPUTE_LIMITER = "enabled max-time-us-per-address refill-rate-us-per-block cleanup-interval"
-
 _IGNORED_FLAGS: Mapping[str, Mapping[str, str]] = {
     "op-node": {
         **{f"p2p.{name}": _NO_P2P for name in _OP_NODE_P2P.split()},
@@ -293,7 +287,6 @@ _IGNORED_FLAGS: Mapping[str, Mapping[str, str]] = {
     },
     "fallback-el": _EXECUTION_SERVERS,
     "conductor": {
-        "raft-fsync": RAFT_ALWAYS_SYNCS,
         "consensus.advertised": "other members reach this node at its address in --raft-peers",
         "raft.bootstrap": "the membership is set by --raft-peers, so no bootstrap is needed",
         "raft.snapshot-interval": _RAFT_LOG,
@@ -325,9 +318,6 @@ _IGNORED_FLAGS: Mapping[str, Mapping[str, str]] = {
     },
     "builder": {
         **_EXECUTION_SERVERS,
-        **{f"backruns-{name}": _NO_BACKRUNS for name in _BACKRUNS.split()},
-        **{f"gas-limiter-{name}": _NO_SENDER_LIMITS for name in _GAS_LIMITER.split()},
-        **{f"compute-limiter-{name}": _NO_SENDER_LIMITS for name in _COMPUTE_LIMITER.split()},
         "flashblocks.enabled": "flashblocks are always on",
         "enable-flashblocks": "flashblocks are always on",
         "flashblocks.continuous-build": "candidates are always built continuously",

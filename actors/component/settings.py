@@ -56,6 +56,15 @@ def load(settings_type: type[T], values: Mapping[str, Any]) -> T:
         raise SettingsError(f"{flag_name(field[1])}: {_describe_invalid(error)}" if field else str(error)) from error
 
 
+def migrate(values: Mapping[str, Any]) -> dict[str, Any]:
+    """Return setting values that an earlier release has stored, in the form that `load` accepts."""
+    return {
+        key: value.strip().replace(" ", "%20") if key.endswith("_url") and isinstance(value, str) else value
+        for key, value in values.items()
+        if key != "builder_ws_urls"  # it had no effect
+    }
+
+
 def field_types(settings_type: type[msgspec.Struct]) -> dict[str, Any]:
     """Return the resolved type of every field by name, in definition order."""
     hints = get_type_hints(settings_type)

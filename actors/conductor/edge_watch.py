@@ -124,7 +124,7 @@ class EdgeWatch:
             count = await client.call(PROBE_METHOD, kind, enough, timeout_s=CALL_S_MAX)
         except RpcNoResponse:
             count = None
-        except RpcRejected:  # an earlier release, or another JWT secret, with which the counts are not comparable
+        except RpcRejected:  # the peer has another JWT secret, so the counts are not comparable
             count = 0
         self._reach[kind].on_peer_probe(_now(), node, count if isinstance(count, int) else None, requested_at)
         self._report()

@@ -41,7 +41,7 @@ def delete_table(name: str) -> None:
 
 
 def remove_stale_tables() -> None:
-    """Remove the tables whose process has exited, as those of an earlier release's killed drill.
+    """Remove the tables whose process has exited without removing them.
 
     They block the Raft ports that the next cluster gets. Without root or nft, this does nothing.
     """

@@ -111,7 +111,7 @@ class OverloadGuard:
                 with HedgedRequest[int]("tip") as request:
                     request.ask(self._ingresses, self._query_tip)
                     await request.wait(lambda: request.is_exhausted, TIP_QUERY_S_MAX)
-                self._ingress_tip = max(request.results.values(), default=0)  # an ingress of 0.5.0 lacks the method
+                self._ingress_tip = max(request.results.values(), default=0)
                 self._tip_queried_at = self._now()
         return max(self._core.overload.suggested_tip(self._now()), self._ingress_tip)
 
@@ -169,7 +169,7 @@ class OverloadGuard:
 
     async def _query_waiting(self, ingress: RpcClient, cursor: object) -> None:
         """Learn what has reached an ingress through other rpc-nodes, because its replacement may come to this one."""
-        with suppress(RpcNoResponse, RpcRejected, WireError):  # an ingress of 0.6.0 lacks the method
+        with suppress(RpcNoResponse, RpcRejected, WireError):
             headers = bearer_header(self._secret, time.time())
             response = await ingress.call("ingress_waitingTransactions", cursor, headers=headers)
             cursor, candidates = decode_waiting(response, self._now())

@@ -73,7 +73,6 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
             "made after the snapshot; if empty, --op-node-urls is used"
         ),
     ] = ()
-    builder_ws_urls: Annotated[tuple[str, ...], Meta(description="Ignored; accepted for compatibility")] = ()
     state_edits: Annotated[
         bool,
         Meta(

@@ -21,7 +21,7 @@ def public_url(url: str) -> str:
 
 
 async def find_public_url(url: str) -> str:
-    """Return `public_url`, or `url` for a node that has none, such as one of an early release."""
+    """Return `public_url`, or `url` for a node that has none, such as an upstream execution client."""
     client = RpcClient(public_url(url), timeout_s=PROBE_S_MAX)
     try:
         await client.call("eth_chainId")

@@ -38,7 +38,6 @@ SEEDS_MAX: Final = 10**9
 PROGRESS_S: Final = 2.0
 SEEDS_PER_CHUNK: Final = 2
 EXIT_FAILED = 1
-EXECUTION_CHOICES: Final = ("mixed", "real", "model")
 PRUNED_PERIOD: Final = 3
 REWINDABLE_PERIOD: Final = 5
 UPSTREAM_PERIOD: Final = 4
@@ -147,8 +146,6 @@ def run(options: argparse.Namespace, _: object = None) -> int:
     if not 0 <= (options.seeds or 0) <= SEEDS_MAX:
         raise DrillError(f"--seeds {options.seeds}: must be between 0 and {SEEDS_MAX}")
     selection = Selection(kinds=options.faults, mutant=options.mutant)
-    if options.execution not in (None, "real"):
-        _print_progress(f"--execution {options.execution} has no effect: every seed runs the production components")
     if options.seed is not None and options.seeds is None:
         return _replay_seed(options.seed, selection, options.history, as_json=options.json)
     first = options.seed or 0
@@ -181,9 +178,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
         choices=sorted(MUTANTS),
         default="",
         help="simulate a system with this defect, which the checker must catch (default: no defect)",
-    )
-    parser.add_argument(
-        "--execution", choices=EXECUTION_CHOICES, help="no effect; accepted for earlier scripts (default: none)"
     )
     parser.add_argument(
         "--jobs", type=int, default=os.cpu_count() or 1, help="number of worker processes (default: one per CPU)"

@@ -32,15 +32,6 @@ _CLEANUP_PLUGIN = "flashblocks-cleanup"
 _EVIDENCE_PLUGIN = "flashblocks-evidence"
 
 
-def __getattr__(name: str) -> Any:
-    """Import `Account` and `Chain` on first use, because every pytest run in the environment loads this module."""
-    if name not in ("Account", "Chain"):
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from flashblocks.chaos import chain
-
-    return getattr(chain, name)
-
-
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Register the ini option `flashblocks_up`, and the option that names a running cluster."""
     parser.getgroup("flashblocks").addoption(

@@ -29,7 +29,7 @@ from flashblocks.actors.cluster.storage.failed_start import undone_unless_starte
 from flashblocks.actors.cluster.storage.own_files import own_paths
 from flashblocks.actors.cluster.storage.preflight import DirectoryInUse
 from flashblocks.actors.cluster.storage.stored_cluster import undo_first_start
-from flashblocks.actors.component.aliases import RAFT_ALWAYS_SYNCS, parse_duration_s
+from flashblocks.actors.component.aliases import parse_duration_s
 from flashblocks.actors.component.chain_files import CHAIN_FILE, parse_chain_id, read_chain_id
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.component.log_levels import LOG_LEVELS, parse_log_level
@@ -114,8 +114,6 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     access_options.configure(parser.add_argument_group("network access"), defaults)
     _add_multi_host_options(parser.add_argument_group("multiple hosts"), defaults)
     _add_observability_options(parser.add_argument_group("logs, traces and live page"), defaults)
-    # Accepted for compatibility with earlier releases.
-    parser.add_argument("--raft-fsync", action="store_true", help=argparse.SUPPRESS)
 
 
 def _add_general_options(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
@@ -218,7 +216,6 @@ def _add_chain_options(group: argparse._ArgumentGroup, defaults: ClusterOptions)
     )
     group.add_argument(
         "--dev",
-        "--rewindable",
         dest="rewindable",
         type=_parse_boolean,
         nargs="?",
@@ -354,8 +351,6 @@ def _parse_log_level(text: str) -> str:
 def run(options: argparse.Namespace) -> int:
     """Start the cluster and show it. Stop it on exit unless it was detached."""
     command_at = _process_started_at()
-    if options.raft_fsync:
-        print_notice(f"--raft-fsync has no effect: {RAFT_ALWAYS_SYNCS}")
     for flag, value in (("--wait", options.wait), ("--port-offset", options.port_offset)):
         if value and options.address is None:
             print_notice(f"{flag} has no effect without --address")

@@ -79,7 +79,7 @@ class LineageTracker:
         head = self.lineage.head
         is_earlier = head is None or head.epoch < rewind.epoch or head.override_base is not None
         is_missed = self._advance(now, rewind) and is_earlier
-        seen = head.number if is_missed and head is not None else 0  # releases up to 0.6.0 send no `highest_head`
+        seen = head.number if is_missed and head is not None else 0
         self._highest_head = max(self._highest_head, rewind.highest_head, seen)
         return is_missed and self.is_dated
 

@@ -54,8 +54,7 @@ class ForwardResult(msgspec.Struct, frozen=True, array_like=True):
     A result with the number NOTIFICATION_NUMBER is unsolicited. With CODE_ACTIVE_BUILDER it announces that the receiver
     builds the next block. With CODE_DIRECT_SEND, it has accepted a transaction at its own port: `hash` is the sender's
     address, and `message` the nonce in hex. With any other code it reports that the receiver dropped the previously
-    accepted transaction `hash`; such reports are replayed to later connections. Releases up to 0.6.0 take a direct send
-    for the drop of an unknown transaction, and ignore it.
+    accepted transaction `hash`; such reports are replayed to later connections.
     """
 
     number: int

@@ -1,4 +1,4 @@
-"""cluster-setup.sh, alone and in turn with the released launcher files, on a small tree and with a fake pip."""
+"""cluster-setup.sh, on a small tree and with a fake pip."""
 
 import os
 import shutil
@@ -10,7 +10,6 @@ import yaml
 
 from flashblocks.actors.hosts.ray_probe import Mode
 from flashblocks.actors.hosts.ray_tls import NodeTls
-from tests.support.installations import check_out_release
 
 pytestmark = [pytest.mark.extended, pytest.mark.skipif(shutil.which("rsync") is None, reason="needs rsync")]
 
@@ -48,8 +47,8 @@ class Host:
         variables = {"HOME": str(self.home), "PATH": f"{self.home}/bin:{os.defpath}", "FAILING": failing}
         return subprocess.check_output(["bash", "-c", command], env=variables, cwd=self.home, text=True)
 
-    def update(self, tree: str, launcher: Path = ROOT, failing: str = "no argument") -> bool:
-        """Install *tree* with the cluster.yaml in the directory *launcher*. Return whether the package was replaced."""
+    def update(self, tree: str, failing: str = "no argument") -> bool:
+        """Install *tree* with cluster.yaml. Return whether the package was replaced."""
         modules = {f"only_in_{tree}.py": "", "shared.py": tree}
         files = {"pyproject.toml": "", SCRIPT.name: SCRIPT.read_text()}
         shutil.rmtree(self._sources, ignore_errors=True)
@@ -57,7 +56,7 @@ class Host:
         for name, text in (files | {f"raft/{name}": text for name, text in modules.items()}).items():
             (self._sources / name).write_text(text)
             os.utime(self._sources / name, (MODIFIED_AT, MODIFIED_AT))
-        config = yaml.safe_load((launcher / "cluster.yaml").read_text())
+        config = yaml.safe_load((ROOT / "cluster.yaml").read_text())
         for target, source in config["file_mounts"].items():
             if source in (*files, "raft"):
                 self.run(f"rsync -a {self._sources / source}{'' if source in files else '/'} {target}")
@@ -66,15 +65,9 @@ class Host:
         return "the package is installed" in output
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.4.0+4249cf53"])
-def test_released_file_and_script_continue_each_others_installation(release: str, tmp_path: Path) -> None:
-    released = check_out_release(release, tmp_path / "release", "cluster.yaml")
+def test_package_is_installed_only_when_the_tree_has_changed(tmp_path: Path) -> None:
     host = Host(tmp_path)
-    assert host.update("a", released)
-    assert not host.update("a")
-    assert host.update("b", released)
-    assert host.update("c")
-    assert not host.update("c", released)
+    assert [host.update(tree) for tree in "aab"] == [True, False, True]
     assert (host.home / ".bashrc").read_text().count("flashblocks/venv") == 1
 
 

@@ -26,11 +26,6 @@ def test_json_output(block: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert (row["file"], row["hash_match"], row["gas"]) == (block, True, 953_624)
 
 
-def test_accepts_obsolete_trace_cache_option(block: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    (row,) = replay(capsys, block, "--trace-cache", str(tmp_path))
-    assert row["hash_match"]
-
-
 def test_reports_unreadable_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["replay", str(tmp_path / "nothing.json")]) == 1
     assert "FileNotFoundError" in capsys.readouterr().out

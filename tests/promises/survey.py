@@ -12,7 +12,7 @@ import aiohttp
 
 from flashblocks import client
 from flashblocks.actors.component.registry import COMPONENTS
-from flashblocks.chaos import api
+from flashblocks.chaos import api, chain
 from flashblocks.cli import pytest_plugin
 from flashblocks.cli.main import COMMANDS, main
 from flashblocks.wire import flashblock
@@ -119,8 +119,8 @@ def python_names() -> dict[str, list[str]]:
         "Flashblock.diff": flashblock.FlashblockDiff,
         "Flashblock.metadata": flashblock.FlashblockMetadata,
         "Preconfirmation.receipt": flashblock.FlashblockReceipt,
-        "Account": pytest_plugin.Account,
-        "Chain": pytest_plugin.Chain("", endpoints),
+        "Account": chain.Account,
+        "Chain": api.Chain("", endpoints),
         **{f"api.{each.__name__}": each for each in (api.Group, api.ActiveFault, api.Report)},
     }
     methods = {name: each for name, each in vars(api.Chain).items() if inspect.isfunction(each) and name[0] != "_"}

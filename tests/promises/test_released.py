@@ -2,9 +2,7 @@
 
 import ast
 import json
-import os
 import re
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -16,7 +14,6 @@ from flashblocks.actors.hosts.agent import HostAgent
 from flashblocks.cli.main import main
 from flashblocks.tracing import names
 from tests.promises.survey import missing, missing_keys, options, python_names, released
-from tests.tiers.suites import SUITES
 
 ROOT = Path(__file__).parents[2]
 
@@ -54,14 +51,6 @@ def test_a_missing_json_key_is_noticed():
     assert missing_keys("leader show", {"active": True}, {"epoch": 1, "other": {"group": ""}}) == {"group"}
 
 
-def test_obsolete_options_are_accepted_with_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["up", "--raft-fsync", "--groups", "0"]) == 1
-    assert main(["run", "builder", "--backruns-enabled", "--gas-limiter-max-gas-per-address", "5"]) == 2
-    stderr = capsys.readouterr().err
-    for flag in ("--raft-fsync", "--backruns-enabled", "--gas-limiter-max-gas-per-address"):
-        assert f"{flag} has no effect: " in stderr
-
-
 def test_released_drills_are_listed(capsys):
     assert main(["drill", "list", "--json"]) == 0
     assert missing("drills", {"names": [drill["name"] for drill in json.loads(capsys.readouterr().out)]}) == {}
@@ -74,18 +63,6 @@ def test_released_span_and_attribute_names_are_defined():
 def test_released_make_targets_exist() -> None:
     rules = re.findall(r"^([a-z][a-z0-9 -]*):(?! \w+ =)", (ROOT / "Makefile").read_text(), re.MULTILINE)
     assert set(released("make").split()) <= set(" ".join(rules).split())
-
-
-def test_released_make_targets_run_suites_of_the_release_tier() -> None:
-    def suites(*words: str) -> list[str]:
-        command = ["make", "--dry-run", "--old-file=tools", *words]
-        printed = subprocess.check_output(command, cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True)
-        return printed.partition(" release ")[2].split()
-
-    named = [suites(target) for target in ("test-install", "stalls", "pythons", "web3-7")]
-    named += [suites("test-part", f"PART={part}") for part in range(1, 11)]
-    assert all(named)
-    assert {name for names in named for name in names} <= {each.name for each in SUITES if each.tier == "release"}
 
 
 def test_released_python_names_exist():

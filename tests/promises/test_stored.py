@@ -23,7 +23,7 @@ from tests.system.command_line import flashblocks, running_cluster
 STORED = Path(__file__).with_name("stored")
 SAMPLES = sorted(path.name.removesuffix(".tar.xz") for path in STORED.glob("*.tar.xz"))
 NAME = f"old-{os.getpid()}"
-OPTIONS = ("--rewindable", "--log-level", "warn", "--trusted-proxy-addresses", "10.0.0.9")
+OPTIONS = ("--dev", "--log-level", "warn", "--trusted-proxy-addresses", "10.0.0.9")
 EXTRA_OPTIONS = {
     # A chain from before Jovian schedules that upgrade and the next.
     "data-3ee4a56": ("--upgrade", "jovian@+10m", "--upgrade", "karst@+20m"),

@@ -63,7 +63,7 @@ async def check_internal_ports(endpoints: dict[str, Any]) -> None:
 
 def check_cluster(directory: Path) -> None:
     root = run_root()
-    options = ("--groups", "2", "--proxies", "1", "--rewindable", "--trusted-proxy-addresses", "127.0.0.1")
+    options = ("--groups", "2", "--proxies", "1", "--dev", "--trusted-proxy-addresses", "127.0.0.1")
     with running_cluster(*options, name="default") as cluster:
         assert "the reverse proxy at 127.0.0.1 needs a JWT" in cluster.notices
         endpoints = cluster.endpoints

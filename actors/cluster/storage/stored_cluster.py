@@ -29,6 +29,7 @@ from flashblocks.actors.component.chain_files import (
 )
 from flashblocks.actors.component.dev_chain import is_dev_genesis
 from flashblocks.actors.component.restored_data import RESTORED_DIRECTORY
+from flashblocks.actors.component.settings import migrate
 from flashblocks.execution.chain.store import SEGMENT_MAGIC, SEGMENT_PATTERN, StoreError, read_frame
 from flashblocks.wire.genesis_outline import read_json_outline
 
@@ -187,6 +188,7 @@ def _with_round_trip(
 def _with_overrides(
     options: ClusterOptions, omitted: Collection[str], stored: dict[str, dict[str, str]], notes: list[str]
 ) -> ClusterOptions:
+    stored = {component: values for component in stored if (values := migrate(stored[component]))}
     if stored == options.overrides:
         return options
     from flashblocks.actors.cluster.overrides import check_overrides, format_overrides

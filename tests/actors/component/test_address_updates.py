@@ -43,3 +43,16 @@ async def test_component_gets_each_change_once_and_a_restarted_one_the_latest(wo
     await asyncio.wait([running])
     assert watcher.component.seen == [["a"], ["a", "b"], ["b"]]
     assert AddressWatcher(KIND, original, path, structlog.get_logger()).component.seen == [["b"]]
+
+
+@on_virtual_clock
+async def test_supervisor_of_the_previous_release_may_pass_a_removed_setting(world, tmp_path):
+    path = tmp_path / "settings.json"
+    original = {"name": "one", "peer_urls": ["a"], "builder_ws_urls": "ws://a"}
+    watcher = AddressWatcher(KIND, original, path, structlog.get_logger())
+    running = asyncio.create_task(watcher.run())
+    path.write_bytes(orjson.dumps({f"one/{KIND}": {**original, "peer_urls": ["b"]}}))
+    await asyncio.sleep(2 * POLL_S)
+    running.cancel()
+    await asyncio.wait([running])
+    assert watcher.component.seen == [["a"], ["b"]]

@@ -139,14 +139,9 @@ def test_empty_variable_counts_as_unset_unless_its_setting_can_be_empty(empty: s
         "ws://a/hunter2  # checked",
         "ws://a/hunter2\r/ws",
         "ws://a/hunter2\N{NO-BREAK SPACE}ws",
-        "ws://a?key=hunter2 b",
-        "http://a?key=hunter2 # checked",
-        "http://a/hunter2 # see a/b",
-        "http://a/hunter2\r/b",
-        "http://a/hunter2 http://b/c",
-        "http://a b/hunter2",
+        "http://a/hunter2 b",
+        "http://user:hunter2 b@a",
         "http://a?key=hunter2 http://b",
-        "http://a http://user:hunter2@b",
     ],
 )
 def test_white_space_in_a_url_is_rejected_without_echoing_it(key: str, prefix: str, url: str) -> None:
@@ -155,9 +150,7 @@ def test_white_space_in_a_url_is_rejected_without_echoing_it(key: str, prefix: s
     assert "hunter2" not in str(rejected.value)
 
 
-@pytest.mark.parametrize(
-    "url", ["", "http://a/b%20c", "http://a/b c", "ws://user:two words@a/ws", "https://a/?client=my app"]
-)
+@pytest.mark.parametrize("url", ["", "http://a/b%20c"])
 def test_usable_url_loses_only_the_white_space_around_it(url: str) -> None:
     assert load(Settings, {"port": 1, "upstream_ws": "ws://a", "builder_url": f" {url}\r\n"}).builder_url == url
 

@@ -11,11 +11,10 @@ from flashblocks.chaos.simulation.cli import SeedOutcome, Selection, Summary, ru
 
 
 @pytest.mark.extended
-def test_passing_seeds_print_summary_and_the_execution_option_only_a_note(capsys):
-    assert app(["simulate", "--seeds", "1", "--execution", "model"]) == 0
+def test_passing_seeds_print_summary(capsys):
+    assert app(["simulate", "--seeds", "1"]) == 0
     captured = capsys.readouterr()
     assert captured.out.startswith("PASS: 1 seeds, 0 failed") and "seeds per CPU minute" in captured.out
-    assert "--execution model has no effect" in captured.err
 
 
 @pytest.mark.extended

@@ -21,7 +21,7 @@ def notice(arguments: str) -> str:
         ("", "--dev adds snapshots"),
         ("--data-dir chain", "unless --trusted-proxy-addresses names it"),
         ("--trusted-proxy-addresses 127.0.0.1", "127.0.0.1 needs a JWT"),
-        ("--host 0.0.0.0 --rewindable", "evm_revert"),
+        ("--host 0.0.0.0 --dev", "evm_revert"),
         ("--host 0.0.0.0 --insecure-dev-access", "WARNING: development methods are on for anyone"),
         ("--host 0.0.0.0 --gateway-dev-access --insecure-dev-access", "WARNING: development methods are on for anyone"),
         ("--host 0.0.0.0 --gateway-dev-access --operator-addresses 10.1.0.0/16", ", 10.1.0.0/16;"),
@@ -49,7 +49,7 @@ def test_up_says_nothing_if_they_are_off(arguments: str) -> None:
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [
-        ("--no-dev-methods --rewindable", "cannot be used with --no-dev-methods"),
+        ("--no-dev-methods --dev", "cannot be used with --no-dev-methods"),
         ("--insecure-dev-access --address auto", "cannot be used with --address"),
         ("--gateway-dev-access --address auto", "--gateway-dev-access is for a single machine"),
         ("--idle-timeout 5", "must be between 30 and"),

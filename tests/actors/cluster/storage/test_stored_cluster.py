@@ -252,6 +252,13 @@ def test_new_round_trip_and_settings_replace_the_stored_ones(tmp_path):
     ]
 
 
+def test_settings_that_an_earlier_release_has_stored_are_migrated(tmp_path):
+    earlier = {"rpc-node": {"builder_ws_urls": "ws://a"}, "conductor": {"builder_url": "http://a/b c"}}
+    stored = read_stored_cluster(write_directory(tmp_path, replace(THREE, overrides=earlier)))
+    options, _ = reconcile(ClusterOptions(), UNTUNED, stored)
+    assert options.overrides == {"conductor": {"builder_url": "http://a/b%20c"}}
+
+
 def test_stored_setting_that_no_longer_applies_is_refused(tmp_path):
     stored = read_stored_cluster(write_directory(tmp_path, TUNED))
     with pytest.raises(OptionsError, match="--set '' removes it"):
