@@ -1,9 +1,10 @@
 """Modular exponentiation for precompile 0x05 (EIP-198; gas of EIP-2565, and of EIP-7883 since Osaka).
 
-py-evm's version wrongly returns 0 for an empty base with exponent 0, where the result is 1 mod m.
+py-evm's version wrongly returns 0 for an empty base with exponent 0, where the result is 1 mod m. It
+also uses the built-in `pow`, which is ten times slower than the gas price assumes.
 """
 
-from flashblocks.execution.evm.modular_power import mod_pow
+import gmpy2
 
 Bytes = bytes | memoryview
 
@@ -14,6 +15,8 @@ OSAKA_GAS_MINIMUM = 500
 OSAKA_SMALL_BYTES = 32  # multiplication has a flat price up to this size of base and modulus
 OSAKA_SMALL_GAS = 16
 OSAKA_LENGTH_BYTES_MAX = 1_024  # EIP-7823; applies to each of base, exponent and modulus
+# In exponent bytes × modulus bytes². A shorter call keeps the GIL, because getting it back can take milliseconds.
+GIL_RELEASE_WORK_MIN = 16_000
 
 
 def modexp_lengths(data: Bytes) -> tuple[int, int, int]:
@@ -51,5 +54,6 @@ def modexp(data: Bytes) -> bytes:
         numbers.append(int.from_bytes(piece, "big") << 8 * (size - len(piece)))
         start += size
     base, exponent, modulus = numbers
-    result = mod_pow(base, exponent, modulus) if modulus else 0
+    with gmpy2.context(allow_release_gil=exponent_size * modulus_size**2 >= GIL_RELEASE_WORK_MIN):
+        result = int(gmpy2.powmod(base, exponent, modulus)) if modulus else 0
     return result.to_bytes(modulus_size, "big")

@@ -13,7 +13,6 @@ from flashblocks.execution.chain_spec import Rules
 from flashblocks.execution.errors import InvalidTransaction, OutOfTime
 from flashblocks.execution.evm import portable
 from flashblocks.execution.evm.modexp import OSAKA_LENGTH_BYTES_MAX, modexp, modexp_gas, modexp_lengths
-from flashblocks.execution.evm.modular_power import load_libcrypto
 from flashblocks.execution.evm.p256 import load_cryptography, p256_verify
 from flashblocks.execution.primitives.signature import CURVE_ORDER, recover_allowing_high_s
 from flashblocks.execution.state.block_state import BlockState
@@ -69,7 +68,6 @@ PORTABLE_PAIRING_GAS_PER_S = 15e6
 GAS_PER_S_DEFAULT = 100e6  # hashes and copies, which memory size bounds
 # MODEXP speed, keyed by whether Osaka is active; Osaka charges more gas for the same work.
 MODEXP_GAS_PER_S = {False: 15e6, True: 130e6}
-MODEXP_GAS_PER_S_WITHOUT_OPENSSL = {False: 1.5e6, True: 20e6}
 
 TRUE_WORD = bytes(31) + b"\1"
 FALSE_WORD = bytes(32)
@@ -136,7 +134,7 @@ def _with_input_limits(found: dict[int, Precompile], rules: Rules) -> dict[int, 
 def gas_throughput(osaka: bool) -> dict[bytes, float]:
     """Return the assumed gas per second, by address, of the precompiles in which one call can run for long."""
     found = {address(number): gas_per_s for number, gas_per_s in GAS_PER_S.items()}
-    found[address(MODEXP)] = (MODEXP_GAS_PER_S if load_libcrypto() else MODEXP_GAS_PER_S_WITHOUT_OPENSSL)[osaka]
+    found[address(MODEXP)] = MODEXP_GAS_PER_S[osaka]
     return found
 
 
