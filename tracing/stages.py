@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import time
+from functools import cache
+from math import isfinite
 from typing import TYPE_CHECKING
 
 from opentelemetry.trace import SpanKind
+from prometheus_client import CollectorRegistry, Histogram
 
 from flashblocks.tracing import names
 from flashblocks.tracing.context import (
@@ -16,15 +19,15 @@ from flashblocks.tracing.context import (
     stage_span,
     transaction_root,
 )
-from flashblocks.tracing.durations import StageDurations
 from flashblocks.tracing.engine_calls import PayloadTraces
 from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.tracer import Tracer, component_tracer
 
 if TYPE_CHECKING:
-    from prometheus_client import CollectorRegistry
-
     from flashblocks.wire.frames import FlashblockFrame
+
+METRIC = "flashblocks_stage_seconds"
+BUCKETS_S = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4)
 
 BLOCK_ONLY_STAGES = frozenset((names.PUBLISH, names.PENDING, names.APPLY))
 """Stages omitted from transaction traces.
@@ -72,14 +75,26 @@ class StageRecorder:
     def __init__(self, tracer: Tracer, registry: CollectorRegistry | None = None) -> None:
         self.tracer = tracer
         self._payloads = PayloadTraces()
-        self._durations = StageDurations()
-        if registry is not None:
-            registry.register(self._durations)
+        durations = Histogram(
+            METRIC,
+            "Duration of each stage from transaction submission to preconfirmation",
+            ["stage"],
+            buckets=BUCKETS_S,
+            registry=registry,
+        )
+        self._histogram_of = cache(durations.labels)  # `labels` takes as long as an observation
 
     def observe(self, stage: str, seconds: float, trace: TraceContext | None = None) -> None:
-        """Add a duration to the stage histogram, with the trace as its exemplar if the trace is recorded."""
-        is_recorded = trace is not None and trace.sampled and self.tracer.enabled
-        self._durations.observe(stage, seconds, trace if is_recorded else None)
+        """Add a duration to the stage histogram, with the trace as its exemplar if the trace is recorded.
+
+        A negative duration, caused by clock skew, counts as zero.
+        """
+        if not isfinite(seconds):
+            return
+        exemplar = None
+        if trace is not None and trace.sampled and self.tracer.enabled:
+            exemplar = {"trace_id": f"{trace.trace_id:032x}"}
+        self._histogram_of(stage).observe(max(0.0, seconds), exemplar)
 
     def record_flashblock(
         self,

@@ -20,10 +20,9 @@ from flashblocks.tracing.context import (
     set_run_name,
     transaction_root,
 )
-from flashblocks.tracing.durations import METRIC
 from flashblocks.tracing.reader import orphan_spans, outline, root_span, select_trace
 from flashblocks.tracing.rpc_node_spans import PendingTrace
-from flashblocks.tracing.stages import StageRecorder
+from flashblocks.tracing.stages import METRIC, StageRecorder
 from flashblocks.tracing.tracer import Tracer, noop_tracer
 from flashblocks.tracing.transaction_spans import ERRORS_PER_S_MAX, WAITING_S_MAX, SendTrace
 from tests.tracing.tracer_harness import MemoryExporter, TracerHarness, hex_id
@@ -68,6 +67,15 @@ def test_without_frame_context_only_duration_is_recorded():
     harness.stages.record_flashblock("", names.VALIDATE, 1.0, 1.5, number=7, index=2, payload_id=PAYLOAD)
     assert harness.spans() == []
     assert harness.registry.get_sample_value(f"{METRIC}_count", {"stage": names.VALIDATE}) == 1
+
+
+def test_negative_duration_counts_as_zero_and_one_that_is_not_finite_is_ignored():
+    harness = TracerHarness()
+    for seconds in (-1.0, 0.25, float("nan"), float("inf")):
+        harness.stages.observe("one", seconds)
+    assert harness.registry.get_sample_value(f"{METRIC}_sum", {"stage": "one"}) == 0.25
+    assert harness.registry.get_sample_value(f"{METRIC}_count", {"stage": "one"}) == 2
+    assert harness.registry.get_sample_value(f"{METRIC}_bucket", {"stage": "one", "le": "0.0005"}) == 1
 
 
 def test_disabled_tracer_returns_empty_frame_context():

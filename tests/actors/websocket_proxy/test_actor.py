@@ -15,7 +15,7 @@ from flashblocks.actors.links.websocket.connections import LinkClientConnection
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.settings import Settings
 from flashblocks.tracing.context import TraceContext
-from flashblocks.tracing.durations import METRIC
+from flashblocks.tracing.stages import METRIC
 from flashblocks.wire.external_stream import ExternalStreamDecoder
 from flashblocks.wire.flashblock import (
     FlashblockLog,
