@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 import platform
 import stat
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from hashlib import sha256
@@ -18,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
 from flashblocks.execution.evm import backend
+from flashblocks.wire.durable import write_file
 
 if TYPE_CHECKING:
     from flashblocks.execution.evm.wasm import Module
@@ -58,7 +58,7 @@ def load_module(raw: bytes, directory: Path | None = None) -> Module:
             return Module.load(f"/dev/fd/{file.fileno()}")
     module = Module.compile(raw)
     with suppress(OSError):
-        _write_atomically(path, module.machine_code())
+        _store(path, module.machine_code())
     return module
 
 
@@ -85,18 +85,10 @@ def _open_if_private(path: Path) -> Iterator[BinaryIO]:
         yield file
 
 
-def _write_atomically(path: Path, code: bytes) -> None:
+def _store(path: Path, code: bytes) -> None:
     """Write the code and its checksum atomically, because another process may be about to load it."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     mode = path.parent.stat().st_mode
     if mode & WRITABLE_BY_OTHERS:  # created under a umask such as 002; the file would never be trusted
         path.parent.chmod(stat.S_IMODE(mode) & ~WRITABLE_BY_OTHERS)
-    with tempfile.NamedTemporaryFile(dir=path.parent, delete=False) as file:  # mode 0600
-        try:
-            file.write(code + sha256(code).digest())  # wasmtime ignores what follows its ELF image
-            file.flush()
-            os.fsync(file.fileno())
-            os.replace(file.name, path)
-        except OSError:
-            os.unlink(file.name)
-            raise
+    write_file(path, code + sha256(code).digest(), private=True)  # wasmtime ignores what follows its ELF image
