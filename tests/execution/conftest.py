@@ -129,10 +129,8 @@ def block_vectors() -> list[Path]:
 
 @pytest.fixture(params=["revm", "interpreter"])
 def each_engine(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Run the test once on revm and once on the interpreter, as if `wasmtime` were not installed."""
-    if request.param == "revm":
-        pytest.importorskip("wasmtime")
-    else:
+    """Run the test once on revm and once on the interpreter, as if `wasmtime` could not run."""
+    if request.param != "revm":
         monkeypatch.setattr(backend, "_idle_instances", [])
         monkeypatch.setattr(backend, "_selected_module", [None])
 

@@ -387,7 +387,6 @@ class TestDifferential:
         "count", [pytest.param(10, marks=pytest.mark.extended), pytest.param(500, marks=pytest.mark.release)]
     )
     def test_traces(self, fork: EelsFork, count: int) -> None:
-        pytest.importorskip("wasmtime")
         for seed in seeds(20_000, count):
             assert_traces_agree(fork, seed)
 

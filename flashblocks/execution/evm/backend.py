@@ -1,4 +1,4 @@
-"""Select the EVM backend: revm if `wasmtime` is installed, otherwise (and to trace opcodes) the interpreter.
+"""Select the EVM backend: revm if `wasmtime` can run, otherwise (and to trace opcodes) the interpreter.
 
 Idle revm instances are kept for the next transaction. Popping one from the list is thread-safe, and each instance runs
 one transaction at a time. An instance that is not kept is closed at once.
@@ -49,7 +49,7 @@ revm_faults: "deque[str]" = deque(maxlen=16)
 
 _idle_instances: "list[RevmInstance]" = []
 _selected_module: "list[Module | None]" = []
-_interpreter_reason = ["the wasmtime package is not installed"]
+_interpreter_reason = ["no engine was selected"]
 
 
 def engine_code() -> bytes:
@@ -227,12 +227,10 @@ def _release_all() -> None:
 
 
 @cache
-def _compile_module() -> "Module | None":
-    """Compile revm in this process (about 0.3 s), if no module was selected. Return None without wasmtime."""
-    try:
-        from flashblocks.execution.evm.wasm import Module
-    except ImportError:
-        return None
+def _compile_module() -> "Module":
+    """Compile revm in this process (about 0.3 s), if no module was selected."""
+    from flashblocks.execution.evm.wasm import Module
+
     return Module.compile(engine_code())
 
 

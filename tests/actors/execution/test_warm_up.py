@@ -26,7 +26,6 @@ def test_warm_up_tolerates_a_head_that_cannot_be_built_on() -> None:
 @pytest.mark.extended
 def test_clients_start_without_py_evm() -> None:
     """Importing py-evm costs a second of CPU and 15 MB, and only the interpreter needs it."""
-    pytest.importorskip("wasmtime")
     code = (
         "import sys, flashblocks.actors.execution.warm_up as it\n"
         "import flashblocks.actors.builder.actor, flashblocks.actors.fallback_el.actor\n"
@@ -53,7 +52,6 @@ def test_warm_up_loads_the_interpreter_without_wasmtime() -> None:
 
 @pytest.mark.extended
 def test_trap_without_memory_for_the_interpreter_fails_only_that_call() -> None:
-    pytest.importorskip("wasmtime")
     code = """
 import re, resource, sys
 from flashblocks.actors.execution.warm_up import warm_up_process

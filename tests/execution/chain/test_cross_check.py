@@ -4,8 +4,6 @@ from typing import Any
 
 import pytest
 
-pytest.importorskip("wasmtime")
-
 from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.cross_check import EngineMismatch, cross_check_block
 from flashblocks.execution.errors import OutOfTime

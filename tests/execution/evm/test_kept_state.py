@@ -13,8 +13,6 @@ from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.evm.message import EvmCall
 from flashblocks.execution.state.block_state import BlockState
 
-pytest.importorskip("wasmtime")
-
 SENDER, ROUTER, COUNTER = (bytes((number,)) * 20 for number in (0x31, 0x32, 0x33))
 INCREMENT = "push0 sload 1 add dup1 push0 sstore selfbalance add push0 mstore 32 push0 return"
 FORWARD = f"32 push0 push0 push0 push0 0x{COUNTER.hex()} gas call again: calldatasize @again jumpi 32 push0 return"

@@ -16,8 +16,6 @@ from typing import Any
 
 import pytest
 
-pytest.importorskip("wasmtime")
-
 from flashblocks.execution.errors import OutOfTime, WasmTrap
 from flashblocks.execution.evm import backend
 from flashblocks.execution.evm.assembler import assemble

@@ -10,8 +10,6 @@ from unittest.mock import Mock
 import orjson
 import pytest
 
-pytest.importorskip("wasmtime")
-
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.evm import opcodes as op
 from flashblocks.execution.evm.assembler import OPCODES, assemble

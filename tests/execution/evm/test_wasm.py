@@ -3,12 +3,10 @@
 from pathlib import Path
 
 import pytest
+import wasmtime
 
 from flashblocks.execution.errors import WasmTrap
-
-wasmtime = pytest.importorskip("wasmtime")
-
-from flashblocks.execution.evm.wasm import Instance, Module  # noqa: E402
+from flashblocks.execution.evm.wasm import Instance, Module
 
 SOURCE = """
 (module

@@ -225,7 +225,6 @@ DELEGATING = "0xef0100" + CALLER[2:]
 @pytest.mark.parametrize("other", [LOGGING, REVERTS, DELEGATING], ids=["logging", "reverting", "delegating"])
 @pytest.mark.parametrize("source", CALLS.values(), ids=CALLS)
 def test_revm_call_trace_matches_interpreter(source: str, other: str) -> None:
-    pytest.importorskip("wasmtime")
     code = "0x" + assemble(source).hex()
     trace = agreed_trace(
         lambda create_tracer, _: run_trace(create_tracer, code=code, other=other, gas=500_000),

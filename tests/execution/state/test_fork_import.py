@@ -201,7 +201,6 @@ def test_forked_block_replays_from_witness(new_chain: Any):
 
 def test_engines_trace_a_forked_block_alike(new_chain: Any):
     """The last deposit needs a slot that is not imported, so it fails there, and has the prestate up to that slot."""
-    pytest.importorskip("wasmtime")
     code = Code.from_bytes(assemble("push0 5 sstore calldatasize sload"))
     chain = new_chain({CONTRACT: Account(1, 0, code, trie.update(None, {hashed_slot(5): 9}))})
 

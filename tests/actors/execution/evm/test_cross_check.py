@@ -7,8 +7,6 @@ from typing import Any
 import pytest
 from prometheus_client import CollectorRegistry
 
-pytest.importorskip("wasmtime")
-
 from flashblocks.actors.execution.evm import cross_check
 from flashblocks.actors.execution.evm.cross_check import CrossChecker
 from flashblocks.execution.chain.cross_check import EngineMismatch

@@ -6,8 +6,6 @@ from pathlib import Path
 
 import pytest
 
-pytest.importorskip("wasmtime")
-
 from flashblocks.actors.execution.evm import engine_cache
 from flashblocks.actors.execution.evm.engine_cache import cache_directory, load_engine
 from flashblocks.execution.evm import backend

@@ -145,7 +145,6 @@ async def test_timeout_and_not_found_errors() -> None:
 
 def busy_harness(**limits: Any) -> TraceHarness:
     """Return a harness whose latest block has eight transactions that run out of gas in revm, each after 12 ms."""
-    pytest.importorskip("wasmtime")
     harness = TraceHarness(slow_platform(), **limits)
     harness.extend([signed(4 + at, data=assemble("again: @again jump"), gas_limit=1_500_000) for at in range(8)])
     return harness
