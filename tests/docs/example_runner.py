@@ -9,8 +9,8 @@ import time
 from pathlib import Path
 
 from tests.docs.pages import Example
+from tests.docs.situations import SITUATIONS
 from tests.docs.terminal import Terminal, open_terminal
-from tests.promises.preparations import Preparations
 
 PAGE_S_MAX = 1800
 STARTS_CLUSTER = re.compile(r"(flashblocks|make) up\b")
@@ -73,8 +73,6 @@ EXIT_STATUSES = {
     "def test_the_stream_never_pauses(flashblocks):": 1,
 }
 
-EARLIER_EXPECTED_OUTPUT = {'op_node = Web3(Web3.HTTPProvider("http://127.0.0.1:9545"))': "'result'"}
-"""For examples that only the manuals of earlier releases have."""
 EXPECTED_OUTPUT = {
     'w3 = Web3(Web3.HTTPProvider("http://127.0.0.1:8545/public"))': "preconfirmed in block",
     'node = Web3(Web3.HTTPProvider("http://127.0.0.1:8545"))': "'result'",
@@ -117,15 +115,15 @@ def run_example(terminal: Terminal, example: Example) -> str:
     return terminal.run(command, EXIT_STATUSES.get(example.key, example.stated_status))
 
 
-def run_examples(page_name: str, printed: list[Example], home: Path, preparations: Preparations) -> dict[str, str]:
+def run_examples(page_name: str, printed: list[Example], home: Path) -> dict[str, str]:
     outputs: dict[str, str] = {}
     with open_terminal(home) as terminal:
         for example in printed:
-            if (page_name, example.key) in preparations and example.key not in outputs:
-                preparations[page_name, example.key](terminal)
+            if (page_name, example.key) in SITUATIONS and example.key not in outputs:
+                SITUATIONS[page_name, example.key](terminal)
             started = time.monotonic()
             output = run_example(terminal, example)
             outputs[example.key] = outputs.get(example.key, "") + output
             print(f"$ {example.key}  ({time.monotonic() - started:.0f} s)\n{output}")
-            assert (EARLIER_EXPECTED_OUTPUT | EXPECTED_OUTPUT).get(example.key, "") in output, example.key
+            assert EXPECTED_OUTPUT.get(example.key, "") in output, example.key
     return outputs

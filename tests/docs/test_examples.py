@@ -27,7 +27,6 @@ from tests.docs.pages import (
     shown_outputs,
 )
 from tests.docs.situations import SITUATIONS
-from tests.promises.preparations import RELEASED_PREPARATIONS
 
 README = ROOT / "README.md"
 GUIDES = ("how-to", "runbooks")
@@ -41,7 +40,7 @@ def run_page(page: Path, home: Path) -> dict[str, str]:
     """Run a page's examples, and return the output of each. Those of the README include its sentences' commands."""
     exempt = EXEMPT_IN_README if page == README else {}
     printed = [each for each in printed_in(page) if not is_exempt(each) and each.key not in exempt]
-    return run_examples(page.name, printed, home, RELEASED_PREPARATIONS | SITUATIONS)
+    return run_examples(page.name, printed, home)
 
 
 @pytest.mark.extended

@@ -12,13 +12,13 @@ import aiohttp
 
 from flashblocks import client
 from flashblocks.actors.component.registry import COMPONENTS
-from flashblocks.chaos import api, chain
+from flashblocks.chaos import api
 from flashblocks.cli import pytest_plugin
 from flashblocks.cli.main import COMMANDS, main
 from flashblocks.wire import flashblock
 
 RELEASED_FILE = Path(__file__).with_name("released.json")
-"""Every name that was ever released, by command or component. Entries are added, never removed."""
+"""The names that the previous release documents, by command or component; see `documented.py`."""
 EXCESS_PARAMS = [None] * 30
 """More parameters than any method takes, so that a known method rejects the call without effect."""
 METHOD_NOT_FOUND = -32601
@@ -119,7 +119,7 @@ def python_names() -> dict[str, list[str]]:
         "Flashblock.diff": flashblock.FlashblockDiff,
         "Flashblock.metadata": flashblock.FlashblockMetadata,
         "Preconfirmation.receipt": flashblock.FlashblockReceipt,
-        "Account": chain.Account,
+        "Account": api.Account,
         "Chain": api.Chain("", endpoints),
         **{f"api.{each.__name__}": each for each in (api.Group, api.ActiveFault, api.Report)},
     }

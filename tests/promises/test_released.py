@@ -1,4 +1,4 @@
-"""The parts of the released interface that can be checked without a cluster."""
+"""The parts of the previous release's documented interface that can be checked without a cluster."""
 
 import ast
 import json
@@ -11,11 +11,45 @@ import flashblocks
 from flashblocks.actors.cluster.ray_actor import ComponentActor
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.actors.hosts.agent import HostAgent
+from flashblocks.chaos.api import Chain
+from flashblocks.cli import watch
 from flashblocks.cli.main import main
 from flashblocks.tracing import names
-from tests.promises.survey import missing, missing_keys, options, python_names, released
+from tests.promises.documented import UserDocs, previous_user_docs
+from tests.promises.survey import RELEASED_FILE, missing, missing_keys, options, python_names, released
 
 ROOT = Path(__file__).parents[2]
+
+
+@pytest.mark.extended
+def test_only_documented_names_are_recorded(tmp_path: Path) -> None:
+    record = json.loads(RELEASED_FILE.read_bytes())
+    assert previous_user_docs(tmp_path).select(record) == record, "run: python -m tests.promises.documented"
+
+
+def test_names_are_promised_by_the_code_in_user_docs(tmp_path: Path) -> None:
+    (tmp_path / "docs/design").mkdir(parents=True)
+    (tmp_path / "docs/design/raft.md").write_text("`links_accepted`")
+    (tmp_path / "README.md").write_text("A term is in `groups`, as `role` and `roles_seen`. Run the drills `kill-…`.")
+    keys = "groups groups[].role groups[].term groups[].links_accepted roles seen"
+    record = {
+        "json": {"status": keys, "drop": "dropped"},
+        "drills": {"names": "kill-leader hang-leader"},
+        "rpc": {"rpc-node": "eth_call flashblocks_story"},
+    }
+    assert UserDocs(tmp_path).select(record) == {
+        "json": {"status": "groups groups[].role"},
+        "drills": {"names": "kill-leader"},
+        "rpc": {"rpc-node": "eth_call"},
+    }
+
+
+def test_loss_of_a_documented_name_is_noticed_unlike_that_of_another(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(Chain, "kill_leader")
+    monkeypatch.delattr(Chain, "fault_scope")
+    assert missing("python", python_names()) == {"Chain": ["kill_leader"]}
+    monkeypatch.setattr(watch, "configure", lambda parser, _: parser.add_argument("--count"))
+    assert missing("options", options()) == {"watch": ["--json", "--name", "--url"]}
 
 
 def test_released_options_are_accepted() -> None:

@@ -78,7 +78,7 @@ SUITES = (
     Suite("simulator", "release", IN_PROCESS, "chaos/simulation raft", code="chaos/simulation raft"),
     Suite("cluster", "release", CLUSTER, code="actors/cluster actors/local cli examples tracing"),
     Suite("drills", "release", CLUSTER, "system/test_drill_catalogue.py system/test_drills.py", code=DRILLS_CODE),
-    Suite("earlier-releases", "release", CLUSTER, "promises system/test_rollout.py", code=UPGRADES_CODE),
+    Suite("earlier-releases", "release", CLUSTER, "system/test_rollout.py", code=UPGRADES_CODE),
     Suite("manual", "release", CLUSTER, "docs benchmarks", code="docs benchmarks"),
     Suite("aws", "release", CLUSTER, "aws", environment=".venvs/aws", code=f"{HOSTS_CODE} docs/cluster-aws.yaml"),
     Suite("deployment", "release", CLUSTER, "deployment", code=CONTAINERS_CODE),
