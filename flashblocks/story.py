@@ -17,6 +17,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from flashblocks.wire.bounded_dict import BoundedDict
+
 STEPS_PER_SEGMENT: Final = 2048
 SEGMENT_BYTES_MAX: Final = 1024 * 1024
 """Default maximum bytes of flashblocks and payloads that one segment keeps in memory. Two segments are kept."""
@@ -209,12 +211,20 @@ def _is_mutable_state(value: Any) -> bool:
     )
 
 
+def _bounded(size_max: int, items: Iterable[tuple[Any, Any]]) -> BoundedDict[Any, Any]:
+    bounded = BoundedDict[Any, Any](size_max)
+    bounded.update(items)
+    return bounded
+
+
 def _copy(value: Any, known: dict[int, Any]) -> Any:
     match value:
         case deque():
             return deque((_copy(each, known) for each in value), value.maxlen)
         case list() | set():
             return type(value)(_copy(each, known) for each in value)
+        case BoundedDict():
+            return _bounded(value.size_max, ((key, _copy(each, known)) for key, each in value.items()))
         case dict():
             return type(value)({key: _copy(each, known) for key, each in value.items()})
     if not _is_mutable_state(value):
@@ -258,6 +268,8 @@ class _Encoder:
                 return {type(value).__name__: [self.encode(each) for each in value]}
             case dict():
                 pairs = [[self.encode(key), self.encode(each)] for key, each in value.items()]
+                if isinstance(value, BoundedDict):
+                    return {"dict": pairs, "size_max": value.size_max}
                 return {"counter" if isinstance(value, Counter) else "dict": pairs}
         if callable(value) and not isinstance(value, msgspec.Struct):
             return None
@@ -327,6 +339,8 @@ class _Decoder:
                 return [self.decode(each) for each in values]
             case {"set": values}:
                 return {self.decode(each) for each in values}
+            case {"dict": pairs, "size_max": size_max}:
+                return _bounded(size_max, map(self.decode, pairs))
             case {"dict": pairs} | {"counter": pairs}:
                 instance = {self.decode(key): self.decode(each) for key, each in pairs}
                 return Counter(instance) if "counter" in encoded else instance

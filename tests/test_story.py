@@ -6,6 +6,7 @@ import pytest
 
 from flashblocks import story
 from flashblocks.conductor.events import OpNodeStatusEvent
+from flashblocks.wire.bounded_dict import BoundedDict
 from tests.conductor.core_harness import CoreHarness
 
 OUTDATED_PARTS = {
@@ -35,6 +36,18 @@ def test_replay_with_the_same_code_gives_the_same_actions(saved):
     core, steps = read(saved)
     assert any(isinstance(step.event, OpNodeStatusEvent) for step in steps)
     assert [actions for _, actions in story.replay(core, steps)] == [step.actions for step in steps]
+
+
+def test_saved_cache_keeps_its_entries_and_its_bound():
+    core = CoreHarness().core
+    core.cache = BoundedDict(2)
+    core.cache.update({b"a": 1, b"b": 2})
+    core.story.start_segment()
+    core.story.start_segment()
+    core.cache.clear()
+    cache = story.read_story(core.story.encode_lines())[0].cache
+    cache[b"c"] = 3
+    assert cache == {b"b": 2, b"c": 3}
 
 
 @pytest.mark.parametrize("change", OUTDATED_PARTS)

@@ -5,7 +5,7 @@ The builder decides which transactions of a flashblock are traced, and the frame
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 from operator import itemgetter
@@ -26,6 +26,7 @@ from flashblocks.tracing.context import (
 )
 from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import StageRecorder, flashblock_attributes
+from flashblocks.wire.bounded_dict import BoundedDict
 
 SAMPLED_PER_FLASHBLOCK_MAX = 16
 SLOW_PER_FLASHBLOCK_MAX = 16
@@ -80,8 +81,8 @@ class BuildTrace:
     def __init__(self, stages: StageRecorder, chain_id: int) -> None:
         self._stages = stages
         self._chain_id = chain_id
-        self._arrivals: OrderedDict[bytes, _PooledTransaction] = OrderedDict()
-        self._builds: OrderedDict[tuple[bytes, int], _Build] = OrderedDict()
+        self._arrivals = BoundedDict[bytes, _PooledTransaction](ARRIVALS_MAX)
+        self._builds = BoundedDict[tuple[bytes, int], _Build](BUILDS_TRACKED_MAX)
         self._uncommitted = deque[_Published](maxlen=BUILDS_TRACKED_MAX)
         self._failover_left = 0
         self._request: TraceContext | None = None
@@ -94,8 +95,6 @@ class BuildTrace:
         if self._stages.tracer.enabled and tx_hash not in self._arrivals:
             is_requested = self._stages.tracer.follows_callers and is_forwarded_request(tx_hash, traceparent)
             self._arrivals[tx_hash] = _PooledTransaction(now, is_requested=is_requested)
-            if len(self._arrivals) > ARRIVALS_MAX:
-                self._arrivals.popitem(last=False)
 
     def on_transactions_included(self, *hashes: bytes) -> None:
         """Stop tracking transactions that are now in a block."""
@@ -144,8 +143,6 @@ class BuildTrace:
         stages.tracer.record_stage(flashblock_context, names.BUILD, start, end, attributes, span_context=span)
         traced = self._select_traced(hashes, start)
         self._builds[payload_id, index] = _Build(start, end, span, traced)
-        if len(self._builds) > BUILDS_TRACKED_MAX:
-            self._builds.popitem(last=False)
         return FrameContext(span, tuple(traced)).text
 
     def on_published(self, payload_id: bytes, number: int, index: int, hashes: Sequence[bytes], now: float) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections import OrderedDict
 
 import msgspec
 
@@ -13,6 +12,7 @@ from flashblocks.tracing.context import TraceContext, block_root
 from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
+from flashblocks.wire.bounded_dict import BoundedDict
 
 FLUSH_INTERVAL_S_MIN = 0.15  # below the shortest block time; blocks on demand come faster, and a flush starts a thread
 BLOCKS_TRACKED_MAX = 16
@@ -43,9 +43,9 @@ class BlockTrace:
         self._node = node
         self._block_time_s = block_time_s
         self._lag = max(1, math.ceil(SETTLE_S / block_time_s))
-        self._start_times: OrderedDict[int, float] = OrderedDict()
-        self._builder_sampled: OrderedDict[int, bool] = OrderedDict()
-        self._unrecorded: OrderedDict[int, _SealedBlock] = OrderedDict()
+        self._start_times = BoundedDict[int, float](BLOCKS_TRACKED_MAX)
+        self._builder_sampled = BoundedDict[int, bool](BLOCKS_TRACKED_MAX)
+        self._unrecorded = BoundedDict[int, _SealedBlock](BLOCKS_TRACKED_MAX)
         self._sealing: tuple[int, TraceContext | None, float] | None = None
         self._last_seal: tuple[int, float] = (-1, 0.0)
         self._flushed_at = 0.0
@@ -61,8 +61,6 @@ class BlockTrace:
                 self.on_imported(number - 1, at)  # the leader must have imported the parent to start this block
             before, sealed_at = self._last_seal
             self._start_times[number] = min(at, sealed_at) if number == before + 1 and at - sealed_at < SETTLE_S else at
-            if len(self._start_times) > BLOCKS_TRACKED_MAX:
-                self._start_times.popitem(last=False)
 
     def on_builder_sampling(self, number: int, sampled: bool) -> None:
         """Record the builder's sampling decision for a flashblock. It overrides the sampler for the entire block.
@@ -70,8 +68,6 @@ class BlockTrace:
         The builder always samples after a leadership change, and skips most empty 200 ms blocks.
         """
         self._builder_sampled[number] = self._builder_sampled.get(number, False) or sampled
-        if len(self._builder_sampled) > BLOCKS_TRACKED_MAX:
-            self._builder_sampled.popitem(last=False)
 
     def on_seal_requested(self, number: int, root: TraceContext | None, slot_start: float, now: float) -> None:
         """Record that op-node requested a seal. `root` is the trace context of its call."""
@@ -103,8 +99,6 @@ class BlockTrace:
         if payload_id is not None:
             attributes[names.PAYLOAD_ID] = "0x" + payload_id.hex()
         self._unrecorded[number] = _SealedBlock(root, started, now + PROPAGATION_S, attributes)
-        if len(self._unrecorded) > BLOCKS_TRACKED_MAX:
-            self._unrecorded.popitem(last=False)
         if node == self._node:
             seal_started = request[2] if request is not None else now
             self._stages.observe(names.SEAL, now - seal_started, root)

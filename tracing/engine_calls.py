@@ -6,11 +6,11 @@ forkchoice update that starts the block, is recorded once that frame arrives.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from flashblocks.tracing.context import TraceContext
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.hexadecimal import WireError, to_bytes
 
 PAYLOADS_TRACKED_MAX = 64
@@ -22,15 +22,14 @@ class PayloadTraces:
     """Maps recent payload ids and block hashes to their traces."""
 
     def __init__(self) -> None:
-        self._roots: OrderedDict[bytes, TraceContext] = OrderedDict()
-        self._waiting: OrderedDict[bytes, list[Callable[[TraceContext], None]]] = OrderedDict()
+        self._roots = BoundedDict[bytes, TraceContext](PAYLOADS_TRACKED_MAX)
+        self._waiting = BoundedDict[bytes, list[Callable[[TraceContext], None]]](PAYLOADS_TRACKED_MAX)
 
     def register(self, root: TraceContext, *payloads: bytes) -> None:
         """Associate payload ids or block hashes with a trace, and run the callbacks that were waiting for them."""
         for payload in payloads:
             if payload not in self._roots:
                 self._roots[payload] = root
-                _evict_oldest(self._roots)
             for record in self._waiting.pop(payload, ()):
                 record(root)
 
@@ -41,7 +40,6 @@ class PayloadTraces:
             record(root)
             return
         self._waiting.setdefault(payload, []).append(record)
-        _evict_oldest(self._waiting)
 
 
 def payload_key(params: Sequence[Any], response: Any) -> bytes:
@@ -58,8 +56,3 @@ def payload_key(params: Sequence[Any], response: Any) -> bytes:
     except WireError:
         pass
     return b""
-
-
-def _evict_oldest(kept: OrderedDict[bytes, Any]) -> None:
-    if len(kept) > PAYLOADS_TRACKED_MAX:
-        kept.popitem(last=False)

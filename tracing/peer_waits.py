@@ -1,11 +1,12 @@
 """The slow calls to other components that delayed a transaction, kept until its trace is recorded."""
 
-from collections import OrderedDict, deque
+from collections import deque
 from typing import NamedTuple
 
 from flashblocks.tracing import names
 from flashblocks.tracing.context import TraceContext
 from flashblocks.tracing.tracer import Tracer
+from flashblocks.wire.bounded_dict import BoundedDict
 
 WAIT_S_MIN = 0.1
 EARLIER_S_MAX = 1.0
@@ -29,8 +30,8 @@ class PeerWaits:
 
     def __init__(self, tracer: Tracer) -> None:
         self._tracer = tracer
-        self._parents = OrderedDict[bytes, TraceContext]()  # of the recorded transactions, by hash
-        self._waits = OrderedDict[bytes, deque[PeerWait]]()
+        self._parents = BoundedDict[bytes, TraceContext](KEYS_MAX)  # of the recorded transactions, by hash
+        self._waits = BoundedDict[bytes, deque[PeerWait]](KEYS_MAX)
 
     def add(self, key: bytes, wait: PeerWait) -> None:
         """Remember a wait for the transaction with this hash, or for those of this sender."""
@@ -39,8 +40,6 @@ class PeerWaits:
             return
         self._waits.setdefault(key, deque(maxlen=WAITS_PER_KEY_MAX)).append(wait)
         self._waits.move_to_end(key)
-        if len(self._waits) > KEYS_MAX:
-            self._waits.popitem(last=False)
 
     def on_sent(self, tx_hash: bytes, sender: bytes, start: float) -> None:
         """Attribute its sender's recent waits to a transaction whose send began at `start`."""
@@ -54,8 +53,6 @@ class PeerWaits:
             self._record(parent, wait)
         if is_final:
             self._parents[tx_hash] = parent
-            if len(self._parents) > KEYS_MAX:
-                self._parents.popitem(last=False)
 
     def _record(self, parent: TraceContext, wait: PeerWait) -> None:
         attributes = {names.STAGE: names.LABEL, names.PEER: wait.peer, names.OUTCOME: wait.outcome}

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Sequence
 
 from flashblocks.tracing import names
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.transaction_spans import SendTrace
+from flashblocks.wire.bounded_dict import BoundedDict
 
 ARRIVALS_MAX = 256
 
@@ -19,14 +19,12 @@ class PendingTrace:
         self._chain_id = chain_id
         self._stages = stages
         self._sends = sends
-        self._arrived: OrderedDict[bytes, float] = OrderedDict()
+        self._arrived = BoundedDict[bytes, float](ARRIVALS_MAX)
 
     def on_received(self, digest: bytes, now: float) -> None:
         """Record the arrival time of a flashblock. Duplicates are ignored."""
         if digest not in self._arrived:
             self._arrived[digest] = now
-            if len(self._arrived) > ARRIVALS_MAX:
-                self._arrived.popitem(last=False)
 
     def on_applied(
         self,

@@ -23,6 +23,7 @@ from flashblocks.tracing.failover_spans import Detection, FailoverTrace, Gap
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.wire.base_time import is_muted_empty_block
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.engine import ExecutionPayload
 from flashblocks.wire.frames import FlashblockFrame
 
@@ -63,7 +64,7 @@ class ConductorTrace:
         self._raft = raft
         self._node = node
         self._clock_samples_s = {name: deque[float](maxlen=CLOCK_SAMPLES) for name in CLOCK_ERRORS_MS}
-        self._proposed_at: dict[tuple[int, int], float] = {}
+        self._proposed_at = BoundedDict[tuple[int, int], float](PENDING_PROPOSALS_MAX)  # some never get an outcome
 
     def on_state_change(self, change: commands.StateChange, replayed: bool) -> None:
         """Record the block and failover spans for a live state change."""
@@ -131,8 +132,6 @@ class ConductorTrace:
         now = time.time()
         self.blocks.on_block_started(frame.number, now)
         self._proposed_at[frame.key] = now
-        if len(self._proposed_at) > PENDING_PROPOSALS_MAX:  # some proposals never get an outcome
-            del self._proposed_at[next(iter(self._proposed_at))]
 
     def on_rejected(self, frame: FlashblockFrame, reason: str) -> None:
         """Record a failed commit span for a rejected flashblock."""

@@ -21,6 +21,7 @@ from flashblocks.builder.flashblock_builder import (
 from flashblocks.execution.block.open_block import BuiltBlock, OpenBlock
 from flashblocks.execution.block.payloads import envelope_from_block
 from flashblocks.execution.primitives.header import Header
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.engine import Envelope, PayloadAttributes
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.sizes import ENTRY_CONTENT_BYTES_MAX
@@ -194,7 +195,7 @@ class FallbackPayloadSource:
     def __init__(self, live: LiveChain) -> None:
         self._live = live
         self._builds: dict[bytes, BlockBuild | SingleFlashblockBuild] = {}
-        self._finished: dict[bytes, BlockBuild | SingleFlashblockBuild] = {}
+        self._finished = BoundedDict[bytes, BlockBuild | SingleFlashblockBuild](BUILDS_MAX)
 
     def start(self, payload_id: bytes, parent: Header, attributes: PayloadAttributes) -> None:
         """Start a build unless its id is known. Raises InvalidAttributes."""
@@ -239,8 +240,6 @@ class FallbackPayloadSource:
             build = self._active_build(payload_id)
             build.final_fill()
             self._stop_build(payload_id)
-            while len(self._finished) >= BUILDS_MAX:
-                del self._finished[next(iter(self._finished))]
             self._finished[payload_id] = build
         return build
 

@@ -24,6 +24,7 @@ from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.accounts import AccountCache
 from flashblocks.ingress.validation import AccountState, BlockParameters
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.external_stream import decompress_message
 from flashblocks.wire.flashblock import Flashblock, decode_body
 from flashblocks.wire.flashblock_json import decode_json
@@ -103,9 +104,9 @@ class ChainTracker:
         )
         self._new_block = asyncio.Event()
         self._tracker = LineageTracker(None)
-        self._committed: dict[int, str] = {}  # the hashes of the announced heads, by ascending number
-        self._block_hashes: dict[int, Any] = {}  # of the sealed blocks that were reported, by ascending number
-        self._seen_digests: dict[bytes, None] = {}
+        self._committed = BoundedDict[int, str](BLOCK_HASHES_MAX)  # the announced heads' hashes, by ascending number
+        self._block_hashes = BoundedDict[int, Any](BLOCK_HASHES_MAX)  # of reported sealed blocks, by ascending number
+        self._seen_digests = BoundedDict[bytes, None](SEEN_FLASHBLOCKS_MAX)
         self._account_fetches: dict[bytes, asyncio.Task[AccountState | None]] = {}
 
     @property
@@ -212,7 +213,7 @@ class ChainTracker:
         head = self._tracker.lineage.head
         if not self.rewind_epoch:
             return None, "latest"
-        if self.sealed_number in self._block_hashes:
+        if self.sealed_number is not None and self.sealed_number in self._block_hashes:
             return self.sealed_number, {"blockHash": self._block_hashes[self.sealed_number]}
         return (None, "latest") if head is None else (head.number, {"blockHash": data(head.block_hash)})
 
@@ -277,16 +278,14 @@ class ChainTracker:
                 self._log.warning("malformed flashblock", error=str(error))
                 return
             self._seen_digests[frame.digest] = None
-            if len(self._seen_digests) > SEEN_FLASHBLOCKS_MAX:
-                del self._seen_digests[next(iter(self._seen_digests))]
 
     def _on_head(self, head: SealedFrame) -> None:
         if self._tracker.on_head(self._now(), head):
-            _remember(self._committed, head.number, data(head.block_hash))
+            self._committed[head.number] = data(head.block_hash)
 
     def _on_rewind_frame(self, rewind: RewindFrame) -> None:
         if self._tracker.lineage.is_new(rewind):
-            self._committed = {number: each for number, each in self._committed.items() if number < rewind.number}
+            _forget_from(self._committed, rewind.number)
             self._committed[rewind.number] = data(rewind.block_hash)
         if self._tracker.on_rewind(self._now(), rewind):  # a repeated rewind may have a higher `highest_head`
             self.stream_number = min(self.stream_number, rewind.number)
@@ -299,7 +298,7 @@ class ChainTracker:
     def _forget_blocks_after(self, number: int) -> None:
         if self.sealed_number is not None:
             self.sealed_number = min(self.sealed_number, number)
-        self._block_hashes = {each: block_hash for each, block_hash in self._block_hashes.items() if each <= number}
+        _forget_from(self._block_hashes, number + 1)
         self._accounts = AccountCache(streamed_blocks=self._streamed_blocks)
 
     def _on_foreign_message(self, message: str | bytes) -> None:
@@ -383,7 +382,7 @@ class ChainTracker:
     def _record_sealed(self, number: int, block_hash: Any, hashes: Sequence[bytes]) -> None:
         self._listener.on_sealed(number, hashes)
         self.sealed_number = number
-        _remember(self._block_hashes, number, block_hash)
+        self._block_hashes[number] = block_hash
 
     async def _detect_reorg(self, url: str, number: int, block_hash: Any) -> bool:
         """If another block was reported at this height, go back to the common ancestor and return True.
@@ -403,7 +402,6 @@ class ChainTracker:
         return True
 
 
-def _remember(hashes: dict[int, Any], number: int, block_hash: Any) -> None:
-    hashes[number] = block_hash
-    if len(hashes) > BLOCK_HASHES_MAX:
-        del hashes[next(iter(hashes))]
+def _forget_from(hashes: dict[int, Any], first: int) -> None:
+    for number in [number for number in hashes if number >= first]:
+        del hashes[number]

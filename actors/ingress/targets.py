@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -17,6 +16,7 @@ from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import PoolResult
 from flashblocks.ingress.rejections import Rejection
 from flashblocks.tracing.context import forwarding_traceparent
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.keys import Secret
@@ -55,7 +55,7 @@ class PoolTarget:
         self._now = platform.monotonic
         self.url = url
         self.responded = False  # whether the last batch got a response
-        self.direct_nonces = OrderedDict[bytes, int]()
+        self.direct_nonces = BoundedDict[bytes, int](DIRECT_SENDERS_MAX)
         """The highest nonce of each of the latest senders that have used the pool's own port."""
         self._on_change = on_change
         self._expects_link_until = self._now() + FIRST_LINK_S_MAX
@@ -121,8 +121,6 @@ class PoolTarget:
 
     def _on_direct_send(self, sender: bytes, nonce: int) -> None:
         self.direct_nonces[sender] = max(nonce, self.direct_nonces.pop(sender, nonce))
-        if len(self.direct_nonces) > DIRECT_SENDERS_MAX:
-            self.direct_nonces.popitem(last=False)
 
     def _on_link_change(self, up: bool) -> None:
         self.responded = self.responded and up

@@ -6,7 +6,7 @@ A transaction may reach several of them. That does no harm, because its nonce le
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -24,6 +24,7 @@ from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.tracing.context import forwarding_traceparent, requests_trace
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.peer_waits import PeerWaits
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 from flashblocks.wire.keys import Secret
@@ -98,7 +99,8 @@ class TransactionForwarder:
             )
             for url in (ingress.url for ingress in ingresses.clients)
         }
-        self._bypassed = OrderedDict[bytes, None]()  # hashes of what went to the pools because no ingress responded
+        # Hashes of what went to the pools because no ingress responded
+        self._bypassed = BoundedDict[bytes, None](BYPASSED_TRANSACTIONS_MAX)
         self._tasks = Tasks()
         self._link_unanswered_since: dict[Peer, float] = {}
         ingresses.group.listeners.append(lambda peer: self._on_link_change(peer.url, not peer.is_silent))
@@ -243,8 +245,6 @@ class TransactionForwarder:
         except (RpcRejected, RpcNoResponse) as error:
             return error
         self._bypassed[transaction.hash] = None
-        if len(self._bypassed) > BYPASSED_TRANSACTIONS_MAX:
-            self._bypassed.popitem(last=False)
         if url := self._responsive_link():  # it has recovered meanwhile
             self._hand_over(url, [transaction])
         return None

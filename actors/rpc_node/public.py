@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Container, Mapping
 from functools import partial
 from typing import Any, Final
@@ -25,6 +24,7 @@ from flashblocks.network_faults.selection import (
     names_faults,
     parse_url_selection,
 )
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import (
     INVALID_PARAMS,
@@ -70,7 +70,8 @@ class PublicEndpoint:
         self._trusted_proxies = trusted_proxies
         self._injected = injected
         self._now = now
-        self._clients = OrderedDict[tuple[str, str, Selection], tuple[float, RpcFaults]]()  # least recent first
+        # Least recent first
+        self._clients = BoundedDict[tuple[str, str, Selection], tuple[float, RpcFaults]](CLIENTS_MAX)
 
     def open(self, request: web.Request) -> PublicCalls:
         """Return the filter for a request, and make its caller anonymous. Raises an HTTP error for a wrong URL."""
@@ -92,8 +93,6 @@ class PublicEndpoint:
         if faults is None or self._now() - used_at > CLIENT_IDLE_S_MAX:
             faults = RpcFaults(key[2])
         self._clients[key] = self._now(), faults
-        if len(self._clients) > CLIENTS_MAX:
-            self._clients.popitem(last=False)
         return faults
 
     async def _call_with_faults(self, faults: RpcFaults, request: Request, forward: Forward, names: set[str]) -> Any:

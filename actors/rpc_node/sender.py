@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import OrderedDict
 from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -34,6 +33,7 @@ from flashblocks.rpc_node.chain_updates import ChainUpdate, FlashblockAppended, 
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.transaction_spans import SendTrace
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keys import Secret
@@ -111,7 +111,7 @@ class RpcSender:
         self._lookup = PoolLookup(sent, self.ingresses, peers, driver.dev_chain_position)
         self._waiters = InclusionWaiters()
         self._forwarding: dict[tuple[bytes, int], _Forwarding] = {}  # by sender and nonce
-        self._nonce_queried_at = OrderedDict[bytes, float]()  # account → time of its last nonce query
+        self._nonce_queried_at = BoundedDict[bytes, float](NONCE_QUERIES_MAX)  # account → time of its last nonce query
         driver.listeners.append(self._on_update)
 
     def methods(self) -> dict[str, Method]:
@@ -226,8 +226,6 @@ class RpcSender:
         """Return the sender's first nonce at or after `nonce` that no accepted transaction has, or raise RpcError."""
         self._nonce_queried_at.pop(sender, None)
         self._nonce_queried_at[sender] = self._now()
-        if len(self._nonce_queried_at) > NONCE_QUERIES_MAX:
-            self._nonce_queried_at.popitem(last=False)
         return await self._lookup.next_nonce(sender, nonce, partial(self._trace.peer_waits.add, sender))
 
     async def overload_tip(self) -> int:

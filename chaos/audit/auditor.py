@@ -15,6 +15,7 @@ from flashblocks.chaos.checking.checker import UNREADABLE
 from flashblocks.chaos.checking.evidence import verdict_of
 from flashblocks.chaos.checking.rolling import EVENTS_MAX, RollingChecker
 from flashblocks.chaos.history import ConnectionChanged, FlashblockSeen, HistoryEvent, MessageUnreadable, ObservedBlock
+from flashblocks.wire.bounded_dict import BoundedDict
 
 LATE_FLASHBLOCK_GRACE_S = 3.0
 """How long to wait for late flashblocks of a sealed block if the next block does not start streaming."""
@@ -67,7 +68,7 @@ class Audit:
         self._keep = keep
         self._recent: deque[FlashblockSeen | ConnectionChanged] = deque()
         self._arrivals: deque[tuple[int, float, bool]] = deque(maxlen=EVENTS_MAX)  # block, time, and whether live
-        self._sealed_at: dict[int, float] = {}
+        self._sealed_at = BoundedDict[int, float](EVENTS_MAX)
         self._reported_up_to = -1
         self._findings_by_rule: Counter[str] = Counter()
         self._counts: Counter[str] = Counter()
@@ -94,8 +95,6 @@ class Audit:
         self.record(block)
         self.head = block.number
         self._sealed_at.setdefault(block.number, at)
-        if len(self._sealed_at) > EVENTS_MAX:
-            del self._sealed_at[next(iter(self._sealed_at))]
 
     def on_rpc_error(self, error: str) -> None:
         """Record a failed request for a block or its receipts."""

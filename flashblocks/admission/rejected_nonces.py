@@ -12,6 +12,7 @@ import msgspec
 
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.primitives.transaction import decode_transaction
+from flashblocks.wire.bounded_dict import BoundedDict
 
 REMEMBERED_NONCES_MAX = 10_000
 REJECTION_TTL_S = 10.0  # a resent transaction may arrive through another node
@@ -24,14 +25,12 @@ class RecentKeys:
 
     def __init__(self, ttl_s: float) -> None:
         self._ttl_s = ttl_s
-        self._added_at = OrderedDict[Hashable, float]()
+        self._added_at = BoundedDict[Hashable, float](REMEMBERED_NONCES_MAX)
 
     def add(self, now: float, key: Hashable) -> None:
         """Add a key, or renew it."""
         self._added_at[key] = now
         self._added_at.move_to_end(key)
-        if len(self._added_at) > REMEMBERED_NONCES_MAX:
-            self._added_at.popitem(last=False)
 
     def has(self, now: float, key: Hashable) -> bool:
         """Return whether the key is present and has not expired."""

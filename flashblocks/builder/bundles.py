@@ -14,6 +14,7 @@ from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.execution.primitives.transaction import Transaction
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, RpcError
 
@@ -124,7 +125,7 @@ class BundlePool:
         self.revision = 0
         """A counter that increases whenever a bundle is added or dropped."""
         self._entries: dict[bytes, _Entry] = {}
-        self._dropped: dict[bytes, None] = {}
+        self._dropped = BoundedDict[bytes, None](DROPPED_HASHES_MAX)
         self._size_bytes = 0
 
     def __len__(self) -> int:
@@ -192,8 +193,6 @@ class BundlePool:
         if transaction is not None:
             self.revision += 1
             self._dropped[transaction_hash] = None
-            while len(self._dropped) > DROPPED_HASHES_MAX:
-                del self._dropped[next(iter(self._dropped))]
         return transaction
 
     def was_dropped(self, transaction_hash: bytes) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Final
 
@@ -10,6 +9,7 @@ from flashblocks.execution.errors import StateNotFetched
 from flashblocks.execution.state.fork_import import FetchedAccount, FetchedState
 from flashblocks.execution.state.world import Account
 from flashblocks.fork.requests import StateKey
+from flashblocks.wire.bounded_dict import BoundedDict
 
 ACCOUNTS_MAX: Final = 100_000
 SLOTS_MAX: Final = 1_000_000
@@ -19,8 +19,8 @@ class ForkStateCache:
     """Fetched accounts and slots in memory, evicted oldest first. Other threads may read concurrently."""
 
     def __init__(self) -> None:
-        self._accounts = OrderedDict[bytes, tuple[FetchedAccount, Account | None]]()
-        self._slots = OrderedDict[StateKey, bytes]()
+        self._accounts = BoundedDict[bytes, tuple[FetchedAccount, Account | None]](ACCOUNTS_MAX)
+        self._slots = BoundedDict[StateKey, bytes](SLOTS_MAX)
 
     def __contains__(self, key: StateKey) -> bool:
         return key.address in self._accounts if key.slot is None else key in self._slots
@@ -32,10 +32,6 @@ class ForkStateCache:
         for address, values in parts.slots.items():
             for slot, value in values.items():
                 self._slots[StateKey(address, int.from_bytes(slot, "big"))] = value
-        while len(self._accounts) > ACCOUNTS_MAX:
-            self._accounts.popitem(last=False)
-        while len(self._slots) > SLOTS_MAX:
-            self._slots.popitem(last=False)
 
     def parts(self, keys: Iterable[StateKey]) -> FetchedState:
         """Return the cached values of these keys, omitting unknown ones."""

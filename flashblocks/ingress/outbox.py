@@ -12,7 +12,6 @@ told and when a transaction is removed. Its parts keep the state:
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import takewhile
-from typing import TypeVar
 
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE
 from flashblocks.execution.primitives.transaction import Transaction
@@ -31,8 +30,7 @@ from flashblocks.ingress.routing import TargetRouter
 from flashblocks.ingress.target_queues import BATCH_INTERVAL_S, BATCH_TRANSACTIONS_MAX, TargetQueues
 from flashblocks.ingress.transaction_table import DEFAULT_LIMITS, OutboxEntry, OutboxLimits, TransactionTable
 from flashblocks.ingress.validation import AccountState, BlockParameters
-
-T = TypeVar("T")
+from flashblocks.wire.bounded_dict import BoundedDict
 
 RESEND_AFTER_S = 4.0
 LIFETIME_S = 600.0
@@ -61,9 +59,9 @@ class Outbox:
         self.table = TransactionTable(limits)
         self.queues = TargetQueues(targets, batch_interval_s)
         self.router = TargetRouter()
-        self.drop_reasons: dict[bytes, str] = {}
+        self.drop_reasons = BoundedDict[bytes, str](DROPPED_REMEMBERED_MAX)
         """The reason, by hash, for each accepted transaction that was dropped and not resent; newest last."""
-        self._unincludable: dict[bytes, Rejection] = {}
+        self._unincludable = BoundedDict[bytes, Rejection](DROPPED_REMEMBERED_MAX)
         self._awaiting_next_block: dict[bytes, None] = {}  # hashes whose nonce the active builder reported as used
         self.sealed = RecentlySealed()
         self._resend_after_s = resend_after_s
@@ -110,8 +108,7 @@ class Outbox:
 
     def restore_drop_reasons(self, drop_reasons: Mapping[bytes, str]) -> None:
         """Restore the drop reasons that a previous ingress process recorded, given newest last."""
-        for tx_hash, detail in drop_reasons.items():
-            _remember(self.drop_reasons, tx_hash, detail)
+        self.drop_reasons.update(drop_reasons)
 
     def restore_sealed(self, number: int, transaction: Transaction) -> None:
         """Restore a transaction that a previous ingress process saw sealed in block `number`. Pass the oldest first."""
@@ -166,7 +163,7 @@ class Outbox:
         if entry is None:
             return []
         if FORK_STATE_UNAVAILABLE not in rejection.message:
-            _remember(self._unincludable, tx_hash, rejection)
+            self._unincludable[tx_hash] = rejection
         return self._reject(entry, rejection)
 
     def on_target_up(self, now: float, target: str) -> list[Action]:
@@ -401,7 +398,7 @@ class Outbox:
         if (old := entry.replaces) is not None:
             entry.replaces = None
             detail = f"replaced by 0x{entry.transaction.hash.hex()}"
-            _remember(self.drop_reasons, old.hash, detail)
+            self.drop_reasons[old.hash] = detail
             actions.append(ReportRemovalAction(old.hash, "replaced", detail))
         return actions
 
@@ -430,12 +427,5 @@ class Outbox:
         self._awaiting_next_block.pop(tx_hash, None)
         self.queues.discard(tx_hash)
         if detail:
-            _remember(self.drop_reasons, tx_hash, detail)
+            self.drop_reasons[tx_hash] = detail
         return ReportRemovalAction(tx_hash, reason, detail)
-
-
-def _remember(by_hash: dict[bytes, T], tx_hash: bytes, value: T) -> None:
-    """Store why a transaction was dropped, evicting the oldest record at the limit."""
-    by_hash[tx_hash] = value
-    if len(by_hash) > DROPPED_REMEMBERED_MAX:
-        del by_hash[next(iter(by_hash))]

@@ -1,6 +1,6 @@
 """Rate limits per key (client IP address or sender account), as token buckets in a table of bounded size."""
 
-from collections import OrderedDict
+from flashblocks.wire.bounded_dict import BoundedDict
 
 
 class RateLimiter:
@@ -13,8 +13,7 @@ class RateLimiter:
     def __init__(self, per_second: float, burst: int, keys_max: int = 10_000) -> None:
         self.per_second = per_second
         self.burst = burst
-        self.keys_max = keys_max
-        self._buckets: OrderedDict[str | bytes, tuple[float, float]] = OrderedDict()
+        self._buckets = BoundedDict[str | bytes, tuple[float, float]](keys_max)
 
     def try_acquire(self, key: str | bytes, now: float, amount: int = 1) -> bool:
         """Take `amount` tokens from the bucket of `key`. Return False, and take none, if it has too few."""
@@ -26,8 +25,6 @@ class RateLimiter:
         allowed = tokens >= amount
         self._buckets[key] = (tokens - amount if allowed else tokens, now)
         self._buckets.move_to_end(key)
-        if len(self._buckets) > self.keys_max:
-            self._buckets.popitem(last=False)
         return allowed
 
     def __len__(self) -> int:

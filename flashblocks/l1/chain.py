@@ -32,6 +32,7 @@ from flashblocks.l1.headers import (
     base_fee,
     build_header,
 )
+from flashblocks.wire.bounded_dict import BoundedDict
 
 PENDING_MAX: Final = 1_024
 TRANSACTION_BYTES_MAX: Final = 128 * 1024
@@ -120,7 +121,7 @@ class L1Chain:
         self._block_time_s = block_time_s
         self._genesis_time = genesis_time
         self._index: L1Index = {} if index is None else index
-        self._cache: dict[int, L1Block] = {}
+        self._cache = BoundedDict[int, L1Block](CACHED_BLOCKS_MAX)
         self.pending: list[Transaction] = []
         self._set_head(self.block(self._read_number(HEAD) or 0))
         self.stored = {number: raws for number, raws in (stored or {}).items() if number > self.head.number}
@@ -135,17 +136,12 @@ class L1Chain:
             body = self._index.get(BODIES + number.to_bytes(8))
             raws = () if body is None else msgspec.msgpack.decode(body)
             block = self._build_block(parent, number, tuple(map(read_transaction, raws)))
-            self._add_to_cache(block)
+            self._cache[number] = block
         return block
-
-    def _add_to_cache(self, block: L1Block) -> None:
-        self._cache[block.number] = block
-        if len(self._cache) > CACHED_BLOCKS_MAX:
-            del self._cache[next(iter(self._cache))]
 
     def _set_head(self, block: L1Block) -> None:
         self.head = block
-        self._add_to_cache(block)
+        self._cache[block.number] = block
         index = self._index
         index[HEAD] = index[NUMBERS + block.hash] = number = block.number.to_bytes(8)
         index[HASHES + number] = block.hash

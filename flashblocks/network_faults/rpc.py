@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from flashblocks.network_faults.selection import Draws, Selection
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
-
-T = TypeVar("T")
 
 STALE_STATE: Final = "stale-state"
 LAGGING_NODE: Final = "lagging-node"
@@ -119,8 +118,8 @@ class RpcFaults:
 
     def _restart(self) -> None:
         self._draws = Draws(self._selection)
-        self._receipts: dict[str, _Preconfirmation] = {}
-        self._dropped: dict[bytes, None] = {}
+        self._receipts = BoundedDict[str, _Preconfirmation](TRANSACTIONS_MAX)
+        self._dropped = BoundedDict[bytes, None](TRANSACTIONS_MAX)
         self._pinned: dict[str, tuple[float, Heights]] = {}  # by fault: when its period began, and the heights then
         self._receipt_number = 0
         self._announced: int | None = None  # the last height that the client was told, unless that one lagged
@@ -178,7 +177,7 @@ class RpcFaults:
         if len(call.params) < 1 or (tx_hash := keccak256(to_bytes(call.params[0]))) in self._dropped:
             return
         if self._draws.occurs(DROPPED_SEND):
-            _remember(self._dropped, tx_hash, None)
+            self._dropped[tx_hash] = None
             call.faults.append(DROPPED_SEND)
             call.result = data(tx_hash)
             if call.method == SEND_SYNC:
@@ -231,7 +230,7 @@ class RpcFaults:
             if number < call.heights.latest:
                 return receipt
             known = _Preconfirmation(self._draws.occurs(CHANGED_RECEIPT), self._draws.occurs(VANISHING_RECEIPT))
-            _remember(self._receipts, receipt["transactionHash"], known)
+            self._receipts[receipt["transactionHash"]] = known
         elif (
             known.vanishes and call.method == RECEIPT and (receipt["blockHash"] == ZERO_HASH or not known.has_vanished)
         ):
@@ -269,9 +268,3 @@ def _as_lagging_node(call: Call, result: Any) -> Any:
     if call.method == LOGS and isinstance(call.params[0], dict) and call.params[0].get("blockHash"):
         raise RpcError(SERVER_ERROR, "unknown block")
     return kept
-
-
-def _remember(memory: dict[Any, T], key: object, value: T) -> None:
-    memory[key] = value
-    if len(memory) > TRANSACTIONS_MAX:
-        del memory[next(iter(memory))]

@@ -17,6 +17,7 @@ from flashblocks.op_node.deposits import (
     read_user_deposit,
 )
 from flashblocks.wire.base_time import read_millis_part
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.keccak import keccak256
 
 WAITING_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -32,7 +33,7 @@ class ForcedDeposits:
     def __init__(self, *, is_forked: bool = False) -> None:
         self._is_forked = is_forked
         self._waiting: dict[bytes, int] = {}  # raw transaction → gas limit
-        self._seen: dict[bytes, None] = {}
+        self._seen = BoundedDict[bytes, None](SEEN_MAX)
 
     def add(self, transaction: bytes, block_gas_limit: int | None = None) -> None:
         """Queue a deposit for the next block, unless it was already included. Raises DepositRejected."""
@@ -71,8 +72,6 @@ class ForcedDeposits:
                 break  # deposits come first
             self._waiting.pop(transaction, None)
             self._seen[keccak256(transaction)] = None
-            if len(self._seen) > SEEN_MAX:
-                del self._seen[next(iter(self._seen))]
 
 
 def _gas_for_deposits(block_gas_limit: int | None) -> int:

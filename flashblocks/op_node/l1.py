@@ -22,6 +22,7 @@ from flashblocks.op_node.deposits import (
     read_user_deposit,
 )
 from flashblocks.op_node.references import BlockId
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.hexadecimal import to_bytes
 
 L1_BLOB_BASE_FEE_WEI: Final = 1
@@ -91,13 +92,13 @@ class SimulatedL1:
         self._origin = origin
         self._first_number = origin.number if origin else 0
         self._checkpoints = [to_bytes(origin.hash, 32, "l1.hash") if origin else self._child_hash(bytes(32), 0)]
-        self._block_cache: dict[int, L1Block] = {}
+        self._block_cache = BoundedDict[int, L1Block](BLOCK_CACHE_SIZE)
         self._deposits: dict[int, dict[bytes, UserDeposit]] = {}
         self._deposits_bytes = 0
 
     def __getstate__(self) -> dict[str, Any]:
         """Return the state to serialize, without the caches that are recomputed on demand."""
-        return {**self.__dict__, "_checkpoints": self._checkpoints[:1], "_block_cache": {}}
+        return {**self.__dict__, "_checkpoints": self._checkpoints[:1], "_block_cache": BoundedDict(BLOCK_CACHE_SIZE)}
 
     @property
     def first_block(self) -> L1Block:
@@ -109,8 +110,6 @@ class SimulatedL1:
         block = self._block_cache.get(number)
         if block is None:
             block = self._block_cache[number] = self._build_block(number)
-            if len(self._block_cache) > BLOCK_CACHE_SIZE:
-                del self._block_cache[next(iter(self._block_cache))]
         return block
 
     def _build_block(self, number: int) -> L1Block:

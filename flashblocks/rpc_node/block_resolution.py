@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from flashblocks.execution.rpc.arguments import LATEST, PENDING, BlockId
+from flashblocks.wire.bounded_dict import BoundedDict
 
 TRACKED_CLIENTS_MAX: Final = 10_000
 
@@ -81,15 +82,12 @@ class ReceiptWatermarks:
     """Per client, the newest unsealed position for which it has a receipt. The least recent clients are evicted."""
 
     def __init__(self, clients_max: int = TRACKED_CLIENTS_MAX) -> None:
-        self._clients_max = clients_max
-        self._by_client: dict[str, BlockPrefix] = {}
+        self._by_client = BoundedDict[str, BlockPrefix](clients_max)
 
     def advance(self, client: str, prefix: BlockPrefix) -> None:
         """Record that the client received the receipt of the last transaction in `prefix`."""
         before = self._by_client.pop(client, prefix)
         self._by_client[client] = max(before, prefix)
-        if len(self._by_client) > self._clients_max:
-            del self._by_client[next(iter(self._by_client))]
 
     def get(self, client: str) -> BlockPrefix | None:
         """Return the client's watermark, or None if it has no receipt from an unsealed block."""

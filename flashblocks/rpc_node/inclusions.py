@@ -14,6 +14,7 @@ from flashblocks.rpc_node.chain_updates import (
     InclusionChanged,
 )
 from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
+from flashblocks.wire.bounded_dict import BoundedDict
 
 REMEMBERED_BLOCKS_MAX = 8
 """The newest blocks are retracted as they were reported. Older ones are retracted with their sealed hash."""
@@ -24,7 +25,8 @@ class InclusionTracker:
 
     def __init__(self) -> None:
         self._open: PendingSnapshot | None = None
-        self._sealed: dict[bytes, list[InclusionChanged]] = {}  # what was reported, by block hash
+        # What was reported, by block hash
+        self._sealed = BoundedDict[bytes, list[InclusionChanged]](REMEMBERED_BLOCKS_MAX)
 
     def on_update(self, update: ChainUpdate) -> list[InclusionChanged]:
         """Return the changes that an update implies, retractions first."""
@@ -56,8 +58,6 @@ class InclusionTracker:
             return [InclusionChanged(block, range(block.transaction_count))]
         kept, lost, new = _compare(snapshot, block)
         self._sealed[block.hash] = [InclusionChanged(snapshot, kept), InclusionChanged(block, new)]
-        if len(self._sealed) > REMEMBERED_BLOCKS_MAX:
-            del self._sealed[next(iter(self._sealed))]
         changes = InclusionChanged(snapshot, lost, removed=True), InclusionChanged(block, new)
         return [each for each in changes if each.positions]
 

@@ -4,6 +4,7 @@ from collections import OrderedDict
 from collections.abc import Collection, Iterable
 
 from flashblocks.execution.primitives.transaction import Transaction
+from flashblocks.wire.bounded_dict import BoundedDict
 
 SENT_TRANSACTIONS_MAX = 20_000
 SENT_BYTES_MAX = 64 << 20
@@ -26,7 +27,7 @@ class SentTransactions:
         self._size_bytes = 0
         self._sent: OrderedDict[bytes, tuple[Transaction, float]] = OrderedDict()
         self._nonces: dict[bytes, dict[int, bytes]] = {}
-        self._drop_reasons: dict[bytes, str] = {}
+        self._drop_reasons = BoundedDict[bytes, str](DROPPED_REMEMBERED_MAX)
         self.clear_count = 0
 
     def add(self, transaction: Transaction, now: float) -> None:
@@ -70,8 +71,6 @@ class SentTransactions:
         known = tx_hash in self._sent
         self.discard(tx_hash)
         self._drop_reasons[tx_hash] = reason
-        if len(self._drop_reasons) > DROPPED_REMEMBERED_MAX:
-            del self._drop_reasons[next(iter(self._drop_reasons))]
         return known
 
     def drop_reason(self, tx_hash: bytes) -> str | None:

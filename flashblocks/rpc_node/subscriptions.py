@@ -5,7 +5,6 @@ transactions that had none. An invalidated preconfirmation is always reported: `
 repeated with `removed: true`, and `flashblockInvalidations` names the block and the lost transaction hashes.
 """
 
-from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeGuard
 
@@ -24,6 +23,7 @@ from flashblocks.rpc_node.chain_updates import (
     TransactionAccepted,
     TransactionsFirstSeen,
 )
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_object
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, RpcError
 
@@ -114,7 +114,7 @@ class FirstSeenTracker:
     """Reports each transaction once, when it is accepted or first seen in a block. Shared by all subscribers."""
 
     def __init__(self) -> None:
-        self._seen: OrderedDict[bytes, None] = OrderedDict()
+        self._seen = BoundedDict[bytes, None](ANNOUNCED_TRANSACTIONS_MAX)
 
     def extract_new(self, update: ChainUpdate) -> TransactionsFirstSeen | None:
         """Return the update's transactions that were not seen before, or None if there are none."""
@@ -131,8 +131,6 @@ class FirstSeenTracker:
         fresh = [tx for tx in arrived if tx.is_signed and tx.hash not in self._seen]
         for transaction in fresh:
             self._seen[transaction.hash] = None
-        while len(self._seen) > ANNOUNCED_TRANSACTIONS_MAX:
-            self._seen.popitem(last=False)
         return TransactionsFirstSeen(tuple(fresh)) if fresh else None
 
 

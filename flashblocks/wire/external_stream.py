@@ -6,7 +6,6 @@ digest of the transactions. The rest, mostly receipts, which make up most of the
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from functools import cached_property
 from hashlib import sha256
 
@@ -14,6 +13,7 @@ import brotli
 import msgspec
 import orjson
 
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.dialects import FlashblockPosition, has_hashes, parse_position
 from flashblocks.wire.flashblock import Flashblock, encode_body
 from flashblocks.wire.flashblock_json import decode_json
@@ -123,7 +123,7 @@ class ExternalStreamDecoder:
     """Decodes the messages of one stream. Tracks the parent hash of recent payloads, which only index 0 carries."""
 
     def __init__(self) -> None:
-        self._parents: OrderedDict[bytes, bytes] = OrderedDict()
+        self._parents = BoundedDict[bytes, bytes](PAYLOADS_TRACKED_MAX)
 
     def read(self, message: str | bytes) -> ExternalFlashblock:
         """Decode the routing fields of a message. Raises WireError if it is not a flashblock."""
@@ -139,8 +139,6 @@ class ExternalStreamDecoder:
         payload_id = to_bytes(partial.payload_id, 8, "payload_id")
         if partial.base is not None:
             self._parents[payload_id] = to_bytes(partial.base.parent_hash, 32, "parent_hash")
-            if len(self._parents) > PAYLOADS_TRACKED_MAX:
-                self._parents.popitem(last=False)
         return ExternalFlashblock(text, partial, self._parents.get(payload_id, UNKNOWN_HASH))
 
 

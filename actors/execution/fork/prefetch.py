@@ -28,6 +28,7 @@ from flashblocks.fork.dry_run import DryRunBlock
 from flashblocks.fork.requests import StateKey
 from flashblocks.fork.state_cache import ForkStateCache
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.bounded_dict import BoundedDict
 
 PREFETCHES_MAX: Final = 256
 WAITING_TRACKED_MAX: Final = 4_096
@@ -64,7 +65,7 @@ class ForkStatePrefetcher:
         self._tasks: dict[bytes, asyncio.Task[None]] = {}
         self._keys_to_import: dict[StateKey, None] = {}
         self._awaiting_import: set[bytes] = set()  # transactions whose state is imported by the next flashblock
-        self._waiting: dict[bytes, _WaitingTransaction] = {}
+        self._waiting = BoundedDict[bytes, _WaitingTransaction](WAITING_TRACKED_MAX)
         self._has_fetched_state = False
         self._discovery = StateDiscovery(reader, guard)
 
@@ -102,8 +103,6 @@ class ForkStatePrefetcher:
         if transaction.hash in self._tasks or len(self._tasks) >= PREFETCHES_MAX:
             return
         waiting = self._waiting.setdefault(transaction.hash, _WaitingTransaction(transaction.to))
-        if len(self._waiting) > WAITING_TRACKED_MAX:
-            del self._waiting[next(iter(self._waiting))]
         if block.number not in waiting.skipped_blocks:
             prefetching = self._prefetch(transaction, DryRunBlock.from_open_block(block), waiting)
             self._tasks[transaction.hash] = asyncio.ensure_future(prefetching)

@@ -17,6 +17,7 @@ from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.rpc.arguments import BlockId, parse_block_id, parse_log_filter
 from flashblocks.execution.rpc.fee_history import FEE_HISTORY_BLOCKS_MAX
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
@@ -119,7 +120,8 @@ class PreForkProxy:
         self._has_block = has_block
         self._has_transaction = has_transaction
         self._now = now
-        self._lookups: dict[tuple[str, bytes], tuple[bool, float]] = {}  # whether it is pre-fork, and until when
+        # Whether it is pre-fork, and until when
+        self._lookups = BoundedDict[tuple[str, bytes], tuple[bool, float]](HASHES_CACHED_MAX)
 
     def wrap_methods(self, methods: dict[str, Method]) -> dict[str, Method]:
         """Return the handlers, with those in `ROUTES` wrapped."""
@@ -196,8 +198,6 @@ class PreForkProxy:
         number = found.get(field) if isinstance(found, dict) else None  # None also for a pending transaction
         is_pre_fork = number is not None and to_int(number, f"the endpoint's {field}") <= number_max
         self._lookups[key] = is_pre_fork, self._now() + UNKNOWN_HASH_S_MAX if number is None else float("inf")
-        if len(self._lookups) > HASHES_CACHED_MAX:
-            del self._lookups[next(iter(self._lookups))]
         return is_pre_fork
 
     # Ranges

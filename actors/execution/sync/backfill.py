@@ -18,6 +18,7 @@ from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
 from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import ZERO_HASH, Block, Header
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.engine import ForkchoiceState
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.keys import Secret
@@ -48,7 +49,7 @@ class ChainBackfill:
         self._is_target_preferred = False  # op-node has named it, and no attempt at it has failed
         self._unknown_target: bytes | None = None  # a target whose ancestors the only peer lacks too
         self._forkchoice: ForkchoiceState | None = None
-        self._orphans: dict[bytes, Block] = {}
+        self._orphans = BoundedDict[bytes, Block](ORPHAN_BLOCKS_MAX)
         self._fetcher = BlockFetcher(self.peers, at_hand=self._orphans)
         self._wake = asyncio.Event()
 
@@ -75,8 +76,6 @@ class ChainBackfill:
 
     def add_orphan(self, block: Block) -> None:
         """Keep a block whose parent is missing, so that it need not be fetched, and request its ancestors."""
-        while len(self._orphans) >= ORPHAN_BLOCKS_MAX:
-            del self._orphans[next(iter(self._orphans))]
         self._orphans[block.hash] = block
         self.request(block.hash)
 

@@ -15,6 +15,7 @@ from flashblocks.actors.rpc_node.transaction_filler import FilledTransaction
 from flashblocks.execution.primitives.transaction import intrinsic_and_floor_gas
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.rpc_node.unsupported_methods import NONCE_TOO_LOW
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.hexadecimal import data, to_int
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
 
@@ -46,7 +47,7 @@ class RpcAccounts:
         self._reads = reads
         self._injector = injector
         self.operators = operators
-        self._impersonated: dict[bytes, None] = {}
+        self._impersonated = BoundedDict[bytes, None](IMPERSONATED_MAX)
         self._auto_impersonate = False
         self._sent_by_foundry = deque[str](maxlen=SENT_HASHES_MAX)
 
@@ -74,7 +75,8 @@ class RpcAccounts:
 
     def restore_impersonation(self, accounts: tuple[bytes, ...], is_automatic: bool) -> None:
         """Go back to an earlier `impersonation`."""
-        self._impersonated = dict.fromkeys(accounts)
+        self._impersonated.clear()
+        self._impersonated.update(dict.fromkeys(accounts))
         self._auto_impersonate = is_automatic
 
     def can_impersonate(self, account: bytes) -> bool:
@@ -125,8 +127,6 @@ class RpcAccounts:
     async def impersonate(self, account: Any) -> None:
         """Allow `eth_sendTransaction` to send from this account without its key."""
         self._impersonated[parse_address(account)] = None
-        if len(self._impersonated) > IMPERSONATED_MAX:
-            del self._impersonated[next(iter(self._impersonated))]
 
     async def stop_impersonating(self, account: Any) -> None:
         """Stop impersonating this account."""

@@ -5,7 +5,6 @@ canonical. Recent blocks and their states are in memory. Older blocks are reload
 the states that a reorg needs.
 """
 
-from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Protocol
 
@@ -19,6 +18,7 @@ from flashblocks.execution.primitives.header import ZERO_HASH, Block, Header
 from flashblocks.execution.primitives.receipt import Receipt
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.execution.state.world import WorldState
+from flashblocks.wire.bounded_dict import BoundedDict
 
 BLOCKS_IN_MEMORY_MAX = 300  # per branch, counted from the head; exceeds the 256 that BLOCKHASH can reach
 STATES_IN_MEMORY_MAX = 128  # per branch, counted from the head: how deep an eth_call can reach
@@ -122,10 +122,10 @@ class Chain:
         self._reloaded: list[tuple[bytes, int]] = []
         self._growth = 0.0  # since the last eviction, as a fraction of the memory limits
         # Without storage: transaction hash → number of its canonical block, oldest first.
-        self._transactions = OrderedDict[bytes, int]()
-        self._invalid: dict[bytes, ImportResult] = {}
+        self._transactions = BoundedDict[bytes, int](TRANSACTIONS_IN_MEMORY_MAX)
+        self._invalid = BoundedDict[bytes, ImportResult](INVALID_BLOCKS_CACHED_MAX)
         # Caches the numbers of old blocks that are queried repeatedly, such as the finalized one.
-        self._numbers: dict[bytes, int] = {}
+        self._numbers = BoundedDict[bytes, int](BLOCK_NUMBERS_CACHED_MAX)
 
     # Lookups
 
@@ -148,8 +148,6 @@ class Chain:
             block = self.block(block_hash)
             if block is None:
                 return None
-            if len(self._numbers) >= BLOCK_NUMBERS_CACHED_MAX:
-                del self._numbers[next(iter(self._numbers))]
             self._numbers[block_hash] = block.number
         return self._numbers[block_hash]
 
@@ -333,8 +331,6 @@ class Chain:
         self._by_number.setdefault(block.number, []).append(block.hash)
 
     def _cache_invalid(self, block_hash: bytes, latest_valid: bytes | None, error: str) -> ImportResult:
-        if len(self._invalid) >= INVALID_BLOCKS_CACHED_MAX:
-            del self._invalid[next(iter(self._invalid))]
         result = self._invalid[block_hash] = ImportResult("INVALID", latest_valid, error)
         return result
 
@@ -371,7 +367,7 @@ class Chain:
         self.head = block
         self.safe_hash = self.finalized_hash = ZERO_HASH
         self._state_bytes = {}
-        self._numbers = {}
+        self._numbers.clear()
 
     def _head_change_to(self, new: ChainBlock) -> HeadChange:
         added: list[ChainBlock] = []
@@ -430,14 +426,11 @@ class Chain:
         return body
 
     def _index_transactions(self, change: HeadChange) -> None:
-        index = self._transactions
         for block in change.removed:
             for tx_hash in block.transaction_hashes():
-                index.pop(tx_hash, None)
+                self._transactions.pop(tx_hash, None)
         for block in change.added:
-            index.update(dict.fromkeys(block.transaction_hashes(), block.number))
-        while len(index) > TRANSACTIONS_IN_MEMORY_MAX:
-            index.popitem(last=False)  # a plain dict would have to skip all deleted entries to find its first key
+            self._transactions.update(dict.fromkeys(block.transaction_hashes(), block.number))
 
     def _prune_old_blocks(self) -> None:
         """Prune blocks and states that are too far behind the head to be built on."""

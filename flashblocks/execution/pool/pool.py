@@ -28,6 +28,7 @@ from flashblocks.execution.pool.validation import (
 )
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.state.world import Account, WorldState
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.sizes import TRANSACTION_SIZE_BYTES_MAX
 
 SWEEP_INTERVAL_HEADS = 64
@@ -87,12 +88,11 @@ class TransactionPool:
         """Hashes that the operator dropped since the last new head. The builder removes them from the open block."""
         self.on_dropped: Callable[[bytes, str], None] = lambda tx_hash, reason: None
         """Called with the hash and rejection message of each transaction that can never be included."""
-        self._drop_reasons: dict[bytes, str] = {}  # rejection message by hash
-        self._long_run_backoff: dict[
-            bytes, tuple[int, int]
-        ] = {}  # hash → (long runs so far, head count of the next allowed one)
-        self._oversized: dict[bytes, None] = {}  # hashes, also those of bundles
-        self._overruns: dict[bytes, bool] = {}  # timed-out transactions: hash → known to be long-running
+        self._drop_reasons = BoundedDict[bytes, str](DROP_REASONS_MAX)  # rejection message by hash
+        # hash → (long runs so far, head count of the next allowed one)
+        self._long_run_backoff = BoundedDict[bytes, tuple[int, int]](OVERRUNS_TRACKED_MAX)
+        self._oversized = BoundedDict[bytes, None](OVERRUNS_TRACKED_MAX)  # hashes, also those of bundles
+        self._overruns = BoundedDict[bytes, bool](OVERRUNS_TRACKED_MAX)  # timed-out hash → known to be long-running
         self._spec = spec
         self._by_hash: dict[bytes, PooledTransaction] = {}
         self._queues: dict[bytes, SenderQueue] = {}
@@ -233,8 +233,6 @@ class TransactionPool:
     def reject_permanently(self, tx_hash: bytes, reason: str) -> None:
         """Report a transaction that is not in the pool as dropped, and reject it with `reason` from now on."""
         self._drop_reasons[tx_hash] = DROPPED_PREFIX + reason
-        if len(self._drop_reasons) > DROP_REASONS_MAX:
-            del self._drop_reasons[next(iter(self._drop_reasons))]
         self.on_dropped(tx_hash, DROPPED_PREFIX + reason)
 
     @property
@@ -249,14 +247,10 @@ class TransactionPool:
         is marked long-running and is not started again until it can run without a deadline.
         """
         self._overruns[tx.hash] = tx.gas_limit >= LONG_RUNNING_GAS_MIN or tx.hash in self._overruns
-        if len(self._overruns) > OVERRUNS_TRACKED_MAX:
-            del self._overruns[next(iter(self._overruns))]
 
     def record_oversized(self, hashes: Iterable[bytes]) -> None:
         """Record that the results of these transactions need a flashblock to themselves."""
         self._oversized.update(dict.fromkeys(hashes))
-        while len(self._oversized) > OVERRUNS_TRACKED_MAX:
-            del self._oversized[next(iter(self._oversized))]
 
     def oversized_hashes(self) -> list[bytes]:
         """Return the transactions that are known to need a flashblock to themselves."""
@@ -274,8 +268,6 @@ class TransactionPool:
         """
         tries = self._long_run_backoff.pop(tx_hash, (0, 0))[0] + 1
         self._long_run_backoff[tx_hash] = tries, self._heads_seen + (1 << min(tries, BACKOFF_DOUBLINGS_MAX))
-        if len(self._long_run_backoff) > OVERRUNS_TRACKED_MAX:
-            del self._long_run_backoff[next(iter(self._long_run_backoff))]
 
     def may_start_long_run(self, tx_hash: bytes) -> bool:
         """Return whether a long-running transaction's backoff has elapsed."""
