@@ -105,11 +105,6 @@ class TransactionForwarder:
         self._link_unanswered_since: dict[Peer, float] = {}
         ingresses.group.listeners.append(lambda peer: self._on_link_change(peer.url, not peer.is_silent))
 
-    @property
-    def is_linked(self) -> bool:
-        """Whether the links to all ingresses are connected."""
-        return all(link.connected for link in self._links.values())
-
     def start(self) -> None:
         """Start connecting to the ingresses."""
         for link in self._links.values():

@@ -58,8 +58,3 @@ def deployment_code() -> bytes:
 def transfer_calldata(to: bytes, amount: int) -> bytes:
     """Return the calldata for ``transfer(to, amount)``."""
     return selector("transfer(address,uint256)") + to.rjust(32, b"\0") + amount.to_bytes(32, "big")
-
-
-def balance_of_calldata(owner: bytes) -> bytes:
-    """Return the calldata for ``balanceOf(owner)``."""
-    return selector("balanceOf(address)") + owner.rjust(32, b"\0")

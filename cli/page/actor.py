@@ -148,11 +148,6 @@ class Page:
         await self.server.close()
         await self._target.close()
 
-    @property
-    def is_monitoring(self) -> bool:
-        """Whether the cluster is currently being monitored."""
-        return self._monitor_task is not None
-
     def status(self) -> dict[str, Any]:
         """Return the component's identity and the number of connected browsers."""
         return {"component": "page", "name": self.settings.name, "pid": os.getpid(), "open": len(self._subscribers)}

@@ -83,10 +83,6 @@ class ConnectionLimits:
         """Whether API keys are configured."""
         return bool(self._keys)
 
-    def active_by_app(self) -> dict[str, int]:
-        """Return the number of open connections per application."""
-        return {key.app: self._by_app[key.app] for key in self._keys.values()}
-
     def total_by_app(self) -> dict[str, int]:
         """Return the number of connections per application since startup."""
         return {key.app: self._total_by_app[key.app] for key in self._keys.values()}

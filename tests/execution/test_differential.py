@@ -19,7 +19,7 @@ from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.evm.p256 import p256_verify
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot
-from flashblocks.execution.primitives.signing import sign_authorization, sign_transaction
+from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.execution.rpc.tracers.options import TracerFactory
 from flashblocks.execution.rpc.tracers.reexecution import trace_block
@@ -31,6 +31,7 @@ from flashblocks.wire.engine import PayloadAttributes
 from tests.execution.eels import EelsFork, import_eels
 from tests.execution.traces import TRACERS, trace_in_interpreter, trace_in_revm
 from tests.support.seeds import seeds
+from tests.support.transactions import sign_authorization
 
 import_eels()
 from ethereum.exceptions import EthereumException  # noqa: E402

@@ -14,7 +14,6 @@ from flashblocks.execution.errors import MissingState
 from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.keccak import hashed_slot
-from flashblocks.execution.primitives.signing import sign_authorization
 from flashblocks.execution.replay import load_fixture, rebuild_block, replay_file
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.trie import update
@@ -24,6 +23,7 @@ from tests.execution.bytecode import STORE_CODE
 from tests.execution.fork_rules import FORKS, switch_to_fork
 from tests.execution.stock_py_evm import build_stock
 from tests.execution.trie_database import trie_nodes
+from tests.support.transactions import sign_authorization
 
 RECIPIENT = b"\x77" * 20
 PROBER, CALLER, DESTROYER, BLOBS, STORE = (bytes([0x79 + n]) * 20 for n in range(5))

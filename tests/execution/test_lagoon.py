@@ -19,12 +19,13 @@ from flashblocks.execution.errors import InvalidBlock, InvalidTransaction
 from flashblocks.execution.pool.validation import decode_for_pool
 from flashblocks.execution.primitives.header import ZERO_BLOOM
 from flashblocks.execution.primitives.keccak import keccak256
-from flashblocks.execution.primitives.post_exec import decode_post_exec, encode_post_exec
+from flashblocks.execution.primitives.post_exec import decode_post_exec
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.execution.rpc.serialization import included_transaction_json, receipts_json
 from flashblocks.wire.dialects import as_subblock
 from flashblocks.wire.flashblock import decode_body, encode_body
 from flashblocks.wire.flashblock_json import decode_json, encode_json
+from tests.support.transactions import encode_post_exec
 
 RECIPIENT = b"\x77" * 20
 DATA = b"\x01" * 1000

@@ -11,7 +11,6 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.evm.assembler import assemble
-from flashblocks.execution.primitives.signing import sign_authorization
 from flashblocks.execution.replay import replay_file
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.world import Account
@@ -19,6 +18,7 @@ from tests.execution.fork_rules import FORKS, switch_to_fork
 from tests.execution.stock_py_evm import StockBlock, build_stock
 from tests.execution.trie_database import trie_nodes
 from tests.support.seeds import seeds
+from tests.support.transactions import sign_authorization
 
 RECIPIENT = b"\x77" * 20
 COUNTER = b"\x78" * 20

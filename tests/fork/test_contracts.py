@@ -8,7 +8,6 @@ import pytest
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.primitives.keccak import hashed_slot
-from flashblocks.execution.primitives.signing import sign_authorization
 from flashblocks.execution.state.block_state import HISTORY_ADDRESS
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.trie import update
@@ -19,6 +18,7 @@ from tests.execution.bytecode import STORE_CODE
 from tests.execution.conftest import Chain
 from tests.fork.fake_endpoint import FakeEndpoint
 from tests.fork.forked_chain import forked_cluster
+from tests.support.transactions import sign_authorization
 
 pytestmark = [pytest.mark.extended, pytest.mark.cluster]
 

@@ -6,7 +6,6 @@ import pytest
 
 from flashblocks.chaos.clients.erc20 import (
     SUPPLY,
-    balance_of_calldata,
     deployment_code,
     runtime_code,
     transfer_calldata,
@@ -18,6 +17,7 @@ from flashblocks.rpc_node.simulate import infer_block_time_s, parse_simulation, 
 from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes
 from flashblocks.wire.jsonrpc import RpcError
+from tests.support.transactions import balance_of_calldata
 
 SPEC, GENESIS, STATE = load_genesis(default_genesis())
 ALICE = TEST_ACCOUNTS[0].address

@@ -16,10 +16,11 @@ from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import request_object
 from flashblocks.wire.keccak import keccak256
-from flashblocks.wire.sizes import BLOCK_TRANSACTIONS_MAX, DEFAULT_GAS_LIMIT, TRANSACTION_SIZE_BYTES_MAX
+from flashblocks.wire.sizes import DEFAULT_GAS_LIMIT, TRANSACTION_SIZE_BYTES_MAX
 from tests.support.waiting import until
 
 SENDERS = TEST_ACCOUNTS[2:]  # the simulator's wallets use the first two
+BLOCK_TRANSACTIONS_MAX = DEFAULT_GAS_LIMIT // 21_000
 USABLE_GAS = DEFAULT_GAS_LIMIT - 200_000  # the L1 attributes come first
 LOGS_PER_TRANSACTION = 44_000  # as many as EIP-7825's gas cap allows
 WAIT_S_MAX = 600

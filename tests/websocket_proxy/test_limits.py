@@ -59,7 +59,6 @@ def test_an_unknown_key_is_unauthorized_before_any_limit():
 def test_zero_per_ip_is_unlimited_and_zero_per_key_rejects_all():
     limits = ConnectionLimits(instance=50, per_ip=0, api_keys=[ApiKey("shop", "k")])
     assert all(isinstance(limits.acquire("a", "k"), ConnectionSlot) for _ in range(50))
-    assert limits.active_by_app() == {"shop": 50}
     shut = ConnectionLimits(instance=50, per_ip=0, api_keys=parse_api_keys(["shop:k:0"]))
     assert shut.acquire("a", "k") == Rejection(429, "App limit exceeded")
 
@@ -80,7 +79,7 @@ def test_total_connections_per_app_are_counted():
     limits = ConnectionLimits(instance=2, per_ip=1, api_keys=[ApiKey("shop", "k")])
     for _ in range(3):
         limits.release(limits.acquire("a", "k"))
-    assert (limits.active_by_app(), limits.total_by_app()) == ({"shop": 0}, {"shop": 3})
+    assert (limits.active, limits.total_by_app()) == (0, {"shop": 3})
 
 
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.sampled_from([None, "k", "l", "x"]), st.booleans()), max_size=80))
@@ -92,9 +91,10 @@ def test_no_connection_sequence_leaks_a_slot_or_exceeds_a_limit(steps):
             limits.release(held.pop(0))
         else:
             got = limits.acquire(ip, key)
+            if got == Rejection(429, "App limit exceeded"):
+                assert sum(t.app == "shop" for t in held) == 2
             held += [got] if isinstance(got, ConnectionSlot) else []
         limits.check()
         assert limits.active == len(held) <= 5
         assert all(sum(t.ip == each for t in held) <= 3 for each in "abc")
-        assert limits.active_by_app() == {app: sum(t.app == app for t in held) for app in ("shop", "desk")}
-        assert limits.active_by_app()["shop"] <= 2
+        assert sum(t.app == "shop" for t in held) <= 2

@@ -26,9 +26,11 @@ from flashblocks.wire import sizes
 from flashblocks.wire.flashblock import FlashblockLog, FlashblockMetadata, FlashblockReceipt, decode_body, encode_body
 from flashblocks.wire.flashblock_json import encode_json
 from tests.actors.links.websocket.helpers import flashblock_frame
+from tests.support.extremes import BLOCK_TRANSACTIONS_MAX
 
 HASH = "0x" + "00" * 32
-BLOCK_CONTENT_BYTES = sizes.BLOCK_CALLDATA_BYTES_MAX + sizes.BLOCK_LOG_DATA_BYTES_MAX * 6 // 10
+BLOCK_LOG_DATA_BYTES_MAX = sizes.DEFAULT_GAS_LIMIT // 8
+BLOCK_CONTENT_BYTES = sizes.BLOCK_CALLDATA_BYTES_MAX + BLOCK_LOG_DATA_BYTES_MAX * 6 // 10
 
 
 def test_bounds_of_a_log_hold():
@@ -65,7 +67,7 @@ def test_json_of_any_body_is_accepted(receipts, logs):
         (2 * BLOCK_CONTENT_BYTES, [RECORD_SIZE_BYTES_MAX, CHANGES_BYTES_MAX, sizes.BLOCK_JSON_BYTES_MAX]),
         (sizes.BLOCK_JSON_BYTES_MAX, [RESPONSE_SIZE_BYTES_MAX, ServerLimits().unread_bytes_max]),
         (
-            sizes.BLOCK_TRANSACTIONS_MAX,
+            BLOCK_TRANSACTIONS_MAX,
             [OutboxLimits().transactions_max, SENT_TRANSACTIONS_MAX, ANNOUNCED_TRANSACTIONS_MAX],
         ),
     ],

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from flashblocks.execution.errors import InvalidEncoding, InvalidTransaction
-from flashblocks.execution.primitives.rlp import RlpItem, decode_list, encode, minimal_bytes
+from flashblocks.execution.primitives.rlp import RlpItem, decode_list
 from flashblocks.wire.engine import POST_EXEC_PREFIX
 
 POST_EXEC_TYPE = POST_EXEC_PREFIX[0]
@@ -20,12 +20,6 @@ class PostExec(NamedTuple):
 
     number: int
     refunds: Mapping[int, int]
-
-
-def encode_post_exec(number: int, refunds: Mapping[int, int]) -> bytes:
-    """Encode the post-exec transaction of block `number`; `refunds` is gas by transaction index."""
-    entries: list[RlpItem] = [[minimal_bytes(index), minimal_bytes(gas)] for index, gas in sorted(refunds.items())]
-    return bytes((POST_EXEC_TYPE,)) + encode([minimal_bytes(POST_EXEC_VERSION), minimal_bytes(number), entries])
 
 
 def decode_post_exec(raw: bytes) -> PostExec:

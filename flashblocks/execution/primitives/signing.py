@@ -7,7 +7,6 @@ from flashblocks.execution.primitives.rlp import RlpItem, encode, encode_uint, m
 from flashblocks.execution.primitives.secp256k1 import public_key, sign
 from flashblocks.execution.primitives.transaction import (
     ACCESS_LIST_TYPE,
-    AUTHORIZATION_MAGIC,
     DYNAMIC_FEE_TYPE,
     LEGACY_TYPE,
     SET_CODE_TYPE,
@@ -25,13 +24,6 @@ def sign_digest(digest: bytes, private_key: bytes) -> tuple[int, int, int]:
 def address_of(private_key: bytes) -> bytes:
     """Return the address that a private key controls."""
     return keccak256(public_key(private_key))[12:]
-
-
-def sign_authorization(private_key: bytes, chain_id: int, address: bytes, nonce: int) -> Authorization:
-    """Sign an EIP-7702 authorization that delegates the key's account to the code at `address`."""
-    message = encode([minimal_bytes(chain_id), address, minimal_bytes(nonce)])
-    r, s, parity = sign_digest(keccak256(AUTHORIZATION_MAGIC + message), private_key)
-    return Authorization(chain_id, address, nonce, parity, r, s)
 
 
 def sign_transaction(

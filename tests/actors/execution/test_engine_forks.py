@@ -11,12 +11,12 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.block.payloads import envelope_from_block
-from flashblocks.execution.primitives.post_exec import encode_post_exec
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.engine import PayloadAttributes
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.execution_driver import Driver, running_fallback_el
 from tests.execution.block_factory import BlockFactory
+from tests.support.transactions import encode_post_exec
 
 START_S = 1_735_689_600
 ISTHMUS_S = START_S + 4

@@ -15,6 +15,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data
 from tests.actors.op_node.single_sequencer import SingleSequencer, following_rpc_node
+from tests.support.transactions import balance_of_calldata
 from tests.support.waiting import until
 
 ALICE, BOB = (data(account.address) for account in TEST_ACCOUNTS[:2])
@@ -101,7 +102,7 @@ async def sample_chain(tmp_path: Path) -> AsyncIterator[SampleChain]:
 
 def sample_requests(token: str, hashes: list[str]) -> Iterator[tuple[str, list[Any]]]:
     """Yield (method, params) requests that cover each method, at sealed blocks and at the open block."""
-    call = {"to": token, "data": data(erc20.balance_of_calldata(TEST_ACCOUNTS[0].address))}
+    call = {"to": token, "data": data(balance_of_calldata(TEST_ACCOUNTS[0].address))}
     unsigned = {"from": ALICE, "to": BOB}
     for name in [
         "accounts",

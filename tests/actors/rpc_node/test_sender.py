@@ -63,7 +63,8 @@ async def test_ingress_drop_fails_sync_call_and_frees_nonce(sequencer: SingleSeq
         raw = data(sequencer.forge.transfer(0, 0))
         sequencer.start_block()
         await until(node.driver.pending, "the node has a flashblock")
-        await until(lambda: node._sender._forwarder.is_linked, "the link is connected")
+        (link,) = node._sender._forwarder._links.values()
+        await until(lambda: link.connected, "the link is connected")
         waiting = asyncio.create_task(wallet.call("eth_sendRawTransactionSync", raw))
         await until(lambda: ingress.received, "the ingress receives the transaction")
         assert await wallet.call("eth_getTransactionCount", ALICE, "pending") == "0x1"

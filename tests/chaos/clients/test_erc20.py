@@ -7,6 +7,7 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.rpc.calls import AccountOverride, CallResult, call
 from flashblocks.wire.keccak import keccak256
+from tests.support.transactions import balance_of_calldata
 
 TOKEN = b"\x70" * 20
 ALICE, BOB = (account.address for account in TEST_ACCOUNTS[:2])
@@ -37,8 +38,8 @@ def test_deploying_returns_the_runtime_code() -> None:
 def test_view_functions() -> None:
     assert number(run(erc20.selector("decimals()"))) == 18
     assert number(run(erc20.selector("totalSupply()"))) == erc20.SUPPLY
-    assert number(run(erc20.balance_of_calldata(BOB), balances={BOB: 7})) == 7
-    assert number(run(erc20.balance_of_calldata(ALICE), balances={BOB: 7})) == 0
+    assert number(run(balance_of_calldata(BOB), balances={BOB: 7})) == 7
+    assert number(run(balance_of_calldata(ALICE), balances={BOB: 7})) == 0
 
 
 def test_transfer_returns_true_and_emits_event() -> None:

@@ -13,6 +13,7 @@ import orjson
 import pytest
 import pytest_asyncio
 import structlog
+from structlog.testing import capture_logs
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import RpcServer
@@ -21,6 +22,7 @@ from flashblocks.cli.page.actor import Page, Settings
 from flashblocks.wire.durable import write_file
 from tests.cli.page.example_endpoints import ENDPOINTS
 from tests.support.ports import CLOSED_ADDRESS
+from tests.support.waiting import until
 from tests.tracing.tracer_harness import record_send
 
 FOLLOW = {"jsonrpc": "2.0", "id": 1, "method": "page_follow", "params": []}
@@ -85,14 +87,12 @@ async def test_open_page_learns_of_a_new_proxy(page: Page, monkeypatch: pytest.M
 async def test_monitors_only_while_a_browser_is_connected(page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(actor, "MONITOR_LINGER_S", 0.0)
     assert len(asyncio.all_tasks()) == 1
-    async with aiohttp.ClientSession() as session:
-        async with session.ws_connect(page.server.url + "/ws") as websocket:
-            await websocket.send_json(FOLLOW)
-            await websocket.receive()
-            assert page.status()["open"] == 1
-            assert page.is_monitoring
-        while page.is_monitoring:  # noqa: ASYNC110 – a timer stops the monitoring
-            await asyncio.sleep(0.01)
+    async with aiohttp.ClientSession() as session, session.ws_connect(page.server.url + "/ws") as websocket:
+        await websocket.send_json(FOLLOW)
+        while (await websocket.receive_json()).get("method") != "page_event":
+            pass
+        assert page.status()["open"] == 1
+    await until(lambda: len(asyncio.all_tasks()) == 1, "the monitoring ends")
     assert page.status()["open"] == 0
 
 
@@ -179,9 +179,9 @@ async def test_survives_missing_endpoints_file(page: Page) -> None:
         await websocket.send_json(FOLLOW)
         while "result" not in await websocket.receive_json():
             pass
-        os.rename(path, away)
-        while page.is_monitoring:  # noqa: ASYNC110 – the monitor detects the missing file itself
-            await asyncio.sleep(0.01)
+        with capture_logs() as logs:
+            os.rename(path, away)
+            await until(lambda: any("monitoring ends" in each["event"] for each in logs), "the monitoring ends")
         await websocket.send_json({**FOLLOW, "method": "flashblocks_status"})
         while "result" not in await websocket.receive_json():
             pass

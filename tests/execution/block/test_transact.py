@@ -9,10 +9,10 @@ from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.primitives.rlp import decode_list, encode, minimal_bytes
 from flashblocks.execution.primitives.signature import CURVE_ORDER
-from flashblocks.execution.primitives.signing import sign_authorization
 from flashblocks.execution.primitives.transaction import SET_CODE_TYPE, decode_transaction
 from flashblocks.execution.state.code import NO_CODE, Code
 from flashblocks.execution.state.world import Account
+from tests.support.transactions import sign_authorization
 
 RECIPIENT = b"\x77" * 20
 

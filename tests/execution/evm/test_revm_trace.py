@@ -15,7 +15,6 @@ from flashblocks.execution.evm import opcodes as op
 from flashblocks.execution.evm.assembler import OPCODES, assemble
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.rlp import encode
-from flashblocks.execution.primitives.signing import sign_authorization
 from flashblocks.execution.primitives.transaction import decode_transaction
 from flashblocks.execution.rpc.calls import AccountOverride
 from flashblocks.execution.rpc.tracers.options import TracerFactory
@@ -36,6 +35,7 @@ from tests.execution.traces import (
     trace_in_revm,
     tracer,
 )
+from tests.support.transactions import sign_authorization
 
 CHAIN = Chain.new()
 OUTER, INNER, THIRD, DELEGATING, RICH = (number.to_bytes(20) for number in (0xAA, 0xBB, 0xCC, 0xDD, 0xEE))

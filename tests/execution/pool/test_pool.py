@@ -20,10 +20,11 @@ from flashblocks.execution.primitives import transaction
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.keccak import hashed_address
 from flashblocks.execution.primitives.rlp import encode, minimal_bytes
-from flashblocks.execution.primitives.signing import sign_authorization, sign_transaction
+from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import SET_CODE_TYPE, Transaction, decode_transaction, encode_deposit
 from flashblocks.execution.state.code import NO_CODE, Code
 from flashblocks.execution.state.world import Account, WorldState
+from tests.support.transactions import sign_authorization
 
 GWEI = 10**9
 ETHER = 10**18

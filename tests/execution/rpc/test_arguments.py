@@ -6,7 +6,6 @@ import pytest
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.receipt import Log, bloom_bits
-from flashblocks.execution.primitives.signing import sign_authorization
 from flashblocks.execution.rpc.arguments import (
     BlockId,
     BlockOverride,
@@ -20,6 +19,7 @@ from flashblocks.execution.rpc.arguments import (
 )
 from flashblocks.execution.rpc.calls import AccountOverride
 from flashblocks.wire.hexadecimal import WireError
+from tests.support.transactions import sign_authorization
 
 A = b"\xaa" * 20
 B = b"\xbb" * 20

@@ -26,6 +26,7 @@ from flashblocks.execution.rpc.serialization import receipt_json
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import RpcError
 from tests.execution.block_factory import BlockFactory
+from tests.support.transactions import balance_of_calldata
 from tests.support.waiting import WAIT_S_MAX, until
 
 FORGE = BlockFactory()
@@ -113,7 +114,7 @@ async def test_traces_contract_creation(harness: TraceHarness) -> None:
 
 
 async def test_trace_call_at_transaction_index(harness: TraceHarness) -> None:
-    message = {"to": data(harness.token), "data": data(erc20.balance_of_calldata(BOB.address))}
+    message = {"to": data(harness.token), "data": data(balance_of_calldata(BOB.address))}
     for index, balance in ((1, 0), (2, 5), (None, 12)):
         trace = await harness.call("debug_traceCall", message, "latest", {**CALLS, "txIndex": index})
         assert int(trace["output"], 16) == balance

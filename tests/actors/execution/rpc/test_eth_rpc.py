@@ -24,6 +24,7 @@ from flashblocks.execution.rpc import txpool
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.execution_driver import Driver, running_fallback_el
 from tests.execution.block_factory import BlockFactory
+from tests.support.transactions import balance_of_calldata, sign_authorization
 
 FORGE = BlockFactory()
 ALICE = TEST_ACCOUNTS[0]
@@ -83,9 +84,7 @@ def read_with_web3(url: str, token: str) -> None:
     assert w3.eth.get_code(Web3.to_checksum_address(token)) == erc20.runtime_code()
     alice = Web3.to_checksum_address(ALICE.address)
     assert w3.eth.get_transaction_count(alice) == 3 and w3.eth.get_balance(alice) < 10**22
-    answer = w3.eth.call(
-        {"to": Web3.to_checksum_address(token), "data": "0x" + erc20.balance_of_calldata(BOB.address).hex()}
-    )  # type: ignore[typeddict-item]
+    answer = w3.eth.call({"to": Web3.to_checksum_address(token), "data": "0x" + balance_of_calldata(BOB.address).hex()})  # type: ignore[typeddict-item]
     assert int.from_bytes(answer, "big") == 12
     logs = w3.eth.get_logs({"fromBlock": 0, "toBlock": "latest", "address": Web3.to_checksum_address(token)})
     assert [int(log["data"].hex(), 16) for log in logs] == [5, 7] and [log["logIndex"] for log in logs] == [0, 1]
@@ -237,7 +236,7 @@ async def test_pending_nonce_counts_the_pool(tmp_path: Path) -> None:
 async def test_calls_with_overrides_and_reverts(tmp_path: Path) -> None:
     async with chain_with_token(tmp_path) as (_, driver, token):
         call = driver.rpc.call
-        balance_call = {"to": token, "data": data(erc20.balance_of_calldata(BOB.address))}
+        balance_call = {"to": token, "data": data(balance_of_calldata(BOB.address))}
         assert int(await call("eth_call", balance_call, "latest"), 16) == 12
         assert int(await call("eth_call", balance_call, "0x1"), 16) == 0
         first = (await call("eth_getBlockByNumber", "0x1", False))["hash"]
@@ -340,7 +339,6 @@ async def test_logs_by_range_topic_and_hash(tmp_path: Path, monkeypatch: pytest.
 
 
 async def test_eip7702_transaction_is_served_with_its_authorizations(tmp_path: Path) -> None:
-    from flashblocks.execution.primitives.signing import sign_authorization
 
     async with running_fallback_el(tmp_path, FORGE) as (_, driver):
         authorization = sign_authorization(BOB.private_key, 901, b"\x55" * 20, 0)
