@@ -32,12 +32,6 @@ ALREADY_KNOWN_ERRORS = ("already known", "already imported")
 GATEWAY_STATUSES = frozenset((408, 500, 502, 504, *range(520, 528)))
 """HTTP statuses with which a gateway says that it does not know what the node did."""
 NONCE_USED_ERROR = "nonce too low"
-REPORTED_ERROR_NAMES = {
-    "RpcRejected": "RpcRefused",
-    "RpcNoResponse": "RpcUnknown",
-    "RpcResponseTooLarge": "RpcAnswerTooLarge",
-}
-"""The released name of each exception class in the keys of a report's `errors`, which `--json` prints."""
 
 Signer = Callable[[Sender, bytes], tuple[bytes, int]]
 """Signs one kind of transaction, given its sender and a recipient. Returns the raw transaction and its nonce."""
@@ -222,5 +216,4 @@ async def submit(rpc: RpcClient, raw: bytes, *, is_resend: bool) -> None:
 
 
 def _error_summary(error: Exception) -> str:
-    name = type(error).__name__
-    return f"{REPORTED_ERROR_NAMES.get(name, name)}: {error}"[:120]
+    return f"{type(error).__name__}: {error}"[:120]
