@@ -11,7 +11,6 @@ import os
 import shlex
 import signal
 import socket
-import sys
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -28,6 +27,7 @@ from flashblocks.actors.cluster.ray_environment import (
 from flashblocks.actors.cluster.ray_nodes import TLS_VARIABLE, watched_addresses, without_generated_tls
 from flashblocks.actors.component.command_line import ArgumentParser
 from flashblocks.actors.component.own_programs import own_program
+from flashblocks.actors.component.start_directory import ROOT, absolute_path, detached_environment, own_python
 from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts import ray_options, ray_watchdog
 from flashblocks.actors.hosts.aws_head import protect_head
@@ -207,6 +207,8 @@ def _start(options: argparse.Namespace) -> int:
         _check_head_keeps_actors(files, config)
         stop_watchdog(files)
     if options.foreground:
+        os.environ.update(detached_environment(os.environ))
+        os.chdir(ROOT)
         return ray_watchdog.run_in_foreground(files, config)
     if files.read_status() is not None:
         if (running := files.read_config()) is not None and running.command[1:] != config.command[1:]:
@@ -321,13 +323,17 @@ def _ray_options(options: argparse.Namespace) -> ray_options.RayOptions:
         head=options.head,
         head_address=options.head_address,
         resources=resources,
-        autoscaling_config=os.path.expanduser(options.autoscaling_config),
+        autoscaling_config=_path_option(options.autoscaling_config),
         gcs_storage=options.gcs_storage.replace(":~/", f":{Path.home()}/"),
         redis_password=os.environ.get(REDIS_PASSWORD_VARIABLE, "") if options.head else "",
-        temporary=options.temp_dir,
+        temporary=_path_option(options.temp_dir),
         port_offset=options.port_offset,
         dashboard=options.dashboard,
     )
+
+
+def _path_option(text: str) -> str:
+    return text and str(absolute_path(os.path.expanduser(text)))
 
 
 def _is_this_host(name: str, node_address: str) -> bool:
@@ -369,7 +375,7 @@ def _only_address() -> str:
 
 
 def _ray_program() -> str:
-    return str(Path(sys.executable).with_name("ray"))
+    return str(Path(own_python()).with_name("ray"))
 
 
 def _stop(options: argparse.Namespace) -> int:

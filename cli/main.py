@@ -187,6 +187,10 @@ def _run(command: str, arguments: list[str]) -> int:
         module.configure(parser, arguments)
         return int(module.run(parser.parse_args(arguments)))
     except OSError as error:
+        from flashblocks.actors.component.start_directory import current_directory
+
+        if isinstance(error, FileNotFoundError) and not os.path.isabs(error.filename or "") and not current_directory():
+            raise CommandError("the current directory was deleted; change to another one, and try again") from None
         if error.filename is None:
             raise
         raise CommandError(f"{error.filename}: {error.strerror}") from None

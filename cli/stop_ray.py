@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 from collections.abc import Collection
 from pathlib import Path
 
 from flashblocks.actors.cluster.ray_nodes import watched_addresses
 from flashblocks.actors.cluster.run_directory import running_clusters
+from flashblocks.actors.component.start_directory import ROOT, own_python
 from flashblocks.actors.hosts.ray_probe import Mode
 from flashblocks.actors.hosts.ray_tls import NodeTls
 from flashblocks.actors.hosts.ray_watchdog import WatchdogConfig, WatchdogFiles, stopped_addresses
@@ -78,10 +78,11 @@ def _read_workers(launcher_config: str) -> list[str]:
 
 
 def _stop_workers(ray_address: str, listed: Collection[str]) -> dict[str, list[str]]:
-    command = [sys.executable, "-P", "-m", "flashblocks.actors.hosts.stop_workers", ray_address, *listed]
+    command = [own_python(), "-P", "-m", "flashblocks.actors.hosts.stop_workers", ray_address, *listed]
     try:
         done = subprocess.run(
             command,
+            cwd=ROOT,
             env=checked_driver_environment(),
             capture_output=True,
             text=True,

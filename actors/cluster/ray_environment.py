@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from flashblocks.actors.component.start_directory import current_directory, with_absolute_paths
+
 NAMESPACE = "flashblocks"
 TOKEN_FILE = "ray-token"  # in the run directory of a single-machine cluster
 DASHBOARD_MODULES = ("aiohttp_cors", "grpc", "opencensus", "opentelemetry.exporter.prometheus", "pydantic")
@@ -102,9 +104,11 @@ def server_environment(environment: Mapping[str, str] = os.environ) -> dict[str,
 
     The import path gains `SITE_DIRECTORY`. It loses the current directory, where a user's module could hide a library.
     """
-    entries = environment.get("PYTHONPATH", "").split(os.pathsep)
+    entries = filter(None, with_absolute_paths(environment).get("PYTHONPATH", "").split(os.pathsep))
     kept = [
-        each for each in entries if os.path.realpath(each) != os.getcwd() and Path(each).name != SITE_DIRECTORY.name
+        each
+        for each in entries
+        if os.path.realpath(each) != current_directory() and Path(each).name != SITE_DIRECTORY.name
     ]
     import_path = os.pathsep.join([str(SITE_DIRECTORY), *kept])
     return {**SERVER_ENVIRONMENT, **proxy_exemptions(environment), "PYTHONPATH": import_path}

@@ -22,6 +22,7 @@ import msgspec
 
 from flashblocks.actors.cluster.ray_environment import TOKEN_FILE
 from flashblocks.actors.cluster.reaper import kill_marked_processes, reapers_and_supervisors, remove_path
+from flashblocks.actors.component.start_directory import absolute_path
 
 ROOT_VARIABLE = "FLASHBLOCKS_RUN_ROOT"  # for tests, and for machines without /tmp
 MARKER_VARIABLE = "FLASHBLOCKS_RUN"  # set in the environment of every process of a cluster
@@ -158,7 +159,7 @@ class NameClaim:
 
 def run_root() -> Path:
     """Return the directory that contains all run directories of this user."""
-    return Path(os.environ.get(ROOT_VARIABLE) or f"/tmp/flashblocks-{os.getuid()}")
+    return absolute_path(os.environ.get(ROOT_VARIABLE) or f"/tmp/flashblocks-{os.getuid()}")
 
 
 def claim_name(name: str) -> NameClaim:

@@ -21,6 +21,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import ParamSpec
 
+from flashblocks.actors.component.start_directory import own_python, with_absolute_paths
+
 P = ParamSpec("P")
 
 # Each line replaces the cleanup, and an empty one dismisses the guard. A background job's stdin would be /dev/null.
@@ -47,7 +49,8 @@ class Undo:
             read_end, _pipes[self] = os.pipe()
             with open(read_end, "rb") as pipe:
                 subprocess.run(
-                    ["/bin/sh", "-c", GUARD, "flashblocks-guard", sys.executable, "-P", "-m", __name__],
+                    ["/bin/sh", "-c", GUARD, "flashblocks-guard", own_python(), "-P", "-m", __name__],
+                    env=with_absolute_paths(os.environ),  # it keeps the directory, for a user's recovery command
                     stdin=pipe,
                     stdout=subprocess.DEVNULL,
                     stderr=subprocess.DEVNULL,

@@ -25,6 +25,7 @@ from flashblocks.actors.component.log_levels import parse_log_level
 from flashblocks.actors.component.open_files import manage_open_files
 from flashblocks.actors.component.registry import EXTERNAL_COMPONENT, PROGRAM_KEY, locate_component
 from flashblocks.actors.component.restored_data import copy_restored_data
+from flashblocks.actors.component.start_directory import absolute_path, start_directory
 from flashblocks.tracing.context import set_run_name
 from flashblocks.tracing.logs import Logger, forward_standard_library, get_logger
 from flashblocks.wire.chain_identity import claim_directory
@@ -107,6 +108,9 @@ def create_component(component: str, values: Mapping[str, Any], log: Logger) -> 
     """
     if PROGRAM_KEY in values:
         component = EXTERNAL_COMPONENT
+    if directory := start_directory():  # for the paths of `up --set`
+        paths = {key: path for key, path in values.items() if key.endswith("_path") and path}
+        values = {**values, **{key: str(absolute_path(path, directory)) for key, path in paths.items()}}
     if run := read_run_id(values):
         set_run_name(run)
     module, name = locate_component(component)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -19,6 +20,7 @@ from yarl import URL
 
 from flashblocks.actors.component.options import Group, Host, LogLevel, Name
 from flashblocks.actors.component.process import CannotStart
+from flashblocks.actors.component.start_directory import START_VARIABLE, absolute_path, start_directory
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.external.bootstrap import BootstrapSpec, bootstrap_cluster
 from flashblocks.actors.external.jaeger_failovers import FailoverKeeper, KeeperSpec
@@ -33,6 +35,8 @@ PARENT_DEATH_WRAPPER = (
     "os.execv(sys.argv[1], sys.argv[1:])"
 )
 """Python code that execs the binary after asking the kernel to kill it when the parent process dies."""
+PARENT_PATH_PATTERN = re.compile(r"(-[^=]+=)?(\.\./.*)")
+"""An argument such as ``../file`` or ``--flag=../file``, whose file outlasts the directory that it starts from."""
 START_S_MAX = 60.0
 HELP_S_MAX = 10.0
 STOP_S_MAX = 2.0
@@ -86,7 +90,11 @@ class ExternalBinary:
 
     def __init__(self, settings: Settings, log: Logger, platform: Platform = REAL_PLATFORM) -> None:
         self.settings = settings
-        self._program = settings.program
+        self._program = msgspec.structs.replace(
+            settings.program,
+            prepare=_with_absolute_paths(settings.program.prepare),
+            command=_with_absolute_paths(settings.program.command),
+        )
         self._log = log
         self._platform = platform
         self._process: subprocess.Popen[bytes] | None = None
@@ -165,13 +173,20 @@ class ExternalBinary:
         if program is None:
             raise CannotStart(f"{command[0]}: program not found or not executable")
         self._output = self._output or ProgramOutput(Path(self._program.log_path))
+        inherited = {name: value for name, value in os.environ.items() if name != START_VARIABLE}
         self._process = subprocess.Popen(
             [sys.executable, "-I", "-S", "-c", PARENT_DEATH_WRAPPER, program, *command[1:]],
+            cwd=self._working_directory(),
             stdin=subprocess.DEVNULL,
             stdout=self._output.descriptor,
             stderr=subprocess.STDOUT,
-            env={**os.environ, **no_proxy_variables(os.environ), **self._program.environment},
+            env={**inherited, **no_proxy_variables(os.environ), **self._program.environment},
         )
+
+    def _working_directory(self) -> str:
+        """Return the start directory while it exists, because a user's program may open any path relative to it."""
+        directory = start_directory() or os.curdir
+        return directory if os.path.isdir(directory) and self._program.seat != "jaeger" else self.settings.data_dir
 
     async def _wait_until_ready(self, url: URL | None) -> None:
         """Wait until the process accepts connections at `url` or, if `url` is None, exits successfully."""
@@ -198,6 +213,19 @@ class ExternalBinary:
     def _log_tail(self) -> str:
         assert self._output is not None
         return self._output.tail()
+
+
+def _with_absolute_paths(command: list[str]) -> list[str]:
+    """Return *command* with its program, and the files outside the start directory, independent of that directory."""
+    found = []
+    for index, word in enumerate(command):
+        if index == 0 and os.sep in word:
+            found.append(str(absolute_path(word, start_directory())))
+        elif match := PARENT_PATH_PATTERN.fullmatch(word):
+            found.append(f"{match[1] or ''}{absolute_path(match[2], start_directory())}")
+        else:
+            found.append(word)
+    return found
 
 
 async def _accepts_connections(url: URL) -> bool:

@@ -13,12 +13,13 @@ from __future__ import annotations
 
 import re
 import shlex
-import sys
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import PurePath
 from typing import Any, Final
 
 import msgspec
+
+from flashblocks.actors.component.start_directory import own_python
 
 ROLLUP_FILE: Final = "rollup.json"
 L1_CHAIN_FILE: Final = "l1-chain.json"
@@ -232,7 +233,7 @@ def _relayed_program(component: str, spec: str, values: Mapping[str, Any]) -> di
     )
     return {
         "prepare": [],
-        "command": [sys.executable, "-m", "flashblocks.actors.external.relay", *pairs],
+        "command": [own_python(), "-P", "-m", "flashblocks.actors.external.relay", *pairs],
         "url": known.url.format_map(values),
         "awaited": " && ".join(map(shlex.join, commands)),
     }

@@ -37,6 +37,7 @@ from flashblocks.actors.cluster.reaper import (
 from flashblocks.actors.cluster.run_directory import is_locked
 from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE
 from flashblocks.actors.component.open_files import raise_open_files_limit
+from flashblocks.actors.component.start_directory import ROOT, detached_environment, own_python
 from flashblocks.actors.hosts.ray_options import redact_command
 from flashblocks.actors.hosts.ray_tls import NodeTls
 from flashblocks.tracing.log_sinks import flush_logs, stream_queue
@@ -370,7 +371,9 @@ def launch(files: WatchdogFiles, config: WatchdogConfig) -> subprocess.Popen[byt
     log = files.open_log()
     try:
         return subprocess.Popen(
-            [sys.executable, "-P", "-m", "flashblocks.actors.hosts.ray_watchdog", str(files.config)],
+            [own_python(), "-P", "-m", "flashblocks.actors.hosts.ray_watchdog", str(files.config)],
+            cwd=ROOT,
+            env=detached_environment(os.environ),
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,

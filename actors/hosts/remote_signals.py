@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from flashblocks.actors.cluster.endpoints import Endpoints, Group, Process, decode_endpoints, read_endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.undo import Undo, remove_paths
+from flashblocks.actors.component.start_directory import ROOT, own_python
 from flashblocks.actors.hosts.controller_client import fetch_first
 from flashblocks.actors.hosts.start import checked_driver_environment
 from flashblocks.wire.durable import write_file
@@ -49,7 +50,7 @@ class RemoteHosts:
         self._hosts: list[str] = []
         self._groups: dict[int, str] = {}  # by `remote_pid`
         self._command = [
-            sys.executable,
+            own_python(),
             "-P",
             "-m",
             "flashblocks.actors.hosts.remote_signals",
@@ -65,6 +66,7 @@ class RemoteHosts:
     def __enter__(self) -> RemoteHosts:
         self._helper = subprocess.Popen(
             self._command,
+            cwd=ROOT,
             env=checked_driver_environment(),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -33,6 +32,7 @@ from flashblocks.actors.cluster.run_directory import (
 )
 from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.cluster.storage.preflight import DirectoryInUse
+from flashblocks.actors.component.start_directory import ROOT, absolute_path, own_python, with_absolute_paths
 from flashblocks.actors.hosts.known_clusters import fetch_endpoints, forget_cluster, temporary_data_dir
 from flashblocks.actors.hosts.ray_options import PORT_MAX
 from flashblocks.actors.hosts.ray_watchdog import is_ray_running
@@ -99,7 +99,7 @@ def start(
     Args:
         data_dir: Persistent data directory on every host, or None for one that `down` deletes.
         command_at: Unix time in seconds at which the user's command started.
-        wait_s: How long to wait for one host per group plus the edge hosts.
+        wait_s: How long to wait for the hosts that the cluster needs.
         install_chain: Called with a directory to write a prebuilt chain, such as a fork, into it.
         omitted: The fields of *options* that the operator did not choose, and that the data directories may.
 
@@ -118,7 +118,7 @@ def start(
     claim = claim_name(options.name)
     try:
         directory = claim.directory
-        data = (data_dir or temporary_data_dir(options.name)).absolute()
+        data = absolute_path(data_dir or temporary_data_dir(options.name))
         request = JoinRequest(
             options=options,
             address=address,
@@ -148,7 +148,8 @@ def start(
         write_file(directory.state, msgspec.json.encode(state), durable=False)
         with open(directory.supervisor_log, "ab") as log:
             process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "flashblocks.actors.hosts.join", directory.name],
+                [own_python(), "-P", "-m", "flashblocks.actors.hosts.join", directory.name],
+                cwd=ROOT,
                 env=environment,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -187,12 +188,17 @@ def tear_down(directory: RunDirectory, address: str = "", marker: str = "", undo
     """
     state = directory.read_state()
     address = address or (state.ray_address if state is not None else "auto")
-    command = [sys.executable, "-P", "-m", "flashblocks.actors.hosts.teardown", directory.name, address, marker]
+    command = [own_python(), "-P", "-m", "flashblocks.actors.hosts.teardown", directory.name, address, marker]
     if undo or (marker and not directory.endpoints.exists()):
         command.append("--failed-start")
     try:
         done = subprocess.run(
-            command, env=checked_driver_environment(), capture_output=True, timeout=TEARDOWN_S_MAX, check=False
+            command,
+            cwd=ROOT,
+            env=checked_driver_environment(),
+            capture_output=True,
+            timeout=TEARDOWN_S_MAX,
+            check=False,
         )
         result = _parse_teardown_result(done)
     except subprocess.TimeoutExpired:
@@ -261,7 +267,8 @@ def rediscover_clusters() -> None:
     if any(map(is_ray_running, watched_addresses())) or is_node_of_ray_address():
         with suppress(MissingRayToken, subprocess.TimeoutExpired):
             subprocess.run(
-                [sys.executable, "-P", "-m", "flashblocks.actors.hosts.rediscover"],
+                [own_python(), "-P", "-m", "flashblocks.actors.hosts.rediscover"],
+                cwd=ROOT,
                 env=checked_driver_environment(),
                 capture_output=True,
                 timeout=REDISCOVERY_S_MAX,
@@ -278,11 +285,11 @@ def _parse_teardown_result(done: subprocess.CompletedProcess[bytes]) -> Teardown
 
 
 def checked_driver_environment(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
-    """Return the environment for a process that connects to Ray. Raise `MissingRayToken` without a token.
+    """Return the environment for a process in `ROOT` that connects to Ray. Raise `MissingRayToken` without a token.
 
     Ray also rejects a client without the token, but only after a minute of retries.
     """
-    found = driver_environment(with_cluster_tls(environment))
+    found = driver_environment(with_cluster_tls(with_absolute_paths(environment)))
     if found.get("RAY_AUTH_MODE") == "token" and "RAY_AUTH_TOKEN" not in found:
         path = token_path(found)
         if not path.is_file():

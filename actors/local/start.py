@@ -11,7 +11,6 @@ import fcntl
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -74,6 +73,7 @@ from flashblocks.actors.cluster.storage.stored_cluster import (
 from flashblocks.actors.cluster.storage.stored_history import announce_override, check_local_history
 from flashblocks.actors.component.dev_chain import is_dev_genesis
 from flashblocks.actors.component.override_file import StoredOverride
+from flashblocks.actors.component.start_directory import ROOT, absolute_path, detached_environment, own_python
 from flashblocks.actors.local.firewall import remove_stale_tables
 from flashblocks.tracing.cluster_variables import cluster_variables
 from flashblocks.wire.durable import make_directory, write_file
@@ -180,7 +180,7 @@ def start(
         check_external_binaries(options)
         claim = claim_name(options.name)
         temporary = data_dir is None
-        data = (data_dir or claim.directory.temporary_data).absolute()
+        data = absolute_path(data_dir or claim.directory.temporary_data)
         try:
             check_disk_space(data, claim.directory.path)
             with ports_lock():
@@ -316,15 +316,16 @@ def launch(
     read_end, write_end = os.pipe()
     removed = [str(path) for path in (*remove_at_exit, directory.path)]
     command = [
-        *(sys.executable, "-I", "-S", reaper.__file__, "--lock", str(claim.descriptor), "--alive", str(read_end)),
+        *(own_python(), "-I", "-S", reaper.__file__, "--lock", str(claim.descriptor), "--alive", str(read_end)),
         *(part for path in removed for part in ("--remove", path)),
-        *("--", sys.executable, "-P", "-m", reaper.SUPERVISOR_MODULE),
+        *("--", own_python(), "-P", "-m", reaper.SUPERVISOR_MODULE),
         *(directory.name, str(claim.descriptor), str(read_end)),
     ]
     with open(directory.supervisor_log, "ab") as log:
         process = subprocess.Popen(
             command,
-            env=environment,
+            cwd=ROOT,
+            env=detached_environment(environment),
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,

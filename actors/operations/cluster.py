@@ -6,7 +6,6 @@ import asyncio
 import fcntl
 import socket
 import subprocess
-import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from typing import Any
@@ -15,6 +14,7 @@ from flashblocks.actors.cluster.client import ClusterClient, ClusterError
 from flashblocks.actors.cluster.endpoints import Endpoints, decode_endpoints
 from flashblocks.actors.cluster.requests import RequestClient
 from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.component.start_directory import ROOT, own_python
 from flashblocks.actors.hosts.lease import already_running, describe_holder
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME
 from flashblocks.actors.hosts.start import MissingRayToken, checked_driver_environment
@@ -188,8 +188,9 @@ async def connect_to_agents(name: str, ray_address: str, holder: str = "") -> As
     own, theirs = socket.socketpair()
     with theirs:
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", "flashblocks.actors.hosts.relay"),
+            *(own_python(), "-P", "-m", "flashblocks.actors.hosts.relay"),
             *(name, ray_address, holder, str(theirs.fileno())),
+            cwd=ROOT,
             env=environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.cluster.generated_accounts import generate_accounts, needs_secret_keys
 from flashblocks.actors.cluster.plan import SINGLE_FLASHBLOCK_BLOCK_TIME_S
+from flashblocks.actors.component.start_directory import absolute_path
 from flashblocks.actors.component.urls import url_argument
 from flashblocks.cli.output import CommandError, print_notice
 from flashblocks.execution.accounts import FundedAccount
@@ -116,7 +117,7 @@ def prepare_fork(options: argparse.Namespace) -> ForkSetup | None:
             raise CommandError(f"--fork: {options.data_dir} already holds a chain; start it without --fork")
         return ForkSetup(options.chain_id or int(existing["config"]["chainId"]), urls=urls, calls_per_s=host_rate)
     try:
-        directory = (options.fork_cache or default_directory()).absolute()
+        directory = absolute_path(options.fork_cache or default_directory())
     except RuntimeError:
         raise CommandError("--fork: this user has no home directory for the cache; pass --fork-cache DIR") from None
     wanted = ForkOptions(

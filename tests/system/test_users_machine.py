@@ -12,6 +12,7 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
+import psutil
 import pytest
 
 from flashblocks.actors.cluster.ray_environment import missing_dashboard_extra
@@ -72,6 +73,27 @@ def test_port_and_settings_apply_and_nothing_is_imported_from_the_current_direct
         gas_left = call(url, "eth_call", {"data": "0x5a5f5260205ff3"}, "latest")  # returns GAS
         assert int(gas_left, 16) < 100_000
         assert not ran.exists()
+
+
+@pytest.mark.extended
+def test_cluster_outlasts_the_directory_of_up(tmp_path, monkeypatch):
+    checkout = tmp_path / "checkout"
+    (checkout / "tmp").mkdir(parents=True)
+    monkeypatch.chdir(checkout)
+    python = os.path.relpath(sys.executable)
+    options = ("--data-dir", "../chain", "--set", "ingress.genesis_path=../chain/genesis.json", "--name", NAME)
+    with stopped_afterwards():
+        up = [python, "-m", "flashblocks.cli.main", "up", *SMALL, "--no-page", *options]
+        subprocess.run(up, env={**os.environ, "PYTHONPATH": "lib", "TMPDIR": "tmp"}, check=True)
+        assert [each.pid for each in psutil.process_iter(["cwd"]) if each.info["cwd"] == str(checkout)] == [os.getpid()]
+        shutil.rmtree(checkout)  # the following commands run in it too
+        _, status = wait_for_status(lambda status: status["advancing"])
+        assert status["data_dir"] == str(tmp_path / "chain")
+        for process in (status["ingress"][0], status["groups"][0]["actors"]["builder"]):
+            os.kill(process["pid"], signal.SIGKILL)
+        wait_until(lambda: run("status", check=False).returncode == 0)
+        run("scale", "--proxies", "2")
+        assert wait_for_status(lambda status: status["advancing"])[0] == 0
 
 
 @pytest.mark.extended

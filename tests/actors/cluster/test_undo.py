@@ -81,3 +81,12 @@ def test_guard_repeats_a_cleanup_that_is_interrupted(tmp_path, monkeypatch):
         undo.run()
     monkeypatch.undo()
     wait_until(lambda: not (tmp_path / "fault").exists())
+
+
+def test_cleanup_runs_after_the_owners_directory_was_deleted(tmp_path):
+    (checkout := tmp_path / "checkout").mkdir()
+    (fault := tmp_path / "fault").touch()
+    code = f"import os, {Undo.__module__} as u; u.Undo().arm(u.remove_paths, [{str(fault)!r}]); os.rmdir(os.getcwd())"
+    python = os.path.relpath(sys.executable, checkout)
+    subprocess.run([python, "-c", code], cwd=checkout, env={**os.environ, "PYTHONPATH": "lib"}, check=True)
+    wait_until(lambda: not fault.exists())

@@ -9,6 +9,7 @@ import pytest
 import structlog
 
 from flashblocks.actors.component.process import CannotStart, create_component
+from flashblocks.actors.component.start_directory import START_VARIABLE
 from flashblocks.actors.external import relay
 from flashblocks.actors.external.readiness import wait_until_ready
 from flashblocks.actors.links.jsonrpc.server import RpcServer
@@ -148,3 +149,27 @@ async def test_unsupported_optional_flag_is_dropped(tmp_path: Path) -> None:
     external._program.if_known.extend(["--rollup.config", "--help-env"])  # python --help lists only the second
     command = [sys.executable, "--rollup.config=a", "--help-env=b", "--other=c"]
     assert external._drop_unsupported_flags(command) == [sys.executable, "--help-env=b", "--other=c"]
+
+
+async def test_program_keeps_its_relative_paths_and_outlasts_the_start_directory(tmp_path: Path, monkeypatch) -> None:
+    (checkout := tmp_path / "checkout").mkdir()
+    (checkout / "inside").write_text("inside\n")
+    (tmp_path / "outside").write_text("outside\n")
+    (tmp_path / "program").write_text('#!/bin/sh\ncat "${1#*=}" "$2" 2>&1; exit 1\n')
+    (tmp_path / "program").chmod(0o700)
+    monkeypatch.setenv(START_VARIABLE, str(checkout))
+
+    async def output(log: str) -> str:
+        hosted = {"seat": "op-node", "prepare": [], "url": "http://127.0.0.1:1", "log_path": str(tmp_path / log)}
+        hosted["command"] = ["../program", "--config=../outside", "inside"]
+        values = {"name": "sequencer-0", "data_dir": str(tmp_path / "op-node"), "program": hosted}
+        external = create_component("op-node", values, structlog.get_logger())
+        with pytest.raises(CannotStart, match="exited with status 1"):
+            await external.start()
+        await external.close()
+        flush_logs(60)
+        return (tmp_path / log).read_text()
+
+    assert await output("first.log") == "outside\ninside\n"
+    checkout.rename(tmp_path / "renamed")
+    assert (await output("second.log")).startswith("outside\ncat: ")

@@ -57,7 +57,7 @@ def test_op_node_gets_a_dependency_set_also_in_a_directory_that_lacks_one(spec: 
 def test_remote_program_gets_a_relay_and_a_suggested_command() -> None:
     plan = plan_with(op_node="1=http://127.0.0.1:7545", fallback_el="http://127.0.0.1:18545,http://127.0.0.1:18551")
     op_node = plan["sequencer-1/op-node"].settings["program"]
-    assert op_node["command"][1:] == ["-m", "flashblocks.actors.external.relay", "127.0.0.1:9645=127.0.0.1:7545"]
+    assert op_node["command"][2:] == ["-m", "flashblocks.actors.external.relay", "127.0.0.1:9645=127.0.0.1:7545"]
     assert op_node["awaited"].startswith("op-node --l1=http://127.0.0.1:8500 ")
     assert {"--rpc.port=7545", "--l2=http://127.0.0.1:8181"} <= set(op_node["awaited"].split())
     geth = plan["sequencer-0/fallback-el"].settings["program"]["awaited"]
