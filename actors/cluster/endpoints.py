@@ -167,6 +167,7 @@ class Endpoints(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     listens: list[Listener] = []
     ray_address: str = ""
     remarks: list[str] | None = None
+    unused_hosts: list[str] = []  # sentences that name them, and the commands that use them
     withheld_accounts: list[str] = []  # the addresses that `without_secret_keys` has removed from `accounts`
 
     @property

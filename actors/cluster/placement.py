@@ -3,7 +3,7 @@
 Placement is a pure function of the hosts and the options. A host declares its role with the Ray custom resources
 ``sequencer`` and ``edge``. A host with neither (usually the Ray head) runs no components. Groups are spread over hosts,
 and the members of a group stay together. With fewer hosts than groups, the groups are packed evenly and
-`Placement.remarks` warns of the consequences.
+`placement_warnings` describes the consequences.
 """
 
 from __future__ import annotations
@@ -136,7 +136,7 @@ def place_components(hosts: Sequence[Host], *, groups: int, proxies: int, rpc_no
         keepers=tuple(edge_addresses),
         keeper_kind=EDGE if edges else SEQUENCER,
     )
-    remarks = list(_placement_warnings(placed, hosts, edges, groups))
+    remarks = list(_remarks(placed, hosts, edges, groups))
     for kind, count in (("rpc-nodes", rpc_nodes), ("ingresses", ingresses)):
         if count == 1 < len(edges):
             remarks.append(f"only {edges[0]} has {kind}; to use every edge host, start with --{kind} {len(edges)}")
@@ -163,7 +163,7 @@ def resize_placement(
     )
     eligible = edges if placement.keeper_kind == EDGE else sequencers
     keepers = dict.fromkeys((*placement.keepers, *(address for address in placed.hosts() if address in eligible)))
-    remarks = tuple(_placement_warnings(placed, hosts, edges, groups))
+    remarks = tuple(_remarks(placed, hosts, edges, groups))
     return msgspec.structs.replace(placed, keepers=tuple(keepers), remarks=remarks)
 
 
@@ -176,30 +176,15 @@ def _resize(placed: Sequence[str], count: int, addresses: Sequence[str], role: s
     return tuple(found)
 
 
-def describe_missing_hosts(hosts: Sequence[Host], *, groups: int) -> str:
-    """Describe the hosts still needed for one per group plus the edge hosts; return "" if none are."""
-    sequencers = sum(1 for host in hosts if host.sequencer)
-    lacking = [f"{groups - sequencers} sequencer hosts"] if sequencers < groups else []
-    edges = max((host.edge_hosts for host in hosts), default=1) - sum(host.edge for host in hosts)
-    if edges > 0:
-        lacking.append("an edge host" if edges == 1 else f"{edges} edge hosts")
-    return " and ".join(lacking)
-
-
 def _round_robin(addresses: Sequence[str], count: int) -> tuple[str, ...]:
     return tuple(addresses[index % len(addresses)] for index in range(count))
 
 
-def _placement_warnings(placed: Placement, hosts: Sequence[Host], edges: Sequence[str], groups: int) -> Iterable[str]:
+def _remarks(placed: Placement, hosts: Sequence[Host], edges: Sequence[str], groups: int) -> Iterable[str]:
     load = Counter(placed.groups)
     if max(load.values()) > 1:
         summary = ", ".join(f"{count} on {address}" for address, count in load.items())
         yield f"packed: {groups} groups on {len(load)} sequencer hosts ({summary})"
-    spare = groups - (groups // 2 + 1)
-    fatal = [address for address, count in load.items() if count > spare]
-    if fatal:
-        lost = " or ".join(fatal)
-        yield f"losing {lost} alone would lose the quorum of groups and halt the chain until that host returns"
     if not edges:
         yield "no edge host: proxies, rpc-nodes and ingresses run on the sequencer hosts"
     for host in hosts:

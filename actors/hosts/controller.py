@@ -26,7 +26,7 @@ from msgspec import Meta
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.generated_accounts import ACCOUNTS_FILE, decode_generated_accounts
 from flashblocks.actors.cluster.inventory import Installations, take_inventory
-from flashblocks.actors.cluster.placement import read_hosts
+from flashblocks.actors.cluster.placement import Host, read_hosts
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE, ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
 from flashblocks.actors.cluster.ray_actor import STOP_S_MAX
@@ -43,7 +43,7 @@ from flashblocks.actors.cluster.storage.stored_secrets import (
 )
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.component.options import DataDir, Group, LogLevel, Name
-from flashblocks.actors.external.programs import DEPENDENCY_SET_FILE
+from flashblocks.actors.external.programs import DEPENDENCY_SET_FILE, L1_CHAIN_FILE, ROLLUP_FILE
 from flashblocks.actors.hosts.endpoints import describe_hosts, listen_addresses
 from flashblocks.actors.hosts.lease import OperationLease
 from flashblocks.actors.hosts.registry import HostRegistry, HostReport, ProgressEvent
@@ -66,6 +66,7 @@ SILENT_S_MAX = 5.0  # a host that does not respond for this long is considered d
 RETRY_S = 1.0
 MISSING_ACTORS_POLL_S = 1.0
 JAEGER_POLL_S = 5.0
+RAY_HOSTS_POLL_S = 3.0
 FETCH_POLL_S = 1.0
 SEND_S_MAX = 2.0
 FAILED_PAUSE_S = 60.0
@@ -131,6 +132,7 @@ class Controller:
         self._chain: dict[str, Any] = {}
         self._plan: list[ComponentPlan] = []
         self._registry = HostRegistry([])
+        self._ray_hosts: list[Host] = []  # including those that the cluster does not use
         self._endpoints = b""
         self._public_endpoints = b""
         self._sent_endpoints: dict[str, bytes] = {}  # by host address
@@ -158,6 +160,7 @@ class Controller:
             self._update_host_watchers()
             tasks.create_task(self._publish_endpoints())
             tasks.create_task(self._recreate_killed_actors())
+            tasks.create_task(self._watch_ray_hosts())
             if self._spec.jaeger_host:
                 tasks.create_task(self._keep_jaeger_running())
             if self._spec.version > 1:  # a host was replaced, or the previous controller died while scaling
@@ -280,7 +283,8 @@ class Controller:
         """Deliver a spec of the new *size*, from which the running components learn, and start or remove the others."""
         await self._current_endpoints()
         async with self._recreating:
-            spec = self._spec.with_size(ClusterSize(**size), read_hosts(await asyncio.to_thread(self._ray.nodes)))
+            await self._read_ray_hosts()
+            spec = self._spec.with_size(ClusterSize(**size), self._ray_hosts)
             plan = spec.plan()
             added, removed = not_in(plan, self._plan), not_in(self._plan, plan)
             result = describe_resize(
@@ -344,6 +348,7 @@ class Controller:
         is_first_start = newest_spec_on_hosts(files_by_host, self._spec.marker) is None
         if is_first_start:
             await self._check_hosts(files_by_host)
+        await self._read_ray_hosts()
         self._plan = self._spec.plan()
         self._registry = HostRegistry(self._plan)
         self._emit("keeper-up", components=len(self._plan), address=self._address)
@@ -467,6 +472,20 @@ class Controller:
         except OSError as error:
             self._log.warning("writing files on host failed", host=address, error=str(error)[-ERROR_LENGTH_MAX:])
 
+    async def _watch_ray_hosts(self) -> None:
+        while True:
+            await asyncio.sleep(RAY_HOSTS_POLL_S)
+            try:
+                await self._read_ray_hosts()
+            except Exception as error:  # for example, the Ray head is down
+                self._log.warning("listing Ray's hosts failed", error=repr(error))
+
+    async def _read_ray_hosts(self) -> None:
+        hosts = read_hosts(await asyncio.to_thread(self._ray.nodes))
+        if hosts != self._ray_hosts:
+            self._ray_hosts = hosts
+            self._changed.set()
+
     async def _recreate_killed_actors(self) -> None:
         """Recreate the actors that Ray does not restart, which are those that `ray.kill` removed."""
         while True:
@@ -528,6 +547,7 @@ class Controller:
                 chain=self._chain,
                 alive=self._registry.reachable,
                 generated=decode_generated_accounts(self._files.get(ACCOUNTS_FILE)),
+                ray_hosts=self._ray_hosts,
             )
             self._endpoints = found.encode()
             self._public_endpoints = found.without_secret_keys().encode()
@@ -608,5 +628,6 @@ def complete_files(
             raise data_directory.ChainMismatch(str(error).replace(name, spec.data_dir)) from None
         # Hosts write the files in this order, so that none has a genesis without the keys of its accounts.
         names = [*(file for file in OPTIONAL_FILES if (directory / file).exists()), *DATA_FILES]
-        names += [DEPENDENCY_SET_FILE] if spec.options.seats.get("op-node") else []
+        if spec.options.seats.get("op-node"):  # for another L1 than the simulated one, the operator provides the rest
+            names += [DEPENDENCY_SET_FILE, *(() if spec.options.l1 else (ROLLUP_FILE, L1_CHAIN_FILE))]
         return {file: (directory / file).read_bytes() for file in names} | secrets, chain

@@ -10,7 +10,8 @@ import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints, HostEntry, Listener, describe_endpoints
 from flashblocks.actors.cluster.jaeger import JAEGER
-from flashblocks.actors.cluster.placement import EDGE, LOOPBACK, SEQUENCER
+from flashblocks.actors.cluster.placement import EDGE, LOOPBACK, SEQUENCER, Host
+from flashblocks.actors.cluster.placement_warnings import describe_unused_hosts
 from flashblocks.actors.cluster.plan import ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
 from flashblocks.actors.cluster.process_registry import Restarts
@@ -29,6 +30,8 @@ CLIENTS_BY_SERVER: Mapping[tuple[str, str], str] = {
     ("websocket-proxy", "ws"): "users, rpc-nodes, ingresses",
     ("rpc-node", "http"): "users",
     ("ingress", "http"): "the rpc-nodes, users",
+    ("l1", "http"): "the external op-nodes, the batcher, users",
+    ("batcher", "rpc"): "operators",
     (CONTROLLER_NAME, "http"): "the command line on other hosts; read-only",
     (JAEGER, "collector"): "the sequencer and edge hosts; it refuses all others",
 }
@@ -78,6 +81,7 @@ def describe_hosts(
     chain: Mapping[str, Any],
     alive: Collection[str],
     generated: Sequence[FundedAccount] = (),
+    ray_hosts: Sequence[Host] = (),
 ) -> Endpoints:
     """Return ``endpoints.json`` for a multi-host cluster. Pids are host-local, and 0 on unreachable hosts."""
     placement = spec.placement
@@ -100,4 +104,5 @@ def describe_hosts(
         listens=exposed_listeners(spec, plan),
         ray_address=spec.ray_address,
         remarks=list(placement.remarks),
+        unused_hosts=describe_unused_hosts(spec.options, placement, ray_hosts),
     )

@@ -21,7 +21,6 @@ from flashblocks.actors.cluster.placement import (
     LOOPBACK,
     Host,
     PlacementError,
-    describe_missing_hosts,
     place_components,
     read_hosts,
     resize_placement,
@@ -39,6 +38,7 @@ from flashblocks.actors.component.override_file import StoredOverride
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.endpoints import parse_host_port
 from flashblocks.actors.hosts.known_clusters import remember_cluster
+from flashblocks.actors.hosts.missing_hosts import describe_missing_hosts
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, REQUEST_FILE, SEED_FILES_DIRECTORY, ClusterSpec, JoinRequest
 from flashblocks.tracing.cluster_variables import cluster_variables
 from flashblocks.wire.durable import write_file
@@ -83,15 +83,23 @@ def check_controller_port_is_free(spec: ClusterSpec) -> None:
         raise OptionsError(f"{busy[0]}:{port} is in use (to use other ports, pass --port-offset)")
 
 
-def wait_for_hosts(request: JoinRequest, progress: ProgressWriter) -> list[Host]:
-    """Wait until Ray has all required hosts or `request.wait_s` has passed, and return its hosts."""
+def wait_for_hosts(request: JoinRequest, progress: ProgressWriter) -> tuple[list[Host], StoredCluster]:
+    """Wait until Ray has the hosts that the cluster needs, or for `request.wait_s`. Return them and what they store."""
     deadline = time.monotonic() + request.wait_s
+    hosts: list[Host] = []
+    stored = StoredCluster()
     reported = ""
     while True:
-        hosts = read_hosts(ray_cluster.nodes())
-        lacking = describe_missing_hosts(hosts, groups=request.options.groups)
-        if not lacking or time.monotonic() >= deadline:
-            return hosts
+        if (current := read_hosts(ray_cluster.nodes())) != hosts:
+            hosts = current
+            stored = find_stored_cluster(request, hosts)
+        lacking = describe_missing_hosts(hosts, request.options, request.omitted, stored)
+        if not lacking or not request.wait_s:
+            return hosts, stored
+        if time.monotonic() >= deadline:
+            text = f"{lacking} did not join Ray within {request.wait_s} s; `ray monitor cluster.yaml` shows why"
+            progress.emit(NOTE_EVENT, text=f"WARNING: {text}")
+            return hosts, stored
         if lacking != reported:
             reported = lacking
             progress.emit("waiting", lacking=lacking)
@@ -230,17 +238,16 @@ def build_spec(
 def join(request: JoinRequest, directory: RunDirectory, progress: ProgressWriter) -> bool:
     """Deploy the cluster and return whether all components are serving."""
     check_name_is_free(request)
-    hosts = wait_for_hosts(request, progress)
-    stored = find_stored_cluster(request, hosts)
+    hosts, stored = wait_for_hosts(request, progress)
     check_same_live_chain(stored, directory.path / SEED_FILES_DIRECTORY)
     options = request.options if stored.size or stored.found else with_every_edge_host(request, hosts)
     options, notes = reconcile(options, request.omitted, stored)
     for note in notes:
         progress.emit(NOTE_EVENT, text=note)
-    needs_more_hosts = options.groups > request.options.groups
+    needs_more_hosts = stored.size is None and options.groups > request.options.groups  # the size was inferred
     request = msgspec.structs.replace(request, options=options)
     if needs_more_hosts:
-        hosts = wait_for_hosts(request, progress)
+        hosts, _ = wait_for_hosts(request, progress)
     spec = build_spec(request, directory, hosts, stored.size)
     placement = spec.placement
     check_name_is_free(request)  # again, because the wait for hosts takes minutes

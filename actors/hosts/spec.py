@@ -57,7 +57,7 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     data_dir: str
     temporary_data: bool
     port_offset: int
-    wait_s: int = 0  # how long to wait for one host per group plus the edge hosts
+    wait_s: int = 0  # how long to wait for the hosts that the cluster needs
     marker: str
     command_at: float
     otlp_url: str = ""

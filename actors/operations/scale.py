@@ -18,6 +18,7 @@ import msgspec
 
 from flashblocks.actors.cluster.client import HTTP_OK, ClusterError
 from flashblocks.actors.cluster.endpoints import Group, Process
+from flashblocks.actors.cluster.placement_warnings import describe_placement
 from flashblocks.actors.cluster.size import ClusterSize
 from flashblocks.actors.cluster.status import Status
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
@@ -89,6 +90,9 @@ async def scale(cluster: ManagedCluster, counts: dict[str, int], sync_timeout_s:
         if kind in counts:
             await scaler.wait_for_edge(kind)
     await scaler.resize(target)
+    if counts:
+        for line in describe_placement(cluster.endpoints(), group_names(target.voters)):
+            cluster.progress(line)
     voters = await _count_voters(cluster, target)
     return {
         **msgspec.structs.asdict(target),

@@ -33,19 +33,6 @@ def describe_warnings(directory: RunDirectory, endpoints: Endpoints) -> list[str
     return [f"WARNING: {text}" for text in _find_warnings(directory, endpoints)]
 
 
-def describe_host_warnings(endpoints: Endpoints) -> list[str]:
-    """Return a line for each failure or leak that a multi-host cluster is open to. No disk is used."""
-    lines = _describe_ray_head(endpoints.ray_address) if endpoints.ray_address else []
-    lost = {host.address for host in endpoints.hosts if not host.alive}
-    for kind, effect, processes in (
-        ("rpc-node", "all RPC", endpoints.rpc_nodes),
-        ("websocket-proxy", "the stream of flashblocks", endpoints.proxies),
-    ):
-        if endpoints.hosts and len(hosts := {each.host for each in processes} - lost) == 1:
-            lines.append(f"WARNING: losing {hosts.pop()} would end {effect}, because no other live host has any {kind}")
-    return lines
-
-
 def describe_public_keys(endpoints: Endpoints) -> list[str]:
     """Return a line if a multi-host chain funds accounts from which any client can spend."""
     return [f"WARNING: {PUBLIC_KEYS_NOTICE}"] if endpoints.hosts and endpoints.has_public_keys else []
@@ -102,7 +89,10 @@ def describe_stay(status: Status) -> list[str]:
     return [f"it remains the leader, because {status.stays_because}"] if status.stays_because else []
 
 
-def _describe_ray_head(address: str) -> list[str]:
+def describe_ray_head(address: str) -> list[str]:
+    """Return a line if the Ray head of a multi-host cluster is down, or does not encrypt. No disk is used."""
+    if not address:
+        return []
     mode = probe_server(address)
     if mode is None:
         return [

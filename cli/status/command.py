@@ -14,15 +14,16 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints
+from flashblocks.actors.cluster.placement_warnings import describe_placement
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.component.terminal import wrap
 from flashblocks.cli.discovery import add_conductor_option, add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import print_json, print_line, print_notice
 from flashblocks.cli.status.cluster_warnings import (
     describe_clock_warnings,
-    describe_host_warnings,
     describe_leadership_warnings,
     describe_public_keys,
+    describe_ray_head,
     describe_stalls,
     describe_warnings,
 )
@@ -68,12 +69,14 @@ def run(options: argparse.Namespace) -> int:
     unfinished = disk.call(lambda: find_unfinished(directory, endpoints), dict[str, str])
     warnings = [
         *disk.call(lambda: describe_warnings(directory, endpoints), list[str]),
-        *describe_host_warnings(endpoints),
+        *describe_ray_head(endpoints.ray_address),
         *describe_public_keys(endpoints),
     ]
     no_secret = Path(os.devnull) if disk.has_timed_out else None
     snapshot, voters, advancing = asyncio.run(_inspect(directory.endpoints, endpoints, no_secret))
+    silent = [name for name, status in snapshot.statuses.items() if status is None]
     warnings += [
+        *describe_placement(endpoints, voters, silent),
         *describe_clock_warnings(snapshot),
         *describe_stalls(snapshot),
         *describe_leadership_warnings(snapshot),
@@ -93,7 +96,6 @@ def run(options: argparse.Namespace) -> int:
         warnings.append(
             f"WARNING: a disk of {endpoints.data_dir} or {directory.path} did not respond within {disk.timeout_s:.0f} s"
         )
-    silent = [name for name, status in snapshot.statuses.items() if status is None]
     if options.json:
         findings: dict[str, Any] = {
             "voters": voters,

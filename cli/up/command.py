@@ -19,6 +19,7 @@ import msgspec
 from flashblocks.actors.cluster.endpoints import Endpoints, Process, read_endpoints
 from flashblocks.actors.cluster.jaeger import JAEGER, V1_WARNING, JaegerError, find_jaeger
 from flashblocks.actors.cluster.ownership import OWNER_VARIABLE
+from flashblocks.actors.cluster.placement_warnings import describe_placement
 from flashblocks.actors.cluster.plan import GENESIS_FILE, ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import INSTANCE_STEP, RPC_PORT, NoFreePorts
 from flashblocks.actors.cluster.progress import WARNING_EVENT
@@ -49,8 +50,8 @@ from flashblocks.cli.output import (
 )
 from flashblocks.cli.status.cluster_warnings import (
     PUBLIC_KEYS_NOTICE,
-    describe_host_warnings,
     describe_public_keys,
+    describe_ray_head,
     describe_warnings,
 )
 from flashblocks.cli.status.unfinished import describe_unfinished, find_unfinished
@@ -264,7 +265,8 @@ def _add_multi_host_options(group: argparse._ArgumentGroup, defaults: ClusterOpt
         type=int,
         default=0,
         metavar="S",
-        help="with --address: seconds to wait for one host per group plus the edge hosts, before using those available",
+        help="with --address: seconds to wait for the hosts that the cluster in --data-dir ran on, or else for one "
+        "host per group plus the edge hosts, before using those available",
     )
     group.add_argument(
         "--port-offset",
@@ -595,7 +597,9 @@ async def _run_cluster(
             print_line(line)
     remarks += describe_unfinished(find_unfinished(cluster.directory, endpoints))
     remarks += describe_warnings(cluster.directory, endpoints)
-    remarks += await asyncio.to_thread(describe_host_warnings, endpoints)
+    remarks += await asyncio.to_thread(describe_ray_head, endpoints.ray_address)
+    voting = endpoints.groups[: launched.groups - launched.joining_groups]
+    remarks += describe_placement(endpoints, [group.name for group in voting])
     remarks += describe_public_keys(endpoints)
     if options.address is None and options.jaeger is None and has_otel_variables():  # each host checks for itself
         from flashblocks.tracing.collector_check import check_collector

@@ -12,7 +12,7 @@ import orjson
 import pytest
 from aiohttp import test_utils, web
 
-from flashblocks.actors.cluster.placement import Host, describe_missing_hosts, place_components
+from flashblocks.actors.cluster.placement import Host, place_components
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.run_directory import (
     ROOT_VARIABLE,
@@ -36,7 +36,7 @@ from flashblocks.cli.discovery import find_cluster
 from flashblocks.cli.down import format_teardown
 from flashblocks.cli.main import main
 from flashblocks.cli.output import CommandError
-from flashblocks.cli.status.cluster_warnings import describe_host_warnings, describe_public_keys
+from flashblocks.cli.status.cluster_warnings import describe_public_keys, describe_ray_head
 from flashblocks.cli.status.view import StreamView
 from flashblocks.cli.up import first_flashblock
 from flashblocks.cli.up.command import format_hosts
@@ -247,9 +247,8 @@ def two_edge_hosts(**counts) -> tuple[list[Host], ClusterSpec]:
     return hosts, cluster_spec(options=options, placement=place_components(hosts, **options.counts))
 
 
-def test_up_waits_for_the_second_edge_host_and_warns_if_it_is_not_used() -> None:
-    hosts, spec = two_edge_hosts()
-    assert [describe_missing_hosts(hosts[:count], groups=5) for count in (6, 7)] == ["an edge host", ""]
+def test_up_warns_if_the_second_edge_host_is_not_used() -> None:
+    _, spec = two_edge_hosts()
     assert [remark.rpartition("start with ")[2] for remark in spec.placement.remarks] == [
         "--rpc-nodes 2",
         "--ingresses 2",
@@ -271,18 +270,8 @@ def test_status_warns_of_public_keys_only_if_they_have_funds_on_several_hosts() 
     assert describe_public_keys(other_keys) == describe_public_keys(make_endpoints(has_public_keys=True)) == []
 
 
-def test_status_warns_of_a_hung_head_and_of_the_last_edge_host(monkeypatch) -> None:
+def test_status_warns_of_a_hung_head(monkeypatch) -> None:
     monkeypatch.setattr("flashblocks.actors.hosts.ray_probe.RESPONSE_S_MAX", 0.01)
-    _, spec = two_edge_hosts(rpc_nodes=2, ingresses=2)
-
-    def warnings(lost: set[str], ray_address: str = "") -> list[str]:
-        found = describe_hosts(
-            spec, spec.plan(), pids={}, restarts={}, chain={}, alive={*spec.placement.hosts()} - lost
-        )
-        return describe_host_warnings(msgspec.structs.replace(found, ray_address=ray_address))
-
-    assert warnings(set()) == []
-    assert warnings({"10.0.0.21"})[0].startswith("WARNING: losing 10.0.0.22 would end all RPC")
     with socket.create_server(("127.0.0.1", 0)) as hung:
-        (warning,) = warnings(set(), "{}:{}".format(*hung.getsockname()))
+        (warning,) = describe_ray_head("{}:{}".format(*hung.getsockname()))
     assert "Ray cannot restart an actor" in warning

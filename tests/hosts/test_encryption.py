@@ -76,9 +76,7 @@ def test_cluster_without_tls_is_upgraded_repaired_and_then_encrypted(tmp_path: P
         lines = [example.text for example in examples(RUNBOOK)]
         first = next(place for place, line in enumerate(lines) if "--stop-ray" in line)
         for line in lines[first : first + 6]:
-            if "--wait" in line:  # it would wait for one host for each group
-                site.await_nodes()
-            run(line.replace("--wait 300", f"--name {NAME}").replace("/var/lib/flashblocks", DATA_DIRECTORY))
+            run(line.replace("--detach", f"--detach --name {NAME}").replace("/var/lib/flashblocks", DATA_DIRECTORY))
         capture.add_secrets(SEQUENCER, DATA_DIRECTORY)
         assert "rotate-secrets" in line
         assert not is_warned(site)

@@ -79,7 +79,8 @@ def test_actors_run_from_the_installation_of_ray_up(site: Deployment) -> None:
     assert first_transactions(site.endpoints["rpc"]["http"], count=3, key=site.keys[0])["transfers"] == 3
     for name in (SEQUENCER, EDGE):
         assert f"{VENV}/lib/" in site.machines[name].run("pgrep", "-a", "-x", "raylet").stdout
-    (rpc, stream) = steps.wait_until_whole(site)["warnings"]
+    (quorum, rpc, stream) = steps.wait_until_whole(site)["warnings"]
+    assert quorum.startswith(f"losing {site.machines.address(SEQUENCER)} alone would lose the quorum")
     assert rpc.startswith(f"losing {site.machines.address(EDGE)} would end all RPC")
     assert "stream" in stream
 

@@ -10,7 +10,6 @@ from flashblocks.actors.cluster.placement import (
     Host,
     Placement,
     PlacementError,
-    describe_missing_hosts,
     place_components,
     port_slots,
     read_hosts,
@@ -42,9 +41,8 @@ def test_places_one_group_per_sequencer_host_and_services_on_edge() -> None:
 def test_packs_groups_evenly_and_warns_when_hosts_are_few() -> None:
     placed = place_on([HEAD, *SEQUENCER_HOSTS[:2], EDGE])
     assert Counter(placed.groups) == {"10.0.0.10": 3, "10.0.0.11": 2}
-    packed, fatal = placed.remarks
+    (packed,) = placed.remarks
     assert "5 groups on 2 sequencer hosts (3 on 10.0.0.10, 2 on 10.0.0.11)" in packed
-    assert "losing 10.0.0.10 alone" in fatal
 
 
 def test_services_use_least_loaded_sequencers_without_edge_host() -> None:
@@ -99,9 +97,3 @@ def test_replacing_host_keeps_other_placements() -> None:
 
 def test_port_slots_count_from_zero_per_host() -> None:
     assert port_slots(("a", "b", "a", "a", "b")) == (0, 0, 1, 2, 1)
-
-
-def test_describes_missing_hosts() -> None:
-    assert describe_missing_hosts([HEAD, *SEQUENCER_HOSTS, EDGE], groups=5) == ""
-    assert describe_missing_hosts([HEAD, *SEQUENCER_HOSTS[:3]], groups=5) == "2 sequencer hosts and an edge host"
-    assert describe_missing_hosts([HEAD, *SEQUENCER_HOSTS], groups=3) == "an edge host"

@@ -6,10 +6,12 @@ from pathlib import Path
 import pytest
 
 from flashblocks.actors.cluster.generated_accounts import ACCOUNTS_FILE, generate_accounts
+from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.storage.data_directory import ChainMismatch
 from flashblocks.actors.cluster.storage.forked_chain import install_fork
 from flashblocks.actors.fork.bootstrap import ForkOptions, prepare_fork
 from flashblocks.actors.hosts.controller import complete_files
+from flashblocks.actors.hosts.endpoints import exposed_listeners
 from flashblocks.actors.hosts.spec import DATA_FILES, OPTIONAL_FILES
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from tests.actors.hosts.example_spec import cluster_spec
@@ -64,3 +66,12 @@ async def test_includes_fork_files_for_forked_chain(tmp_path: Path) -> None:
     assert set(files) == {*DATA_FILES, *OPTIONAL_FILES}
     assert chain["forked"]["number"] == live.header.number
     assert complete_files([{}, files], cluster_spec()) == (files, chain)
+
+
+def test_external_op_node_with_the_simulated_l1_gets_its_files_and_its_ports_are_listed() -> None:
+    spec = cluster_spec(options=ClusterOptions(seats={"op-node": ["op-node"], "batcher": ["op-batcher"]}))
+    created, _ = complete_files([], spec)
+    resumed, _ = complete_files([{name: created[name] for name in (*DATA_FILES, ACCOUNTS_FILE)}], spec)
+    assert resumed == created
+    assert {"rollup.json", "l1-chain.json", "dependency-set.json"} <= created.keys()
+    assert {"l1", "batcher"} <= {each.component for each in exposed_listeners(spec, spec.plan())}

@@ -205,7 +205,7 @@ def test_status_says_how_to_encrypt_a_plain_cluster(mode, monkeypatch) -> None:
     monkeypatch.setattr(cluster_warnings, "is_loopback", lambda _: False)
     with gcs(mode) as port:
         assert probe_server(f"{HEAD}:{port}") is mode
-        warnings = "".join(cluster_warnings._describe_ray_head(f"{HEAD}:{port}"))
+        warnings = "".join(cluster_warnings.describe_ray_head(f"{HEAD}:{port}"))
     advice = [text in warnings for text in ("down --stop-ray", "replace Ray's token", "rotate-secrets")]
     assert advice == [mode is Mode.PLAIN] * 3
     assert bool(warnings) == (mode is Mode.PLAIN)
