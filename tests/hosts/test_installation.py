@@ -1,7 +1,6 @@
 """cluster.yaml installs three hosts for real, and the chain survives their upkeep."""
 
 import http.server
-import shutil
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -29,7 +28,7 @@ from tests.hosts.deployment import (
 from tests.hosts.machine import HOME, VENV
 from tests.hosts.network import REPOSITORY
 from tests.support.endpoints import make_snapshot
-from tests.support.installations import check_out_release
+from tests.support.installations import PREVIOUS_RELEASE, check_out_release
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.timeout(1800)]
@@ -117,7 +116,7 @@ def test_refused_commands_change_nothing(site: Deployment) -> None:
 def test_hosts_get_exactly_each_tree_with_the_released_file_and_then_with_ours(
     site: Deployment, tmp_path: Path
 ) -> None:
-    site.copy_sources(launcher=check_out_release("0.4.0", tmp_path, "cluster.yaml") / "cluster.yaml")
+    site.copy_sources(launcher=check_out_release(PREVIOUS_RELEASE, tmp_path, "cluster.yaml") / "cluster.yaml")
     steps.install_tree(site, "newer", 0)
     site.copy_sources()
     steps.install_tree(site, "older", 30)
@@ -202,13 +201,12 @@ def test_next_start_has_the_stored_options_and_the_collectors_headers(site: Depl
 
 @pytest.mark.release
 def test_upgrade_with_a_stop_goes_back_to_a_release_and_forward_again(site: Deployment, tmp_path: Path) -> None:
-    released = check_out_release("0.4.0", tmp_path)
-    shutil.copy(REPOSITORY / "cluster-setup.sh", released)  # as the runbook says
+    released = check_out_release(PREVIOUS_RELEASE, tmp_path)
     download_packages(released)
     url = site.endpoints["rpc"]["http"]
     eth = Web3(HTTPProvider(url)).eth
     for name, tree, release in (
-        ("back", released, "0.4.0"),
+        ("back", released, PREVIOUS_RELEASE),
         ("forward", REPOSITORY, VERSION.release.partition("+")[0]),
     ):
         sealed = eth.get_block("latest")

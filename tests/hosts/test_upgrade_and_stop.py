@@ -3,6 +3,7 @@
 import re
 import subprocess
 import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -10,20 +11,20 @@ import yaml
 from web3 import HTTPProvider, Web3
 
 from flashblocks.actors.component.version import Version
+from flashblocks.chaos.chain import Chain
 from tests.clients.first_transaction import first_transactions
-from tests.docs.pages import ROOT, examples
 from tests.hosts import operator_steps as steps
 from tests.hosts.deployment import EDGE, HEAD, NAME, OPERATOR, SEQUENCERS, SOURCES, Deployment, download_packages
 from tests.hosts.machine import HOME, VENV, Machine
 from tests.hosts.machines import Machines
 from tests.support.endpoints import make_snapshot
-from tests.support.installations import check_out_release
+from tests.support.installations import PREVIOUS_RELEASE, check_out_release
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(1800)]
 
 SEQUENCER = SEQUENCERS[0]
-RELEASE_THAT_DOES_NOT_WAIT = "ff2f0b87"
+TPS = 3.0
 LAUNCHER_LOG = re.compile(r"(?m)^(\d{4}-\d\d-\d\d | To ensure ).*\n")
 GATE = f"{HOME}/may-install"
 LIST_PROCESSES = """
@@ -52,8 +53,16 @@ def run(site: Deployment, line: str, status: int = 0) -> str:
     return output
 
 
-def roll_out(site: Deployment, line: str) -> Version:
-    """Run `ray up`, and the rollout *line* before the edge host has installed anything. Return the one version."""
+def read_version(site: Deployment) -> Version:
+    (version,) = {each.version for each in make_snapshot(steps.wait_until_whole(site)).statuses.values()}
+    return version
+
+
+def roll_out(site: Deployment, name: str) -> None:
+    """Run `ray up`, and the rollout before the edge host has installed anything.
+
+    `ray up` installs the tree's lock too, so the running components continue with replaced libraries.
+    """
 
     def list_processes() -> set[str]:
         listed = site.machines[HEAD].run_in_shell(f"{VENV}/bin/python", "-c", LIST_PROCESSES, NAME)
@@ -65,25 +74,28 @@ def roll_out(site: Deployment, line: str) -> Version:
     file.write_text(yaml.safe_dump(config))
     gate = site.machines[EDGE].file(GATE)
     gate.unlink(missing_ok=True)
+    steps.mark_tree(site.machines[OPERATOR], name, 0)
     before = list_processes()
-    run(site, "ray up -y cluster.yaml")
-    with start(site, line) as rollout:
+    with steps.no_restarts(site):
+        run(site, "ray up -y cluster.yaml")
+        wait_until(lambda: steps.has_tree(site.machines[SEQUENCER], name), wait_s_max=steps.INSTALL_S_MAX)
+        assert first_transactions(site.endpoints["rpc"]["http"], count=3, key=site.keys[0])["transfers"] == 3
+        run(site, "ray exec cluster.yaml 'flashblocks leader transfer'")
+    with start(site, "ray exec cluster.yaml 'flashblocks rollout'") as rollout:
         for output in rollout.stdout:
             print(output, end="", flush=True)
             assert gate.exists() or "restarting" not in output
             if f"waiting for `ray up` to update {site.machines.address(EDGE)} (" in output:
                 gate.touch()
     assert rollout.returncode == 0
-    (version,) = {each.version for each in make_snapshot(steps.wait_until_whole(site)).statuses.values()}
+    steps.wait_until_whole(site)
     assert not before & list_processes(), "the agents and the controller must run the new code too"
     assert first_transactions(site.endpoints["rpc"]["http"], count=3, key=site.keys[0])["transfers"] == 3
-    return version
 
 
-def test_upgrade_from_a_release_that_does_not_wait_and_the_way_back(tmp_path: Path) -> None:
-    released = check_out_release(RELEASE_THAT_DOES_NOT_WAIT, tmp_path)
+def test_previous_release_is_upgraded_under_load_and_the_way_back(tmp_path: Path) -> None:
+    released = check_out_release(PREVIOUS_RELEASE, tmp_path)
     download_packages(released)
-    keep, go_back = (each.text for each in examples(ROOT / "docs/runbooks/upgrade-release.md") if "~/newer" in each.key)
     with Machines((OPERATOR, HEAD, SEQUENCER, EDGE)) as machines:
         site = Deployment(machines, [SEQUENCER], installs=True)
         site.copy_sources(tree=released, launcher=released / "cluster.yaml")
@@ -91,18 +103,20 @@ def test_upgrade_from_a_release_that_does_not_wait_and_the_way_back(tmp_path: Pa
         site.await_nodes()
         site.up("--groups", "3")
 
-        site.copy_sources()
-        upgraded = roll_out(site, "ray exec cluster.yaml 'flashblocks rollout'")
-        assert f"build {upgraded.build}" in run(site, "ray exec cluster.yaml 'flashblocks status'")
-        assert "1.0 sequencer" in run(site, "ray exec cluster.yaml 'ray status'")
-        assert "--flashblocks-cluster" in run(site, "ray exec cluster.yaml 'python -m pytest --help'")
-        assert machines[HEAD].file(f"{VENV}/bin/pytest").exists()
+        with closing(Chain(NAME, site.endpoints, site.target())) as chain, chain.checked(TPS) as report:
+            site.copy_sources()
+            roll_out(site, "forward")
+            upgraded = read_version(site)
+            assert upgraded.release != PREVIOUS_RELEASE
+            assert f"build {upgraded.build}" in run(site, "ray exec cluster.yaml 'flashblocks status'")
+            assert "1.0 sequencer" in run(site, "ray exec cluster.yaml 'ray status'")
+            assert "--flashblocks-cluster" in run(site, "ray exec cluster.yaml 'python -m pytest --help'")
+            assert machines[HEAD].file(f"{VENV}/bin/pytest").exists()
 
-        run(site, keep)
-        site.copy_sources(tree=released)
-        roll_out(site, go_back)
-        for name in site.workers:
-            assert not list(machines[name].file(VENV).glob("lib/*/site-packages/flashblocks/_build.txt"))
+            site.copy_sources(tree=released, launcher=released / "cluster.yaml")
+            roll_out(site, "back")
+            assert read_version(site).release == PREVIOUS_RELEASE
+        assert report.result.violations == []
 
 
 def is_ray_stopped(host: Machine) -> bool:

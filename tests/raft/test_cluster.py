@@ -117,14 +117,13 @@ async def test_acknowledged_flashblocks_survive_kills_and_hangs(tmp_path):
 
 @pytest.mark.cluster
 @pytest.mark.extended
-@pytest.mark.parametrize("release", ["0.5.0", PREVIOUS_RELEASE])  # 0.5.0 has no flow control
 @pytest.mark.parametrize("released", [(0, 1), (2,)], ids=["released leader", "released follower"])
-async def test_earlier_release_exchanges_entries_and_snapshots_with_this_one(tmp_path, release, released):
+async def test_previous_release_exchanges_entries_and_snapshots_with_this_one(tmp_path, released):
     """The last member loses its disk. The blocks are large enough for some to be kept only for recovery."""
     load = Load(body_bytes=100_000, interval_s=0.01, leads=True)
     log = {"compaction_entries": 60, "trailing_entries": 10}
     cluster = LocalCluster(tmp_path, 3, leads=False, flashblocks_per_block=1, body_bytes=load.body_bytes, raft=log)
-    source = check_out_release(release, tmp_path / "source")
+    source = check_out_release(PREVIOUS_RELEASE, tmp_path / "source")
     *others, wiped = names = list(cluster.peers)
     cluster.sources = {names[number]: source for number in released}
 

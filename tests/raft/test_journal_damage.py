@@ -11,7 +11,7 @@ from flashblocks.raft.journal import SYNC_MARK_FILE, VOTE_FILE, Journal, Journal
 from flashblocks.raft.records import SECTOR_BYTES, RecordKind, encode_record, encode_sync_record, segment_header
 from tests.raft.journals import open_journal, segments
 from tests.support.damage import damage_each_sector, read_files, restore
-from tests.support.installations import RELEASES, create_released_installation
+from tests.support.installations import PREVIOUS_RELEASE, create_released_installation
 
 LARGE_SEGMENT_BYTES = 100_000
 BLOCK_BYTES = 4096
@@ -181,8 +181,7 @@ def test_power_loss_is_never_damage(tmp_path, seed):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("release", RELEASES)
-def test_earlier_release_reads_the_journal_after_a_rollback(tmp_path, release):
+def test_previous_release_reads_the_journal_after_a_rollback(tmp_path):
     directory = tmp_path / "raft"
     journal, _ = write_history(directory, random.Random(4))
     journal._destroy()
@@ -191,7 +190,7 @@ def test_earlier_release_reads_the_journal_after_a_rollback(tmp_path, release):
         f"journal = Journal(pathlib.Path({str(directory)!r}), 6000, 1)\n"
         "print(journal[:]); journal.add(b'older', journal.last_index + 1, 99); journal.sync()"
     )
-    python = create_released_installation(release, tmp_path / "release")
+    python = create_released_installation(PREVIOUS_RELEASE, tmp_path / "release")
     done = subprocess.run([python, "-P", "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout.strip() == str(journal[:])
     assert read_journal(directory)[0] == [*journal[:], (b"older", journal.last_index + 1, 99)]

@@ -6,7 +6,6 @@ import sysconfig
 import tempfile
 import venv
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
@@ -16,22 +15,17 @@ from flashblocks.actors.component.version import Version
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
 from tests.support.archives import unpack
 
-
-class Release(NamedTuple):
-    commit: str
-    protocol: VersionRange
-
-
 RELEASES = {
-    "0.2.0": Release("77b6e22d", VersionRange(1, 1)),
-    "0.3.0": Release("ac7aa048", VersionRange(1, 2)),
-    "0.3.0+8f4c52ad": Release("8f4c52ad", VersionRange(1, 2)),
-    "0.4.0": Release("a4c96661", VersionRange(1, 3)),
-    "0.4.0+4249cf53": Release("4249cf53", VersionRange(1, 3)),
-    "0.5.0": Release("2ffb8c7a", VersionRange(1, 3)),  # aeaa217f counts as released too, and has the same code
-    "0.6.0": Release("e54c30c3", VersionRange(1, 3)),  # ff2f0b87 counts as released too, and has the same code
-    "0.7.0": Release("6b8ede54", VersionRange(1, 3)),
+    "0.2.0": "77b6e22d",
+    "0.3.0": "ac7aa048",
+    "0.3.0+8f4c52ad": "8f4c52ad",
+    "0.4.0": "a4c96661",
+    "0.4.0+4249cf53": "4249cf53",
+    "0.5.0": "2ffb8c7a",  # aeaa217f counts as released too, and has the same code
+    "0.6.0": "e54c30c3",  # ff2f0b87 counts as released too, and has the same code
+    "0.7.0": "6b8ede54",
 }
+"""The commit of each release. The data of all must open; only the last one runs together with this code."""
 PREVIOUS_RELEASE = list(RELEASES)[-1]
 NEXT = Version("99.0.0", VersionRange(PROTOCOL.highest, PROTOCOL.highest + 1))
 
@@ -49,7 +43,7 @@ def _create_environment(directory: Path, package: Path, release: str) -> Path:
 
 def check_out_release(release: str, directory: Path, *paths: str) -> Path:
     """Put the files of a release or commit, or only its *paths*, into *directory*. Skip the test without the commit."""
-    commit = RELEASES[release].commit if release in RELEASES else release
+    commit = RELEASES.get(release, release)
     with tempfile.NamedTemporaryFile() as archive:
         command = ["git", "-C", Path(__file__).parents[2], "archive", f"--output={archive.name}", commit, *paths]
         if shutil.which("git") is None or subprocess.run(command, capture_output=True, check=False).returncode:

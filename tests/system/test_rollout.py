@@ -8,7 +8,6 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import aclosing, suppress
-from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -21,15 +20,12 @@ from flashblocks.chaos.chain import Chain
 from flashblocks.chaos.drill_cluster import open_chain
 from flashblocks.client import stream
 from flashblocks.wire.frames import SUBPROTOCOL, FlashblockFrame, decode_frame
-from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
 from tests.promises.survey import missing_keys
 from tests.support.endpoints import make_snapshot
-from tests.support.extremes import LOGS_PER_TRANSACTION, empty_logs, random_logs
 from tests.support.installations import (
     NEXT,
     PREVIOUS_RELEASE,
-    RELEASES,
     add_distribution,
     create_installation,
     create_released_installation,
@@ -60,9 +56,14 @@ asyncio.run(main())
 EDGE = ["proxy-0", "proxy-1", "ingress-0", "rpc-0", "page-0"]
 
 
-def versions() -> dict[str, Version | None]:
+def read_versions() -> dict[str, Version | None]:
     status = json.loads(run("status", "--json", check=False).stdout)
     return {name: each and each.version for name, each in make_snapshot(status).statuses.items()}
+
+
+def versions() -> dict[str, Version]:
+    """Return the version of every component. On a busy machine, one may respond too late for `status`."""
+    return wait_until(lambda: all((found := read_versions()).values()) and found, "all respond", wait_s_max=120)
 
 
 @pytest.fixture
@@ -113,16 +114,9 @@ def test_upgrade_and_rollback_lose_nothing(chain: Chain, tmp_path: Path) -> None
     print(f"longest gap: {max(after[2] - before[2] for before, after in pairwise(seen)) * 1000:.0f} ms")
 
 
-@pytest.mark.parametrize(
-    "release",
-    [
-        pytest.param(each, marks=pytest.mark.extended if each == PREVIOUS_RELEASE else pytest.mark.release)
-        for each in RELEASES
-    ],
-)
-def test_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(release: str, tmp_path: Path) -> None:
-    protocol = RELEASES[release].protocol
-    released = create_released_installation(release, tmp_path / "released")
+@pytest.mark.extended
+def test_previous_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(tmp_path: Path) -> None:
+    released = create_released_installation(PREVIOUS_RELEASE, tmp_path / "released")
     python = create_installation(tmp_path / "next", NEXT.release, PROTOCOL)
     edit_source(python, "wire/flashblock.py", RECEIPTS_FIELD, f'{RECEIPTS_FIELD}"new field",\n')
     try:
@@ -132,13 +126,15 @@ def test_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(release
             command = [released, "-P", "-c", RELEASED_SUBSCRIBER, *urls]
             with open(tmp_path / "seen", "w") as output, subprocess.Popen(command, stdout=output) as subscriber:
                 try:
+                    before = set(versions().values())
+                    assert {each.release for each in before} == {PREVIOUS_RELEASE}
                     run("rollout", "--python", python)
                     assert {str(each) for each in versions().values()} == {f"99.0.0 (protocol {PROTOCOL})"}
                     with connect(urls[0], subprotocols=[SUBPROTOCOL]) as stream_of_next:
                         first = next(each for each in stream_of_next if isinstance(decode_frame(each), FlashblockFrame))
                     assert b"new field" in first
                     run("rollout", "--python", released)
-                    assert {str(each) for each in versions().values()} == {f"{release} (protocol {protocol})"}
+                    assert set(versions().values()) == before
                     assert subscriber.poll() is None
                 finally:
                     subscriber.kill()
@@ -162,7 +158,7 @@ def test_mixed_cluster_survives_a_rewind_after_each_step_of_a_rollout(tmp_path: 
             mixtures.add(frozenset(is_upgraded.items()))
         rewind_and_wait_for_the_rpc_node(chain)
 
-    upgrade_in_steps("0.3.0+8f4c52ad", tmp_path, rewind)
+    upgrade_in_steps(tmp_path, rewind)
     assert len(mixtures) >= 4, "the groups, the proxies and the ingress were each of mixed versions"
 
 
@@ -177,54 +173,8 @@ def test_mixed_cluster_fails_over_in_both_directions_during_a_rollout(tmp_path: 
                 fail_as_leader(chain, groups[0])
                 leaders_upgraded.add(upgraded)
 
-    upgrade_in_steps("0.4.0+4249cf53", tmp_path, fail_over)
+    upgrade_in_steps(tmp_path, fail_over)
     assert leaders_upgraded == {True, False}
-
-
-@pytest.mark.release
-def test_previous_release_follows_and_serves_a_flashblock_that_it_would_not_build(tmp_path: Path) -> None:
-    sent: list[str] = []
-
-    def send_and_fail_over(chain: Chain, is_upgraded: dict[str, bool]) -> None:
-        upgraded = [each.name for each in chain.groups() if is_upgraded[f"{each.name}/builder"]]
-        if len(upgraded) != 1:
-            return
-        assert all(name.startswith(upgraded[0]) for name in is_upgraded if is_upgraded[name]), "nothing else is"
-        sent.extend(
-            include_while_leading(chain, upgraded[0], sign)
-            for sign in (partial(empty_logs, 0), partial(random_logs, 1))
-        )
-        with chain.kill(upgraded[0], "conductor"):
-            chain.leader(other_than=upgraded[0])
-            chain.wait_until_steady()
-        chain.recover()
-        counts = [len(chain.call("eth_getTransactionReceipt", each)["logs"]) for each in sent]
-        assert counts == [LOGS_PER_TRANSACTION, 49]
-
-    upgrade_in_steps("0.5.0", tmp_path, send_and_fail_over)
-    assert len(sent) == 2
-
-
-def include_while_leading(chain: Chain, group: str, sign: Callable[..., bytes]) -> str:
-    """Return the hash of an included transaction. Overload may move leadership to a release that drops it."""
-
-    def is_settled(tx_hash: str) -> bool:
-        found = chain.call("eth_getTransactionByHash", tx_hash)
-        return found is None or found["blockNumber"] is not None
-
-    for attempt in range(10):
-        wait_until(lambda: chain.transfer(group).name == group, f"{group} to lead", wait_s_max=120)
-        raw = sign(tip=10**6 + attempt)
-        try:
-            tx_hash = chain.call("eth_sendRawTransaction", data(raw))
-            wait_until(partial(is_settled, tx_hash), "its inclusion or its drop", wait_s_max=120)
-            if chain.call("eth_getTransactionReceipt", tx_hash) is not None:
-                return tx_hash
-            chain.call("eth_sendRawTransaction", data(raw))  # the error has the reason
-        except RuntimeError as rejected:
-            print(f"{chain.leader().name} leads: {rejected}")
-            assert "limit 524288" in str(rejected)
-    raise AssertionError(f"{group} does not stay the leader")
 
 
 def fail_as_leader(chain: Chain, group: str) -> None:
@@ -238,9 +188,9 @@ def fail_as_leader(chain: Chain, group: str) -> None:
         chain.recover()
 
 
-def upgrade_in_steps(release: str, directory: Path, after_step: Callable[[Chain, dict[str, bool]], None]) -> None:
-    """Upgrade a release under the checker. While the rollout is suspended, `after_step` learns what is upgraded."""
-    released = create_released_installation(release, directory / "released")
+def upgrade_in_steps(directory: Path, after_step: Callable[[Chain, dict[str, bool]], None]) -> None:
+    """Upgrade the previous release under the checker. `after_step` learns what is upgraded while the rollout waits."""
+    released = create_released_installation(PREVIOUS_RELEASE, directory / "released")
     python = create_installation(directory / "next", NEXT.release, PROTOCOL)
     try:
         start_release(released, directory)
@@ -274,7 +224,6 @@ def rewind_and_wait_for_the_rpc_node(chain: Chain) -> None:
 
 
 def start_release(python: Path, directory: Path) -> None:
-    """In 0.2.0, components import from the directory in which `up` ran, so it must not be this repository."""
     up = ["up", "--name", NAME, "--groups", "3", "--detach"]
     subprocess.run([python, "-P", "-m", "flashblocks.cli.main", *up], cwd=directory, check=True, capture_output=True)
 
@@ -312,7 +261,7 @@ def test_unusable_installation_leaves_the_chain_running(chain: Chain, tmp_path: 
     print(stopped.stderr)
     assert stopped.returncode == 1
     assert f"roll back: flashblocks rollout --python {sys.prefix}/bin/python" in json.loads(stopped.stdout)["error"]
-    broken = {name.partition("/")[0] for name, version in versions().items() if version != VERSION}
+    broken = {name.partition("/")[0] for name, version in read_versions().items() if version != VERSION}
     assert len(broken) == 1
     assert chain.leader().name not in broken
 

@@ -116,8 +116,7 @@ BY_NAME = {each.name: each for each in SUITES}
 GATE = (
     *(BY_NAME[name] for name in ("simulator", "components", *OTHER_PYTHONS, "lowest", "lowest-cluster")),
     Suite("pages", "release", CLUSTER, "docs"),
-    # From the oldest release and from the previous one, but not from those in between.
-    Suite("rollouts", "release", CLUSTER, "system/test_rollout.py", options=("-k", "not release_is_upgraded or 0.2.0")),
+    Suite("rollouts", "release", CLUSTER, "system/test_rollout.py"),
     BY_NAME["installation"],
     Suite("wheel", "release", HOSTS, "hosts/test_tutorial.py"),
 )

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.installations import RELEASES
 from tests.tiers.edits import READ_EVERY_TEST_FILE
 from tests.tiers.explore import SEARCHES
 from tests.tiers.sample_project import create_project
@@ -61,10 +60,3 @@ def test_every_path_of_a_suite_exists():
     paths = [f"tests/{path}" for suite in suites for path in suite.paths.split()]
     paths += [*READ_EVERY_TEST_FILE, *(path for suite in suites for path in suite.code.split())]
     assert [path for path in paths if not (ROOT / path).exists()] == []
-
-
-@pytest.mark.release
-def test_gate_upgrades_the_oldest_release_and_no_later_one_that_ci_omits():
-    (rollouts,) = (each for each in GATE if each.name == "rollouts")
-    tests = collect(ROOT, [*rollouts.selection(), *rollouts.options])
-    assert [each for each in RELEASES if any(test.endswith(f"[{each}]") for test in tests)] == list(RELEASES)[:1]
