@@ -115,7 +115,7 @@ class Cluster:
         return self._json("load", "--tps", f"{tps:g}", "--duration", f"{seconds:g}", "--mix", mix)
 
     def hops_ms(self, seconds: float) -> Counter[str]:
-        """Return the p50 of each hop of the transactions of the last `seconds`. Empty for releases up to 0.3.0."""
+        """Return the p50 of each hop of the transactions of the last `seconds`."""
         done = self._run("trace", "summary", "--last", f"{seconds:.0f}s", "--json")
         rows = [] if done.returncode else json.loads(done.stdout)["transactions"]["hops"]
         return Counter({row["hop"]: row["p50_ms"] for row in rows})

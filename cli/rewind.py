@@ -92,17 +92,16 @@ async def _rewind(urls: Sequence[str], secret: Secret, options: argparse.Namespa
 
 
 async def _check_rewind(clients: Sequence[Any], block: int) -> None:
-    """Ask the first conductor that has the method. During a rollout, the leader may be one that checks nothing."""
+    """Raise CommandError if the first conductor that can check the rewind refuses it."""
     from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
     from flashblocks.conductor.proposals import NOT_LEADER
-    from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 
     for client in clients:
         try:
             await client.call("conductor_checkRewind", hex(block), None)
             return
         except RpcRejected as error:
-            if error.code != METHOD_NOT_FOUND and NOT_LEADER not in error.message:
+            if NOT_LEADER not in error.message:
                 raise CommandError(error.message) from None
         except RpcNoResponse:
             continue

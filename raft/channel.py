@@ -22,16 +22,10 @@ HANDSHAKE_BYTES_MAX: Final = 8 * 1024
 """Maximum bytes from a peer that is not yet authenticated, which bounds the certificates that it can have parsed."""
 CHUNK_BYTES: Final = 128 * 1024
 """A large message is encrypted in chunks of this size, so that the peer can decrypt the first ones meanwhile."""
-PRE_TLS_HELLO: Final = b"FBRAF"
-"""The first bytes from a member of release 0.1, as many as TLS reads before it fails."""
 
 
 class ChannelError(ValueError):
     """The peer uses another protocol, is not authenticated, or sent forged data. The link must be closed."""
-
-
-class PreTlsPeer(ChannelError):
-    """The peer runs a release whose Raft links do not use TLS."""
 
 
 class Channel:
@@ -46,7 +40,7 @@ class Channel:
         self._outgoing = ssl.MemoryBIO()
         context = credentials.client if initiator else credentials.server
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=not initiator)
-        self._handshake_bytes = b""
+        self._handshake_bytes = 0
         self._length = bytearray(LENGTH_BYTES)
         self._message: bytearray | None = None
         self._unfilled = memoryview(self._length)
@@ -85,8 +79,8 @@ class Channel:
 
     def _feed_handshake(self, data: bytes | memoryview) -> bytes | memoryview:
         """Continue the handshake with as much of `data` as its limit allows, and return the rest."""
-        allowed = HANDSHAKE_BYTES_MAX - len(self._handshake_bytes)
-        self._handshake_bytes += data[:allowed]
+        allowed = HANDSHAKE_BYTES_MAX - self._handshake_bytes
+        self._handshake_bytes += min(len(data), allowed)
         self._incoming.write(data[:allowed])
         self._continue_handshake()
         if self.peer is None and len(data) >= allowed:
@@ -135,8 +129,6 @@ class Channel:
         return count
 
     def _explain(self, error: ssl.SSLError) -> ChannelError:
-        if self._handshake_bytes.startswith(PRE_TLS_HELLO):
-            return PreTlsPeer("peer does not use TLS")
         if isinstance(error, ssl.SSLCertVerificationError) or error.reason == "TLSV1_ALERT_UNKNOWN_CA":
             return ChannelError("certificate not trusted: the two members have different Raft passwords or genesis")
         return ChannelError(f"TLS failed: {error.reason}")

@@ -40,7 +40,7 @@ ELECTION_ROUND_TRIPS: Final = 2
 UNANIMOUS_ELECTION_S_MAX: Final = 20.0
 """How long after its start a node whose log has no stored members waits for all voters, before a majority suffices."""
 OFFER_ROUND: Final = -1
-"""The round of a pre-vote that was granted without a request. Earlier releases ignore it, like any stale round."""
+"""The round of a pre-vote that was granted without a request."""
 NEVER: Final = float("inf")
 
 

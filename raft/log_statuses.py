@@ -30,9 +30,8 @@ class LogStatus(msgspec.Struct, frozen=True, rename={"last_index": "last_log_ind
     term: int
     last_index: int
     intact: bool
-    last_term: int = 0
-    configuration: Configuration | None = None
-    """Release 0.4.0 and earlier report neither this nor `last_term`."""
+    last_term: int
+    configuration: Configuration
 
     @property
     def log_end(self) -> LogPosition:
@@ -63,7 +62,7 @@ class PeerLogStatuses:
     def configuration(self) -> Configuration:
         """The configuration of the newest intact log. It has no members until a peer has reported one."""
         newest = max(self._intact.values(), key=lambda status: status.log_end, default=None)
-        return (newest and newest.configuration) or Configuration()
+        return Configuration() if newest is None else newest.configuration
 
     def _intersects_every_quorum(self, others: Collection[str]) -> bool:
         """Return whether every quorum that included this member has another member that has reported an intact log."""
@@ -92,12 +91,11 @@ class PeerLogStatuses:
 
         A member may be silent only if this one has `stored` the same configuration, and so took part in no later one.
         """
-        intact = self._intact.values()
-        if len(self.configuration.voters) > EARLY_VOTERS_MAX or not all(each.configuration for each in intact):
+        if len(self.configuration.voters) > EARLY_VOTERS_MAX:
             return None
         if not self._intersects_every_quorum(others) or (self.unreported(others) and stored != self.configuration):
             return None
-        return max((each.log_end for each in intact), default=None)
+        return max((each.log_end for each in self._intact.values()), default=None)
 
     def highest_term(self) -> int:
         """Return the highest reported term, or 0 if there are no reports."""

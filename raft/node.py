@@ -42,7 +42,6 @@ from flashblocks.replicated_state.commands import (
 from flashblocks.replicated_state.state import ReplicatedState
 from flashblocks.replicated_state.state_machine import StateMachine
 from flashblocks.wire.chain_identity import claim_directory
-from flashblocks.wire.protocol import PROTOCOL
 
 TRANSFER_RETRY_S: Final = 0.002
 """Interval at which a transfer checks whether its target has caught up and whether leadership has moved."""
@@ -78,7 +77,7 @@ class Member(msgspec.Struct, frozen=True):
     caught_up: bool = True
     """Whether the member is connected and keeps up with the leader's log."""
     reports_head: bool = False
-    """Whether `group_head` is known. Members of earlier releases do not report it."""
+    """Whether `group_head` is known. A follower reports it with each response to the leader."""
     group_head: GroupHead = None
 
 
@@ -501,10 +500,6 @@ class RaftNode:
                 return await committed
         except TimeoutError:
             return UnknownOutcome("timeout")
-
-    def protocol_version(self) -> int:
-        """Return the highest protocol version that every member is known to speak."""
-        return PROTOCOL.lowest if self._consensus is None else self._consensus.transport.protocol_version()
 
     def status(self) -> dict[str, Any]:
         """Return a JSON-serializable status: role, leader, term, log positions and size, connected peers and fault."""

@@ -21,7 +21,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from flashblocks.raft.certificates import Credentials
-from flashblocks.raft.channel import Channel, PreTlsPeer
+from flashblocks.raft.channel import Channel
 from flashblocks.raft.link import ERROR, KEEPALIVE, READ, Link, Poller
 from flashblocks.raft.rejections import RejectionLog
 from flashblocks.raft.settings import RaftSettings, split_address
@@ -49,10 +49,6 @@ MAINTENANCE_PERIOD_S: Final = 0.02
 STALL_S: Final = 0.15
 """If maintenance runs this late, this thread itself was stalled, so no link is timed out in that round."""
 REVOKED_REASON: Final = "its certificate belongs to a Raft password that has been rotated out"
-PRE_TLS_REASON: Final = (
-    f"it speaks protocol version 0 (release 0.1, without TLS), but this process speaks version {PROTOCOL}; "
-    "these releases cannot run together, so stop the whole cluster to upgrade it"
-)
 UNRESOLVED_REASON: Final = "the name server has not responded"
 
 Message = dict[str, Any]
@@ -82,8 +78,8 @@ class Handshake(msgspec.Struct, frozen=True, array_like=True, tag="hi"):
     """The version of `members`."""
     protocol: VersionRange
     chain: ChainIdentity = UNKNOWN_CHAIN
-    tells_time: bool = False
-    """Whether the sender knows the messages of `clocks.py`."""
+    tells_time: bool = True
+    """Only release 0.7.0 reads this. Without it, that one skips its vote fence and its clock checks."""
 
 
 class HandshakeError(ValueError):
@@ -201,10 +197,6 @@ class Transport:
         unknown = VersionRange(PROTOCOL.lowest, PROTOCOL.lowest)
         handshakes = map(self._handshakes.get, list(self._peers))
         return cluster_version([PROTOCOL, *(unknown if each is None else each.protocol for each in handshakes)])
-
-    def tells_time(self, name: str) -> bool:
-        """Return whether a member responds to a request for its clocks. Earlier releases do not."""
-        return name in self._handshakes and self._handshakes[name].tells_time
 
     def status(self) -> dict[str, Any]:
         """Return the protocol version, the members' problems and the state of a password rotation. Thread-safe."""
@@ -413,7 +405,7 @@ class Transport:
 
     def _encode_handshake(self, recipient: str) -> bytes:
         chain = self._settings.log_identity
-        return _encode(Handshake(self._self_id, recipient, self._members, self._version, PROTOCOL, chain, True))
+        return _encode(Handshake(self._self_id, recipient, self._members, self._version, PROTOCOL, chain))
 
     def _on_handshake(self, link: Link, data: bytearray, now: float) -> None:
         try:
@@ -513,9 +505,9 @@ class Transport:
 
     def _report_rejection(self, link: Link, error: ValueError) -> None:
         peer = link.remote if link.channel.peer is None else link.channel.peer.member
-        reason = PRE_TLS_REASON if isinstance(error, PreTlsPeer) else str(error)
+        reason = str(error)
         self._rejections.report(peer, reason, self._clock())
-        if isinstance(error, PreTlsPeer | IncompatibleProtocol) and peer in self._peers:
+        if isinstance(error, IncompatibleProtocol) and peer in self._peers:
             self._incompatible[peer] = reason
 
     # PySyncObj's transport interface.
@@ -620,7 +612,7 @@ def _explain_failed_dial(link: Link, name: str) -> str:
         return f"{identity.member} answers there"
     if identity is not None and link.error is None:
         return f"{link.close_reason}, although it has the Raft password; see its log"
-    return PRE_TLS_REASON if isinstance(link.error, PreTlsPeer) else link.close_reason
+    return link.close_reason
 
 
 def cluster_context(settings: RaftSettings) -> bytes:

@@ -14,7 +14,6 @@ from flashblocks.rollup_boost.health import HEALTHY
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.frames import CandidateFrame, FlashblockFrame, HealthFrame, build_frame
-from flashblocks.wire.protocol import CANDIDATE_FRAMES
 
 BUSY_FRAME = HealthFrame(HEALTHY, "a transaction needs longer than a flashblock", stream_idle=True)
 
@@ -95,7 +94,7 @@ class FlashblockPublisher:
     def announce_candidate(self, frame: CandidateFrame) -> None:
         """Tell rollup-boost which transactions the next flashblock has so far."""
         for peer in self._stream.peers:
-            if peer.protocol >= CANDIDATE_FRAMES:
+            if peer.frames:
                 self._stream.send(peer, frame)
 
     def announce_busy(self) -> None:

@@ -35,7 +35,7 @@ class Process(Addresses, frozen=True, kw_only=True):
     host: str = ""  # empty on a single machine
     pid: int = msgspec.field(default_factory=int)  # 0 while there is no process
     restarts: int = msgspec.field(default_factory=int)
-    planned_restarts: int | None = None  # None if release 0.2.0 supervises the cluster, even after a rollout
+    planned_restarts: int = msgspec.field(default_factory=int)
     out_of_memory_kills: int = msgspec.field(default_factory=int)
 
     @property
@@ -46,7 +46,7 @@ class Process(Addresses, frozen=True, kw_only=True):
     @property
     def unplanned_restarts(self) -> int:
         """How often the component was restarted, other than by a known operation."""
-        return self.restarts - (self.planned_restarts or 0)
+        return self.restarts - self.planned_restarts
 
 
 class Group(msgspec.Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""Runs `local.fast_start.worker_server`. In a rollout, a supervisor of any release starts it under this name."""
+"""Runs `local.fast_start.worker_server`. In a rollout, a supervisor of 0.7.0 starts it under this name."""
 
 import runpy
 

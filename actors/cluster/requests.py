@@ -19,7 +19,6 @@ from flashblocks.actors.cluster.errors import ClusterError
 
 LENGTH_BYTES = 4
 MESSAGE_BYTES_MAX = 65 * 1024 * 1024
-UNKNOWN_REQUEST = "the release that started the cluster does not know the request"
 
 Handler = Callable[..., Awaitable[Any]]
 T = TypeVar("T")
@@ -45,7 +44,7 @@ class Response(msgspec.Struct, frozen=True, array_like=True):
 def find_handler(handlers: Mapping[str, T], name: str) -> T:
     """Return the handler of the request *name*. Raise `ClusterError` if this release has none."""
     if name not in handlers:
-        raise ClusterError(f"{UNKNOWN_REQUEST} {name!r}; restart it")
+        raise ClusterError(f"the release that started the cluster does not know the request {name!r}; restart it")
     return handlers[name]
 
 

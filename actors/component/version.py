@@ -16,7 +16,7 @@ class Version(msgspec.Struct, frozen=True, omit_defaults=True):
 
     release: str
     protocol: VersionRange
-    build: str = ""  # unknown in a checkout, and in releases up to 0.6.0
+    build: str = ""  # unknown in a checkout
 
     def __str__(self) -> str:
         return f"{self.release} (protocol {self.protocol})" + (f", build {self.build}" if self.build else "")

@@ -45,7 +45,6 @@ from flashblocks.actors.conductor.problems import (
     describe_voters,
     explain_stay,
 )
-from flashblocks.actors.conductor.protocol_limit import ProtocolLimit
 from flashblocks.actors.conductor.raft_supervisor import RaftSupervisor
 from flashblocks.actors.conductor.rewind_check import OLDEST_METHOD, RewindCheck
 from flashblocks.actors.conductor.rewinds import RewindRpc
@@ -147,10 +146,7 @@ class Conductor:
             traceparent_in_metadata=settings.traceparent_in_metadata,
             own_secret=derive_stream_secret(secret),
         )
-        self.protocol = ProtocolLimit(self.raft)
-        self.stream = StreamOutput(
-            self.stream_server, self.rollup_boost, platform.fault_point, self.protocol.version, self.trace, log
-        )
+        self.stream = StreamOutput(self.stream_server, self.rollup_boost, platform.fault_point, self.trace, log)
         self.metrics = ConductorMetrics(
             registry,
             self.rollup_boost,
@@ -196,7 +192,6 @@ class Conductor:
             self._operator_clients(),
             log,
             genesis_number=genesis_number,
-            rewindable=settings.rewindable,
         )
         self.control = ControlLoop(
             settings,
@@ -256,7 +251,7 @@ class Conductor:
         )
         self.rewinds = RewindRpc(self.state_selector, self.control, self._rewind_check)
         commit = {"conductor_commitUnsafePayload": self.control.commit_unsafe_payload}
-        unguarded = self.rpc.methods() | self.protocol.methods() | commit
+        unguarded = self.rpc.methods() | commit
         unguarded[RECORD_FAULT_METHOD] = FaultTrace(self.trace.stages.tracer).record
         unguarded[READINESS_METHOD] = self._override_restart.withhold(self.rpc.readiness)
         methods = guard_operator_methods(unguarded, secret, settings.operator_addresses) | self.rewinds.methods(secret)
@@ -368,8 +363,7 @@ class Conductor:
         return {node: self._platform.rpc_client(url, timeout_s=PEER_S_MAX) for node, url in self._peer_urls.items()}
 
     def _operator_clients(self) -> dict[str, PeerClient]:
-        secrets = self._peer_secret, self._secret
-        return {node: PeerClient(url, *secrets, self._platform) for node, url in self._peer_urls.items()}
+        return {node: PeerClient(url, self._peer_secret, self._platform) for node, url in self._peer_urls.items()}
 
     async def _on_peer_identity(self, node: str, responder: str) -> None:
         if node in self._rewind_check.peers:  # the miner relay has the same clients

@@ -9,7 +9,6 @@ from typing import Any
 
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcOtherChain, RpcRejected
-from flashblocks.actors.links.jsonrpc.operator_methods import FOR_OPERATORS
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.platform import Platform
 from flashblocks.wire.jwt import has_valid_token
@@ -56,37 +55,28 @@ class PeerClient:
     """For the calls that change something, or that make an execution client work.
 
     It authenticates with `peer_secret`, which comes from the Raft password, because each host may have its own JWT.
-    A conductor of 0.3.0 accepts only its JWT secret, so a refused call is repeated with this host's.
     """
 
-    def __init__(self, url: str, peer_secret: Secret, jwt_secret: Secret | None, platform: Platform) -> None:
+    def __init__(self, url: str, peer_secret: Secret, platform: Platform) -> None:
         self.url = url
-        self._as_peer = PeerConnection(platform.rpc_client(url, jwt_secret=peer_secret))
-        self._as_operator = PeerConnection(platform.rpc_client(url, jwt_secret=jwt_secret))
+        self._connection = PeerConnection(platform.rpc_client(url, jwt_secret=peer_secret))
         self._other_conductor: str | None = None
 
     async def on_identity(self, node: str, responder: str) -> None:
         """Make no calls while a conductor other than `node` responds at the URL, and keep no connection to it."""
         self._other_conductor = None if responder == node else responder
         if self._other_conductor is not None:
-            await self._as_peer.close_if_idle()
-            await self._as_operator.close_if_idle()
+            await self._connection.close_if_idle()
 
     async def call(self, method: str, *params: Any, timeout_s: float) -> Any:
         """Call a method and return its result. Raises RpcRejected or RpcNoResponse."""
         if self._other_conductor is not None:
             raise RpcNoResponse(f"{self._other_conductor} answers at its URL in --peer-urls")
-        try:
-            return await self._as_peer.call(method, *params, timeout_s=timeout_s)
-        except RpcRejected as error:
-            if FOR_OPERATORS not in error.message:
-                raise
-        return await self._as_operator.call(method, *params, timeout_s=timeout_s)
+        return await self._connection.call(method, *params, timeout_s=timeout_s)
 
     async def close(self) -> None:
         """Close the connections."""
-        await self._as_peer.close()
-        await self._as_operator.close()
+        await self._connection.close()
 
 
 def admit_peers(peer_secret: Secret, unguarded: Method, guarded: Method) -> Method:

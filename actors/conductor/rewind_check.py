@@ -27,7 +27,6 @@ from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, REWIND_RE
 OLDEST_METHOD = "conductor_oldestState"
 CLIENT_S_MAX = 2.0
 PEER_S_MAX = 2.5
-PREVIOUS_RELEASE_BLOCKS_MAX = 120  # its clients rebuild 128 states, and the chain advances until the commit
 PROBED_ACCOUNT = data(bytes(20))
 STATE_METHODS = ("eth_getBalance", "eth_getCode")  # op-reth's engine port has only the second
 CALL_ERRORS = (RpcRejected, RpcNoResponse, WireError)
@@ -50,7 +49,6 @@ class RewindCheck:
         log: Logger,
         *,
         genesis_number: int,
-        rewindable: bool,
     ) -> None:
         self.peers = peers
         self.refusal = ""
@@ -59,7 +57,6 @@ class RewindCheck:
         self._execution = execution
         self._log = log
         self._genesis_number = genesis_number
-        self._rewindable = rewindable
 
     async def may_follow_reorg(self, number: int, block_hash: bytes) -> bool:
         """Return whether a quorum can rewind to the common ancestor of an L1 reorg, or has already reorganised."""
@@ -101,15 +98,12 @@ class RewindCheck:
             return number
         voters = [member.id for member in self._state_selector.raft.members() if member.voter]
         quorum = len(voters) // 2 + 1
-        own = asyncio.create_task(self._ask_client(number, block_hash, is_reorg))
         answers: list[int] = []
         failures: list[str] = []
 
         async def ask(node: str) -> None:
             try:
-                oldest = await (own if node == self._node else self._ask_peer(node, number, block_hash, is_reorg))
-                if oldest is None:  # that group's client is taken to have no more blocks than this one's
-                    oldest = max(await own, self._previous_release_oldest())
+                oldest = await self._ask_group(node, number, block_hash, is_reorg)
                 answers.append(min(max(oldest, number), head_number))
             except (*CALL_ERRORS, RpcError) as error:
                 failures.append(f"{node}: {error}")
@@ -121,9 +115,9 @@ class RewindCheck:
                 if answers.count(number) >= quorum:  # do not wait for a hung group
                     return number
         finally:
-            for task in (own, *tasks):
+            for task in tasks:
                 task.cancel()
-            await asyncio.gather(own, *tasks, return_exceptions=True)
+            await asyncio.gather(*tasks, return_exceptions=True)
         if len(answers) >= quorum:
             return sorted(answers)[quorum - 1]
         raise RpcError(
@@ -132,24 +126,13 @@ class RewindCheck:
             f"{number} ({'; '.join(sorted(failures))}); check flashblocks status, and try again",
         )
 
-    async def _ask_peer(self, node: str, number: int, block_hash: bytes, is_reorg: bool) -> int | None:
-        """Return the answer of another group, or None if its conductor is of a release without the method."""
+    async def _ask_group(self, node: str, number: int, block_hash: bytes, is_reorg: bool) -> int:
+        if node == self._node:
+            return await self._ask_client(number, block_hash, is_reorg)
         if node not in self.peers:
             raise RpcNoResponse("it is missing from --peer-urls")
-        try:
-            params = quantity(number), data(block_hash), is_reorg
-            return to_int(await self.peers[node].call(OLDEST_METHOD, *params, timeout_s=PEER_S_MAX))
-        except RpcRejected as error:
-            if error.code == METHOD_NOT_FOUND:
-                return None
-            raise
-
-    def _previous_release_oldest(self) -> int:
-        """Return the oldest block that a client of the previous release is certain to reach, even if it is pruned."""
-        if self._rewindable:
-            return self._genesis_number
-        state = self._state_selector.replicated_state
-        return max([state.head_number - PREVIOUS_RELEASE_BLOCKS_MAX, *(each.number for each in state.rewinds)])
+        params = quantity(number), data(block_hash), is_reorg
+        return to_int(await self.peers[node].call(OLDEST_METHOD, *params, timeout_s=PEER_S_MAX))
 
     # This group
 
@@ -164,7 +147,7 @@ class RewindCheck:
                     return number
                 try:
                     oldest = await self._call(OLDEST_STATE_METHOD, quantity(number), data(block_hash))
-                except RpcRejected:  # an upstream client, or one of the previous release
+                except RpcRejected:  # an upstream client
                     return await self._probe(number, block_hash)
                 return await self._require_behind(number) if oldest is None else to_int(oldest)
         except (*CALL_ERRORS, TimeoutError) as error:

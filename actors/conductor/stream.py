@@ -12,14 +12,13 @@ from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.conductor.actions import PublishAction
 from flashblocks.replicated_state.commands import Accepted, ProposalOutcome, Rejected
 from flashblocks.tracing.logs import Logger
-from flashblocks.wire.frames import FlashblockFrame, Frame, LeadershipFrame, RewindFrame, SealedFrame
+from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame, SealedFrame
 
 
 class StreamOutput:
     """Write frames to the public stream and to the local rollup-boost.
 
     `reach_fault_point` is called with the name of each point at which a drill may kill the process.
-    `read_protocol` returns the protocol version that every Raft member speaks.
     """
 
     def __init__(
@@ -27,14 +26,11 @@ class StreamOutput:
         server: FrameServer,
         rollup_boost: FrameClient,
         reach_fault_point: Callable[[str], None],
-        read_protocol: Callable[[], int],
         trace: ConductorTrace,
         log: Logger,
     ) -> None:
         self.published_count = 0
         self._reach_fault_point = reach_fault_point
-        self._read_protocol = read_protocol
-        self._leadership: LeadershipFrame | None = None  # as last sent
         self._server = server
         self._rollup_boost = rollup_boost
         self._trace = trace
@@ -61,14 +57,8 @@ class StreamOutput:
         """Send a frame to rollup-boost; the frame is dropped if the connection is down, or is to upstream's."""
         if isinstance(frame, SealedFrame):
             self._reach_fault_point(fault_points.DURING_SEAL)
-        if not self._rollup_boost.speaks_frames:
-            return
-        protocol = self._read_protocol()
-        if isinstance(frame, LeadershipFrame):
-            frame = self._leadership = LeadershipFrame(frame.epoch, frame.leading, protocol)
-        elif self._leadership is not None and self._leadership.protocol != protocol:
-            self.send_to_rollup_boost(self._leadership)
-        self._rollup_boost.send(frame)
+        if self._rollup_boost.speaks_frames:
+            self._rollup_boost.send(frame)
 
     def trace_published(self) -> None:
         """Record spans for the published flashblocks.

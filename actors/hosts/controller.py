@@ -177,7 +177,6 @@ class Controller:
             "pid": os.getpid(),
             "address": self._address,
             "order_version": self._spec.version,
-            "renewed": self._is_ready,  # the `replace-host` of earlier releases waits for this
             "ready": self._is_ready,
             "hosts": {address: address in self._registry.reachable for address in self._spec.placement.hosts()},
             "events": list(self._events),  # a copy, because Ray serializes the status on another thread

@@ -60,7 +60,7 @@ class HeadJaeger:
         return self._outcome.error
 
     def stop(self) -> None:
-        """Do nothing. The ``down`` of release 0.6.0 takes this actor for a component, and kills it after this call."""
+        """Do nothing. In a rollout, Ray loads the actor class of release 0.7.0, which refers to this method."""
 
 
 class StartOutcome:

@@ -226,9 +226,7 @@ def build_spec(
         temporary_data=request.temporary_data,
         ray_address=ray_cluster.gcs_address(),
         command_at=request.command_at,
-        otlp_url=request.otlp_url,
         otel_variables=request.otel_variables,
-        replaced_hosts={},
     )
     sequencers = [host.address for host in hosts if host.sequencer]
     names_by_host = ray_cluster.list_data_directories(sequencers, request.data_dir, STORED_SIZE_S_MAX)

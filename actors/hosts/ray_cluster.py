@@ -43,8 +43,6 @@ from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.host_addresses import resolve
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
 from flashblocks.actors.local.ray_cluster import component_job_config
-from flashblocks.tracing.cluster_variables import cluster_variables
-from flashblocks.tracing.collector_variables import collector_variables
 
 T = TypeVar("T")
 
@@ -247,12 +245,6 @@ class ClusterActors:
         **scheduling: Any,
     ) -> Any:
         spec = self._spec
-        runtime_env = runtime_env_for(spec.installations.of(name))
-        if spec.otlp_url:  # for the actors of earlier releases, which do not read `spec.otel_variables`
-            runtime_env["env_vars"] = {
-                **collector_variables({**os.environ, **spec.otel_variables}, spec.otlp_url),
-                **cluster_variables(os.environ, spec.options.name),
-            }
         return (
             ray.remote(actor_class(component))
             .options(  # type: ignore[attr-defined]
@@ -263,7 +255,7 @@ class ClusterActors:
                 max_restarts=-1,
                 max_concurrency=CONTROLLER_CONCURRENCY if name == CONTROLLER_NAME else ACTOR_CONCURRENCY,
                 num_cpus=0,
-                runtime_env=runtime_env,
+                runtime_env=runtime_env_for(spec.installations.of(name)),
                 **scheduling,
             )
             .remote(
@@ -334,10 +326,9 @@ def retire_removed_hosts(spec: ClusterSpec) -> None:
 
 def named_actors(name: str) -> dict[str, Any]:
     """Return the handles of all actors of the cluster *name*, by actor name."""
-    namespaces = {namespace_of(name), f"{NAMESPACE}/{name}"}  # earlier releases used the second for every name
     found = {}
     for each in list_named_actors(all_namespaces=True):
-        if each["namespace"] in namespaces:
+        if each["namespace"] == namespace_of(name):
             try:
                 found[each["name"]] = ray.get_actor(each["name"], namespace=each["namespace"])
             except ValueError:  # the actor was killed meanwhile
@@ -377,7 +368,7 @@ def poll_controller(
         if status and status["order_version"] == version:
             seen = seen if status["pid"] == controller_pid else 0
             events = status["events"]  # only the newest ones
-            count = status.get("event_count", len(events))  # the controller of an earlier release has no count
+            count = status["event_count"]
             yield status, events[max(0, len(events) - (count - seen)) :]
             seen = count
             controller_pid = status["pid"]

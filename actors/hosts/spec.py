@@ -60,7 +60,6 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     wait_s: int = 0  # how long to wait for the hosts that the cluster needs
     marker: str
     command_at: float
-    otlp_url: str = ""
     otel_variables: dict[str, str] = {}
     omitted: tuple[str, ...] = ()  # the fields of `options` that the operator did not choose
 
@@ -78,14 +77,11 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
     temporary_data: bool
     ray_address: str
     command_at: float  # Unix time in seconds
-    otlp_url: str = ""
     otel_variables: dict[str, str] = {}
     """The OTEL_* variables of ``up``, for every component. They may hold a collector's credentials."""
     installations: Installations = Installations()
-    was_scaled_last: bool = False
-    """Set in every later version. Without it, the controller of an earlier release kills actors with old settings."""
-    replaced_hosts: dict[str, str] | None = None
-    """The new address of each replaced host. None if an earlier release, which does not record them, wrote the spec."""
+    replaced_hosts: dict[str, str] = {}
+    """The new address of each replaced host."""
     jaeger_host: str = ""
     """The address of the head, if it runs Jaeger. Jaeger is not in the plan, because the head has no agent."""
 
@@ -127,20 +123,19 @@ class ClusterSpec(msgspec.Struct, frozen=True, kw_only=True):
 
     def next_version(self, **changes: Any) -> ClusterSpec:
         """Return the next version, with *changes* to its fields."""
-        return msgspec.structs.replace(self, version=self.version + 1, was_scaled_last=True, **changes)
+        return msgspec.structs.replace(self, version=self.version + 1, **changes)
 
     def has_replaced(self, old: str, new: str) -> bool:
         """Return whether host *new* has already taken the place of *old*."""
         hosts = self.placement.hosts()
-        is_recorded = self.version > 1 if self.replaced_hosts is None else self.replaced_hosts.get(old) == new
-        return is_recorded and new in hosts and old not in hosts
+        return self.replaced_hosts.get(old) == new and new in hosts and old not in hosts
 
     def with_host_replaced(self, old: str, new: str) -> ClusterSpec:
         """Return the next version, with host *old* replaced by *new*. Raise `PlacementError` if that is invalid."""
         placement = self.placement.with_host_replaced(old, new)
         # With a revision, the agents store the placement and pass the new addresses to the running components.
         options = msgspec.structs.replace(self.options, size_revision=self.options.size_revision + 1)
-        replaced = {**(self.replaced_hosts or {}), old: new}
+        replaced = {**self.replaced_hosts, old: new}
         return self.next_version(options=options, placement=placement, replaced_hosts=replaced)
 
     def with_groups_at_their_data(

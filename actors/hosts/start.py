@@ -88,7 +88,6 @@ def start(
     address: str,
     port_offset: int,
     wait_s: int,
-    otlp_url: str,
     install_chain: Callable[[Path], None] | None = None,
     omitted: Collection[str] = (),
 ) -> MultiHostClusterHandle:
@@ -128,7 +127,6 @@ def start(
             wait_s=wait_s,
             marker=claim.marker,
             command_at=command_at,
-            otlp_url=otlp_url,
             otel_variables=exported_variables(os.environ, options.name),
             omitted=tuple(omitted),
         )

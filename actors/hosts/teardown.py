@@ -36,9 +36,7 @@ def tear_down(name: str, marker: str = "", *, is_failed_start: bool = False) -> 
         specs = decode_specs(ray_cluster.call_all(agents, "fetch", timeout_s=STOP_S_MAX))
         if any(spec.marker != marker for spec in specs):
             return {}
-    # The agents of earlier releases do not watch the controller.
-    watching = {address: agent for address, agent in agents.items() if hasattr(agent, "stop_watching_controller")}
-    ray_cluster.call_all(watching, "stop_watching_controller", timeout_s=STOP_WATCHING_S_MAX)
+    ray_cluster.call_all(agents, "stop_watching_controller", timeout_s=STOP_WATCHING_S_MAX)
     if controller is not None:  # kill the controller first, or it would recreate the actors
         ray_cluster.kill_actor(controller)
     stopped = ray_cluster.call_all(components, "stop", timeout_s=STOP_S_MAX)

@@ -225,7 +225,7 @@ def _reserve_ports(options: ClusterOptions) -> tuple[ClusterPorts, list[int]]:
 
 
 def _choose_ports(options: ClusterOptions) -> ClusterPorts:
-    # Only state.json names the ports of an earlier release's cluster, and those that `scale` has added.
+    # Only state.json names the ports that `scale` has added.
     reserved = ports_of_running_clusters()
     ports = choose_ports(
         **options.counts,

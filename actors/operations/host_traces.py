@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import zlib
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from typing import Any, TypeVar
 
@@ -12,10 +12,9 @@ import msgspec
 
 from flashblocks.actors.cluster.endpoints import HostEntry
 from flashblocks.actors.cluster.errors import ClusterError
-from flashblocks.actors.cluster.requests import UNKNOWN_REQUEST, RequestClient
+from flashblocks.actors.cluster.requests import RequestClient
 from flashblocks.actors.operations.cluster import REQUEST_S_MAX, connect_to_agents
-from flashblocks.actors.operations.period_files import PeriodFiles, period_of_spans
-from flashblocks.tracing import names
+from flashblocks.actors.operations.period_files import PeriodFiles
 from flashblocks.tracing.reader import Span
 from flashblocks.tracing.window import Window
 
@@ -33,53 +32,39 @@ class HostTraces:
 
     def read_spans(self, needle: str) -> list[Span]:
         """Return the spans of all batches that contain *needle*."""
-        parts = self._runner.run(self._ask_all("read-trace-spans", {"needle": needle}, list[Span]))
+        parts = self._ask_all("read-trace-spans", {"needle": needle}, list[Span]).values()
         return [span for part in parts for span in part]
 
     def read_windows(self, since: float, until: float) -> list[Window]:
         """Return the window of each host that responds."""
-        return self._runner.run(self._ask_all("read-trace-window", {"since": since, "until": until}, Window))
+        return list(self._ask_all("read-trace-window", {"since": since, "until": until}, Window).values())
 
     def read_periods(self, since: float, until: float, *, with_logs: bool) -> dict[str, PeriodFiles]:
         """Return the files of the time between two Unix times, for each host that responds."""
-
-        async def read(host: str) -> PeriodFiles:
-            period = {"since": since, "until": until}
-            try:
-                return await self._ask(host, "read-period", period | {"with_logs": with_logs}, PeriodFiles)
-            except ClusterError as error:
-                if not str(error).startswith(UNKNOWN_REQUEST):
-                    raise
-            spans = (await self._ask(host, "read-trace-window", period, Window)).spans
-            for needle in (names.CAUSE, names.FAULT_KIND):
-                spans += await self._ask(host, "read-trace-spans", {"needle": needle}, list[Span])
-            return period_of_spans(host, spans, since, until)
-
-        return self._runner.run(self._from_all(read))
+        period = {"since": since, "until": until, "with_logs": with_logs}
+        return self._ask_all("read-period", period, PeriodFiles)
 
     def describe_gaps(self, periods: Mapping[str, PeriodFiles]) -> list[str]:
         """Return a sentence for each host whose files are missing from *periods*, or incomplete."""
         failed = [f"{host} sent no files: {reason}" for host, reason in sorted(self.failures.items())]
         return [*failed, *(f"{host} {note}" for host, files in periods.items() for note in files.notes)]
 
-    async def _ask_all(self, request: str, arguments: dict[str, Any], kind: type[T]) -> list[T]:
-        return list((await self._from_all(lambda host: self._ask(host, request, arguments, kind))).values())
-
-    async def _from_all(self, read: Callable[[str], Awaitable[T]]) -> dict[str, T]:
+    def _ask_all(self, request: str, arguments: dict[str, Any], kind: type[T]) -> dict[str, T]:
+        """Return the response of each host that responds."""
         found = {}
 
         async def try_host(host: str) -> None:
             try:
-                found[host] = await read(host)
+                packed = await self._requests.ask(host, request, arguments, REQUEST_S_MAX)
+                found[host] = msgspec.json.decode(zlib.decompress(packed), type=kind)
             except ClusterError as error:
                 self.failures[host] = str(error)
 
-        await asyncio.gather(*(try_host(host) for host in self._hosts if host not in self.failures))
-        return {host: found[host] for host in self._hosts if host in found}
+        async def try_all() -> None:
+            await asyncio.gather(*(try_host(host) for host in self._hosts if host not in self.failures))
 
-    async def _ask(self, host: str, request: str, arguments: dict[str, Any], kind: type[T]) -> T:
-        packed = await self._requests.ask(host, request, arguments, REQUEST_S_MAX)
-        return msgspec.json.decode(zlib.decompress(packed), type=kind)
+        self._runner.run(try_all())
+        return {host: found[host] for host in self._hosts if host in found}
 
 
 @contextmanager

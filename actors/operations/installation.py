@@ -68,8 +68,6 @@ def inspect_installation(_: HostPaths, python: str) -> object:
 
 def _describe_failure(python: str, stderr: str) -> str:
     reason = stderr.strip().rpartition("\n")[2] or "it printed no version"
-    if "No module named 'flashblocks.actors.operations'" in reason:
-        return f"{python} has a release from before rollouts; to use it, {NEEDS_STOP}"
     return f"{python} cannot load flashblocks: {reason}"
 
 

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
-import orjson
 
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY
-from flashblocks.tracing.otlp_json import FAILOVERS_SUFFIX
-from flashblocks.tracing.reader import AROUND_S, Span, spans_to_otlp
+from flashblocks.tracing.reader import AROUND_S
 from flashblocks.tracing.window import read_named_batches
 
 TRACE_BYTES_MAX = 48 * 2**20
@@ -39,17 +37,6 @@ def read_period(data_dir: Path, since: float, until: float, with_logs: bool) -> 
         if sum(map(len, files.values())) > bytes_max
     ]
     return PeriodFiles(_newest_lines(traces, TRACE_BYTES_MAX), _newest_lines(logs, LOG_BYTES_MAX), notes)
-
-
-def period_of_spans(host: str, spans: Iterable[Span], since: float, until: float) -> PeriodFiles:
-    """Return the files for the spans that an agent of release 0.6.0 sends. Of two copies, the later one counts."""
-    traces: dict[str, dict[tuple[str, str], Span]] = {}
-    for span in sorted(spans, key=lambda span: span.end):
-        if span.end >= since and span.start <= until:
-            traces.setdefault(span.trace_id, {})[span.span_id, span.instance] = span
-    lines = b"".join(orjson.dumps(spans_to_otlp(each.values())) + b"\n" for each in traces.values())
-    note = "runs an earlier release, which sends no logs, and only the main spans of blocks and transactions"
-    return PeriodFiles({host + FAILOVERS_SUFFIX: lines}, {}, [note])
 
 
 def _read_logs(directory: Path, since: float) -> Iterator[tuple[str, bytes]]:

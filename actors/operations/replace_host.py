@@ -7,12 +7,9 @@ the cluster with the target, so another run finishes an interrupted one.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any
 
 from flashblocks.actors.cluster.client import ClusterError
-from flashblocks.actors.cluster.endpoints import Group
-from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.actors.operations.health import quorum_risk, wait_until
 from flashblocks.actors.operations.rollout import RESTART_S_MAX, Rollout
@@ -74,14 +71,5 @@ async def _finish(cluster: ManagedCluster, rollout: Rollout, moved: Sequence[str
         await rollout.wait_until_healthy(instance)
     cluster.progress(f"{new}: serving")
     outdated = set(await cluster.ask_manager("outdated-instances", STEP_S_MAX, old=old, new=new))
-    outdated |= {group.name for group in available if await _has_member_on(cluster, group, old)}
     names = {group.name for group in groups}
     return await rollout.restart(sorted(outdated & names), sorted(outdated - names))
-
-
-async def _has_member_on(cluster: ManagedCluster, group: Group, host: str) -> bool:
-    """Return whether the conductor of *group* dials *host*, as those of earlier releases do until they restart."""
-    with suppress(RpcRejected, RpcNoResponse):  # a conductor that is starting reads the current addresses
-        membership = await cluster.client(group.conductor.rpc).call("conductor_clusterMembership")
-        return any(server["addr"].rpartition(":")[0] == host for server in membership["servers"])
-    return False

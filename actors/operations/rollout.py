@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -38,13 +39,15 @@ from flashblocks.actors.operations.host_setup import (
     wait_for_hosts,
 )
 from flashblocks.actors.operations.installation import INSPECT_S_MAX, NEEDS_STOP
-from flashblocks.wire.protocol import LIMIT_PROTOCOL_METHOD, IncompatibleProtocol, negotiate
+from flashblocks.wire.protocol import IncompatibleProtocol, negotiate
 
 STEADY_S = 1.0  # also lets proxies and ingresses reconnect to a restarted group
 LEADER_S_MAX = 30.0
 RESTART_S_MAX = 60.0
 AGENTS_S_MAX = 360.0
 TRANSFER_TRIES_MAX = 3
+OLDEST_RELEASE = "0.7.0"
+"""The oldest release whose processes can run in one cluster with those of this one."""
 EDGE_ORDER = ("websocket-proxy", "ingress", "rpc-node", "page")
 """Each comes after those that it connects to. The simulated L1, the batcher and Jaeger are not restarted."""
 
@@ -69,6 +72,7 @@ class Rollout:
         """Restart everything and return a summary. Raises ClusterError at the first step that is unsafe or fails."""
         now = asyncio.get_running_loop().time
         started_at = now()
+        await self._check_running_releases()
         await self.check_size()
         inventory = await self.inventory()
         known = (inventory.python, *(each.python for each in inventory.components))
@@ -123,6 +127,14 @@ class Rollout:
 
     # Before the first restart
 
+    async def _check_running_releases(self) -> None:
+        for name, status in (await self._statuses()).items():
+            if (running := (status or NO_STATUS).version) and _is_too_old(running):
+                raise ClusterError(
+                    f"{name} runs release {running.release}, so nothing was restarted; first upgrade to "
+                    f"{OLDEST_RELEASE} with the rollout of that release, or run `flashblocks down` and `flashblocks up`"
+                )
+
     async def check_size(self) -> None:
         """Refuse after an interrupted `scale`: a group that is not a Raft member never becomes healthy."""
         size = msgspec.convert(await self._cluster.ask_manager("size"), ClusterSize)
@@ -161,10 +173,7 @@ class Rollout:
         for python in sorted(pythons):
             self._cluster.progress(f"checking {python}")
             await self._inspect(python, sorted(host for host, each in wanted if each == python))
-        statuses = await self._statuses()
-        self._check_protocols(statuses)
-        if (self._python or self._setup) and groups:
-            await self._limit_protocol(min(each.protocol.highest for each in self._versions.values()), statuses)
+        self._check_protocols(await self._statuses())
         for kind, processes in self._cluster.endpoints().edge().items():
             if len(processes) == 1 and processes[0].name in edge:
                 self._cluster.progress(f"there is only one {kind}: its clients will reconnect when it restarts")
@@ -208,6 +217,10 @@ class Rollout:
         if len({(each.release, each.protocol) for each in versions}) > 1:
             found = ", ".join(f"{version} on {host}" for host, version in zip(hosts, versions, strict=True))
             raise ClusterError(f"{python} differs between the hosts: {found}; install the same release on all")
+        if _is_too_old(versions[0]):
+            raise ClusterError(
+                f"{python} has release {versions[0].release}; go back to {OLDEST_RELEASE} first, or {NEEDS_STOP}"
+            )
         builds = {each.build for each in versions}
         if len(builds - {""}) > 1:
             found = ", ".join(f"{each.build} on {host}" for host, each in zip(hosts, versions, strict=True))
@@ -225,22 +238,6 @@ class Rollout:
                         f"{python} has version {version}, which is incompatible with {running} of {name}; "
                         f"upgrade one release at a time, or {NEEDS_STOP}"
                     ) from None
-
-    async def _limit_protocol(self, version: int, statuses: dict[str, Status | None]) -> None:
-        """Before a rollback, wait until the recent blocks have nothing that conductors of *version* cannot decode."""
-        urls = [
-            group.conductor.rpc
-            for group in self._cluster.groups()
-            if (running := (statuses.get(f"{group.name}/conductor") or NO_STATUS).version)
-            and running.protocol.highest > version
-        ]
-
-        async def problem() -> str:
-            calls = (self._cluster.client(url).call(LIMIT_PROTOCOL_METHOD, hex(version)) for url in urls)
-            is_readable = False not in await asyncio.gather(*calls, return_exceptions=True)
-            return "" if is_readable else f"its recent flashblocks have fields that protocol {version} lacks"
-
-        await wait_until(self._cluster, "the chain", problem, self._timeout_s)
 
     # Order
 
@@ -386,6 +383,13 @@ class Rollout:
         """Return the status of each component, or of those of the instance *only*, by actor name."""
         components = self._cluster.endpoints().components()
         return await self._cluster.statuses([each for each in components if only in ("", each.instance)])
+
+
+def _is_too_old(version: Version) -> bool:
+    """Return whether *version* is known to precede `OLDEST_RELEASE`, as that release's development versions do."""
+    numbers = [int(each) for each in re.findall(r"\d+", version.release)[:3]]  # none in a checkout without a version
+    oldest = [int(each) for each in OLDEST_RELEASE.split(".")]
+    return [] < numbers < oldest or (numbers == oldest and ".dev" in version.release)
 
 
 def _is_same_installation(first: str, second: str) -> bool:

@@ -66,7 +66,7 @@ async def _obstacle(cluster: ClusterClient, group: Group) -> str:
 
 
 async def _wait_until_stopped(cluster: ClusterClient, group: Group, *, is_paused: bool) -> None:
-    """Wait until the op-node of *group* does not sequence. A paused op-conductor, or ours of 0.3.0, leaves it."""
+    """Wait until the op-node of *group* does not sequence. A paused op-conductor does not stop it."""
     op_node = cluster.client(group.actors["op-node"].rpc)
     deadline = time.monotonic() + STOP_S_MAX
     with suppress(RpcNoResponse, RpcRejected):  # an op-node that is down or starting builds nothing

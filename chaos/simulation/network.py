@@ -33,7 +33,6 @@ from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
 from flashblocks.execution.chain.store import StoreCorrupt, StoreError
 from flashblocks.raft.journal import StorageError
 from flashblocks.wire.jsonrpc import INTERNAL_ERROR, SERVER_ERROR, RpcError
-from flashblocks.wire.protocol import PROTOCOL
 
 LOCAL_S_MIN = 0.0002
 LOCAL_S_SPREAD = 0.0006
@@ -386,7 +385,6 @@ class Connection:
 
     frames = True
     """Every simulated peer uses the binary frame protocol."""
-    protocol = PROTOCOL.highest
 
     def __init__(
         self, network: Network, client: Process, server: Process, endpoint: Any, link: Any, address: str = ""

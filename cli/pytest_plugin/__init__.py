@@ -147,7 +147,7 @@ def flashblocks_clean(flashblocks: Chain, pytestconfig: pytest.Config) -> Iterat
         raise
     yield flashblocks
     _wait_for_recovery(pytestconfig, flashblocks)
-    if not _restore(flashblocks, snapshot):
+    if not _call_after_restart(flashblocks, "flashblocks_restoreSnapshot", snapshot):
         _warn(
             pytestconfig,
             "flashblocks_clean cannot rewind the chain, so later tests will see this test's changes. anvil_reset, "
@@ -172,16 +172,6 @@ def _warn(config: pytest.Config, text: str) -> None:
     evidence = config.pluginmanager.get_plugin(_EVIDENCE_PLUGIN)
     assert evidence is not None
     evidence.on_warning(text)
-
-
-def _restore(chain: Chain, snapshot: str) -> bool:
-    """Go back to a snapshot, and return whether it existed. A cluster of 0.6.0 or earlier keeps its impersonation."""
-    try:
-        return bool(_call_after_restart(chain, "flashblocks_restoreSnapshot", snapshot))
-    except RuntimeError as error:
-        if "does not exist" not in str(error):
-            raise
-    return bool(chain.call("evm_revert", snapshot))
 
 
 def _call_after_restart(chain: Chain, method: str, *params: Any) -> Any:

@@ -45,8 +45,7 @@ def _with_whole_groups(names: list[str], snapshot: Snapshot) -> list[str]:
 
 def _describe_restarts(process: Process) -> list[str]:
     for_memory = process.out_of_memory_kills
-    other_causes = "a crash, kill or rollout" if process.planned_restarts is None else "a crash or kill"
-    causes = {other_causes: process.unplanned_restarts - for_memory, OUT_OF_MEMORY: for_memory}
+    causes = {"a crash or kill": process.unplanned_restarts - for_memory, OUT_OF_MEMORY: for_memory}
     return [
         f"restarted {'once' if count == 1 else f'{count} times'} after {cause}"
         for cause, count in causes.items()

@@ -498,7 +498,6 @@ def _start(
         address=options.address,
         port_offset=options.port_offset,
         wait_s=options.wait,
-        otlp_url=options.otlp or "",
         install_chain=install_chain,
         omitted=omitted,
     )

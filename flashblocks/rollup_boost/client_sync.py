@@ -46,7 +46,7 @@ def apply_next(
     if context.peer(target).connected is False or (not is_fallback and context.mode is ExecutionMode.DISABLED):
         return None
     index = cursor.next_index
-    # A client of an earlier release ignores deferred flashblocks and reports a gap, so a retry sends only one.
+    # Deferred flashblocks that do not fit into a request are omitted, and cause a gap. So a retry sends only one.
     while block.are_empty(index, index + 1) and index + 1 < block.committed_count and not cursor.failures:
         index += 1
     entry = block.entries[index]

@@ -128,7 +128,7 @@ class RollupBoostCore:
                 self._on_committed(event.frame)
             case events.FlashblockRejectedEvent():
                 self._on_rejected(event)
-            case events.BlockSealedEvent() if not self._lineage.predates_rewind(event.epoch or self.epoch):
+            case events.BlockSealedEvent() if not self._lineage.predates_rewind(event.epoch):
                 self._end_blocks_through(event.number)
             case events.RewindEvent():
                 self._on_rewind(event)

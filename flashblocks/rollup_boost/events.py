@@ -138,7 +138,7 @@ class FlashblockRejectedEvent(BaseEvent, frozen=True):
 
 
 class BlockSealedEvent(BaseEvent, frozen=True):
-    """The conductor sealed block `number` in this leader epoch, which is 0 if it does not say."""
+    """The conductor sealed block `number` in this leader epoch."""
 
     number: int
     epoch: int = 0

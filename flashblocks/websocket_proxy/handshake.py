@@ -5,22 +5,16 @@ from typing import Literal, NamedTuple
 from flashblocks.websocket_proxy.filters import PROGRESS_PARAMETER, Filter, InvalidFilter, parse_filter
 from flashblocks.websocket_proxy.limits import ConnectionLimits, Rejection
 from flashblocks.wire.frames import FRAME_SUBPROTOCOLS
-from flashblocks.wire.protocol import COMMITTED_HEADS, PROTOCOL
 
-Format = Literal["text", "binary", "brotli", "frame", "frame-v1"]
-FRAME_FORMATS: dict[Format, int] = {"frame": PROTOCOL.highest, "frame-v1": 1}
-"""The formats that consist of frames, with the protocol version that each is encoded for."""
+Format = Literal["text", "binary", "brotli", "frame"]
 
 subprotocols: dict[str, Format] = {
     **dict.fromkeys(FRAME_SUBPROTOCOLS.names, "frame"),
-    **{name: "frame-v1" for name in FRAME_SUBPROTOCOLS.names if name.endswith(".v1")},
     "flashblocks.json.v1": "text",
     "flashblocks.json-binary.v1": "binary",
     "flashblocks.json-brotli.v1": "brotli",
 }
 """Message format by WebSocket subprotocol. A client that offers none gets the configured default format."""
-HEAD_SUBPROTOCOLS = FRAME_SUBPROTOCOLS.names[: PROTOCOL.highest - COMMITTED_HEADS + 1]
-"""The subprotocols whose subscribers receive the committed head."""
 
 formats: dict[str, Format] = {"text": "text", "binary": "binary", "brotli": "brotli"}
 

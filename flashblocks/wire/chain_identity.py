@@ -61,7 +61,7 @@ class ChainIdentity(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def decode(cls, text: str | None) -> ChainIdentity:
-        """Read the result of `encode`. Earlier releases and other programs send nothing, which is an unknown chain."""
+        """Read the result of `encode`. Other programs send nothing, which is an unknown chain."""
         return cls(*(text or "").split("/")[:3])
 
     @property

@@ -11,9 +11,9 @@ from collections.abc import Sequence
 import msgpack
 import msgspec
 
-from flashblocks.wire.flashblock import Flashblock, body_digest, without_additions
+from flashblocks.wire.flashblock import Flashblock, body_digest
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.protocol import EXTENSIBLE_BODIES, PROTOCOL, Subprotocols
+from flashblocks.wire.protocol import PROTOCOL, Subprotocols
 from flashblocks.wire.sizes import FRAME_SIZE_BYTES_MAX
 
 FRAME_SUBPROTOCOLS = Subprotocols("flashblocks.frame")
@@ -98,9 +98,8 @@ class RejectedFrame(msgspec.Struct, frozen=True, array_like=True):
 class SealedFrame(msgspec.Struct, frozen=True, array_like=True):
     """The committed head: as of leader epoch `epoch`, block `number` is sealed with this hash.
 
-    Every conductor sends it to its rollup-boost and its subscribers, and proxies relay the newest. Conductors of
-    protocol versions 1 and 2 send it only to rollup-boost, and without an epoch. `override_base` is as in
-    `FlashblockFrame`.
+    Every conductor sends it to its rollup-boost and its subscribers, and proxies relay the newest.
+    `override_base` is as in `FlashblockFrame`.
     """
 
     number: int
@@ -112,13 +111,12 @@ class SealedFrame(msgspec.Struct, frozen=True, array_like=True):
 class LeadershipFrame(msgspec.Struct, frozen=True, array_like=True):
     """Conductor to rollup-boost: whether this group is the leader, and the leader epoch.
 
-    `protocol` is the highest protocol version that every Raft member speaks. The frame is sent again when that changes.
-    The conductor's core and conductors of version 1 leave it at 0, which counts as the oldest version.
+    Only the rollup-boost of release 0.7.0 reads `protocol`. Without it, that one encodes every flashblock again.
     """
 
     epoch: int
     leading: bool
-    protocol: int = 0
+    protocol: int = PROTOCOL.lowest
 
 
 class RewindFrame(msgspec.Struct, frozen=True, array_like=True):
@@ -186,14 +184,6 @@ FRAME_TYPES: dict[str, type[Frame]] = {
     "gap": AnnounceGapFrame,
 }
 FRAME_TAGS = {kind: name for name, kind in FRAME_TYPES.items()}
-OPTIONAL_FIELD_COUNTS: dict[type[Frame], int] = {
-    FlashblockFrame: 3,
-    CommittedFrame: 2,
-    SealedFrame: 1,
-    RewindFrame: 1,
-    HealthFrame: 1,
-}
-"""Number of optional trailing fields per frame type. They are omitted from the encoding when unset."""
 
 
 def merge_rewind(rewinds: Sequence[RewindFrame], new: RewindFrame) -> tuple[RewindFrame, ...]:
@@ -232,32 +222,9 @@ def build_frame(
     )
 
 
-def frame_for_protocol(frame: FlashblockFrame, protocol: int) -> FlashblockFrame:
-    """Return *frame* with a body that a receiver of this protocol version can decode."""
-    if protocol >= EXTENSIBLE_BODIES or (body := without_additions(frame.body)) == frame.body:
-        return frame
-    return msgspec.structs.replace(frame, body=body, digest=body_digest(body))
-
-
-def encode_frame(frame: Frame, protocol: int = PROTOCOL.highest) -> bytes:
-    """Encode a frame as the MessagePack array (tag, field, field, …), for a receiver of this protocol version."""
-    if isinstance(frame, FlashblockFrame):
-        frame = frame_for_protocol(frame, protocol)
-    fields = _wire_fields(frame)
-    if isinstance(frame, CommittedFrame):
-        fields = (_wire_fields(frame.frame), *fields[1:])
-    packed: bytes = msgpack.packb((FRAME_TAGS[type(frame)], *fields))
-    return packed
-
-
-def _wire_fields(frame: Frame) -> tuple[object, ...]:
-    """Return a frame's fields without unset optional ones, so that older versions can still decode it."""
-    fields: tuple[object, ...] = msgspec.structs.astuple(frame)
-    for _ in range(OPTIONAL_FIELD_COUNTS.get(type(frame), 0)):
-        if fields[-1]:
-            break
-        fields = fields[:-1]
-    return fields
+def encode_frame(frame: Frame) -> bytes:
+    """Encode a frame as the MessagePack array (tag, field, field, …)."""
+    return msgspec.msgpack.encode((FRAME_TAGS[type(frame)], *msgspec.structs.astuple(frame)))
 
 
 def decode_frame(raw: bytes) -> Frame:

@@ -2,11 +2,7 @@
 
 A release that changes either raises `PROTOCOL.highest` and keeps speaking the previous version, so that adjacent
 releases can run in one cluster. It may use what is new only where the negotiated version allows it. A field
-with a default may be appended to a frame without that, because every release ignores it.
-
-From version 2 on, receivers ignore fields that a later release appends to a flashblock's body. rollup-boost removes
-such fields while any Raft member speaks version 1, and every server removes them for a subscriber of version 1. Before
-a rollback to version 1, `rollout` stops their use (`flashblocks_limitProtocol`) and waits for 16 blocks without them.
+with a default may be appended to a frame or to a flashblock's body without that, because receivers ignore it.
 """
 
 from __future__ import annotations
@@ -29,15 +25,8 @@ class VersionRange(msgspec.Struct, frozen=True, array_like=True):
         return str(self.lowest) if self.lowest == self.highest else f"{self.lowest} to {self.highest}"
 
 
-PROTOCOL = VersionRange(1, 3)
+PROTOCOL = VersionRange(3, 3)
 """The versions that this release speaks."""
-EXTENSIBLE_BODIES = 2
-"""The first version whose receivers ignore fields that were appended to a flashblock's body."""
-CANDIDATE_FRAMES = 2
-"""The first version whose receivers know `CandidateFrame`."""
-COMMITTED_HEADS = 3
-"""The first version whose subscribers expect `SealedFrame` on the public stream."""
-LIMIT_PROTOCOL_METHOD = "flashblocks_limitProtocol"
 
 
 class IncompatibleProtocol(WireError):

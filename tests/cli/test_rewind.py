@@ -7,16 +7,17 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.cli import rewind
 from flashblocks.cli.output import CommandError
-from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND, SERVER_ERROR
+from flashblocks.conductor.proposals import NOT_LEADER
+from flashblocks.wire.jsonrpc import SERVER_ERROR
 
 REFUSAL = "cannot rewind to block 3: too few execution clients can rebuild its state; the oldest possible block is 7"
-OLD = "http://127.0.0.1:1"
-NEW = "http://127.0.0.1:2"
+FOLLOWER = "http://127.0.0.1:1"
+LEADER = "http://127.0.0.1:2"
 
 
 @pytest.fixture
 def rewinds(monkeypatch):
-    """Stand in for a leader of the previous release and a current follower, and return the requested rewinds."""
+    """Stand in for a conductor that cannot check a rewind and one that can, and return the requested rewinds."""
     requested = []
 
     async def call(self, method, *params):
@@ -25,8 +26,8 @@ def rewinds(monkeypatch):
         if method == "conductor_rewind":
             requested.append(params[0])
             return "0x2"
-        if self.url == OLD:
-            raise RpcRejected(METHOD_NOT_FOUND, f"the method {method} does not exist/is not available")
+        if self.url == FOLLOWER:
+            raise RpcRejected(SERVER_ERROR, NOT_LEADER)
         if int(params[0], 16) < 7:
             raise RpcRejected(SERVER_ERROR, REFUSAL)
         return None
@@ -42,11 +43,11 @@ async def run(urls, block, *, yes):
 @pytest.mark.parametrize("yes", [False, True])
 async def test_refusal_is_reported_and_nothing_is_requested(rewinds, yes):
     with pytest.raises(CommandError, match="the oldest possible block is 7"):
-        await run([OLD, NEW], 3, yes=yes)
+        await run([FOLLOWER, LEADER], 3, yes=yes)
     assert rewinds == []
 
 
-@pytest.mark.parametrize("urls", [[OLD], [OLD, NEW]])
+@pytest.mark.parametrize("urls", [[FOLLOWER], [FOLLOWER, LEADER]])
 async def test_possible_rewind_is_requested_only_with_yes(rewinds, urls):
     assert await run(urls, 7, yes=False) == rewind.UNCONFIRMED_STATUS
     assert await run(urls, 7, yes=True) == 0
@@ -59,4 +60,4 @@ async def test_follower_that_was_named_alone_points_to_the_leader(monkeypatch):
 
     monkeypatch.setattr(RpcClient, "call", call)
     with pytest.raises(CommandError, match="a leads; pass its URL"):
-        await rewind._rewind([NEW], bytes(32), argparse.Namespace(block=8, yes=True), are_all=False)
+        await rewind._rewind([FOLLOWER], bytes(32), argparse.Namespace(block=8, yes=True), are_all=False)

@@ -53,7 +53,6 @@ class ScriptedTransport:
         self.peers = {}
         self.open = set()
         self.leader = self.membership = None
-        self.telling_time = set()
 
     def setOnMessageReceivedCallback(self, callback) -> None:
         self.deliver = callback
@@ -86,13 +85,11 @@ class ScriptedTransport:
     def connected(self) -> set[str]:
         return set(self.open)
 
-    def tells_time(self, name: str) -> bool:
-        return name in self.telling_time
-
     def send(self, node, message) -> bool:
         if message["type"] in ("next_node_idx", "response_vote", "request_vote"):
             assert self._member.is_on_disk(), f"sent {message['type']} before it had synced"
-        self._member.outbox.append((node.id, _decode_message(_encode(message))))
+        sent = self._member.time_requests if message["type"] == "ask_time" else self._member.outbox
+        sent.append((node.id, _decode_message(_encode(message))))
         return True
 
 
@@ -110,6 +107,7 @@ class ScriptedMember:
         )
         self.consensus = None
         self.outbox = []
+        self.time_requests = []  # apart from the outbox, because they are sent in every state
         self.changes = []
         self.roles = []
         self.losses = []

@@ -132,9 +132,6 @@ class SimulatedTransport:
     def connected(self) -> set[str]:
         return set(self.open)
 
-    def tells_time(self, name: str) -> bool:
-        return True
-
     def send(self, node, message) -> bool:
         connection = self.open.get(node.id)
         other = self.world.nodes[node.id].transport

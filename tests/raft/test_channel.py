@@ -17,7 +17,6 @@ from flashblocks.raft.channel import (
     MESSAGE_BYTES_MAX,
     Channel,
     ChannelError,
-    PreTlsPeer,
     check_tls_policy,
 )
 from flashblocks.wire.keys import keys_of
@@ -62,16 +61,12 @@ def test_messages_and_the_end_of_the_handshake_survive_arbitrary_fragmentation(l
 
 
 @pytest.mark.parametrize("initiator", [True, False])
-@pytest.mark.parametrize(
-    ("start", "error"),
-    [(b"GET / HTTP/1.1\r\n", ChannelError), (b"\x80\x05cos\nsystem", ChannelError), (b"FBRAFT\x00\x01", PreTlsPeer)],
-)
-def test_rejects_other_protocol_at_first_bytes(initiator, start, error):
+@pytest.mark.parametrize("start", [b"GET / HTTP/1.1\r\n", b"\x80\x05cos\nsystem"])
+def test_rejects_other_protocol_at_first_bytes(initiator, start):
     channel = Channel(credentials("listener"), initiator)
     channel.feed(start[:2])
-    with pytest.raises(ChannelError) as raised:
+    with pytest.raises(ChannelError):
         channel.feed(start[2:])
-    assert raised.type is error
 
 
 @pytest.mark.parametrize("other", [{"password": b"t" * 32}, {"context": b"e"}])

@@ -182,13 +182,12 @@ class TestStalls:
 
     @pytest.mark.parametrize(("peer_stall_s", "period_s", "exchanges"), [(0.0, 0.05, 4), (0.05, 0.11, 2)])
     def test_only_a_shared_stall_makes_messages_rarer(self, member, peer_stall_s, period_s, exchanges):
-        member.transport.telling_time = {"a"}
         member.consensus.stalls.stall_s = 0.05
         exchange(member, "a", 0.0, stall_s=peer_stall_s)
-        member.outbox.clear()
+        member.time_requests.clear()
         for _ in range(32):
             member.tick(1 / 16)
-        assert len(member.take("ask_time")) == exchanges
+        assert [name for name, _ in member.time_requests].count("a") == exchanges
         assert member.library.syncobj.conf.appendEntriesPeriod == pytest.approx(period_s)
 
     def test_writes_that_a_stall_explains_are_no_slow_disk(self, member):

@@ -145,6 +145,7 @@ class TestOtherMessages:
         assert member.library.term == 2
         assert [(each["type"], each["term"]) for each in member.receive("x", "ask_memory")] == [("memory", 2)]
         assert not any(node.id == "x" for node in member.library.connected)
+        member.receive("x", "time", sent_at=member.now, wall=0.0, schedule=0.0)  # lifts the vote fence
         assert request_vote(member, "x", 3) == [{"type": "response_vote", "term": 3}]
         assert member.append(3, (4, 2), leader="x") == [report(5, term=3)]
 
@@ -173,13 +174,12 @@ class TestOtherMessages:
         assert (results, member.outbox, member.log) == ([REQUEST_DENIED, NOT_LEADER], [], [1, 1, 2])
         assert (member.consensus.match_indices(), member.consensus.caught_up_members()) == (None, set())
 
-    def test_asks_only_members_that_tell_the_time(self, member):
-        member.transport.telling_time = {"c"}
+    def test_asks_a_member_for_the_time_when_it_connects_and_all_at_intervals(self, member):
+        member.time_requests.clear()
         member.connect("c")
-        member.connect("a")
-        assert member.take("ask_time") == [("c", {"type": "ask_time", "sent_at": member.now})]
+        assert member.time_requests == [("c", {"type": "ask_time", "sent_at": member.now})]
         member.tick()
-        assert [name for name, _ in member.take("ask_time")] == ["c"]
+        assert sorted(name for name, _ in member.time_requests[1:]) == ["a", "c"]
 
     def test_membership_follows_the_log_through_a_truncation(self, member):
         member.append(2, (4, 2), (encode_change(MemberChange("c", None)), 5, 2))

@@ -48,14 +48,13 @@ async def test_stopped_node_claims_nothing(leader, make_group):
         assert [each[2:] for each in map(astuple, node.members())] == [(True, False, None, None, True, False, None)]
         assert await node.state_and_unapplied_commands() == (node.replicated_state, [])
         assert (await node.change_member(MemberChange("n0", None), TIMEOUT_S)).reason == RejectionReason.NOT_LEADER
-    assert node.protocol_version() == PROTOCOL.lowest
 
 
 async def test_status_describes_the_open_block(leader):
     assert (leader.status()["open_number"], leader.status()["voter"], leader.disk_full) == (None, True, False)
     await append(leader, await claim(leader))
     assert (leader.status()["open_number"], leader.status()["open_last_index"]) == (1, 0)
-    assert leader.protocol_version() == PROTOCOL.highest
+    assert leader.status()["protocol"] == PROTOCOL.highest
 
 
 async def test_command_of_exactly_the_size_limit_is_proposed(leader, monkeypatch):

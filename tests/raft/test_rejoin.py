@@ -7,6 +7,7 @@ import pytest
 
 from flashblocks.raft.journal import Journal, quarantine_journal
 from flashblocks.raft.log_statuses import LogStatus, PeerLogStatuses
+from flashblocks.raft.membership import Configuration
 from flashblocks.raft.node import RaftNode
 from flashblocks.raft.rejoin import needs_rejoin
 from flashblocks.wire.chain_identity import ChainIdentity, OtherChainData
@@ -24,11 +25,11 @@ def peer_statuses(**statuses: LogStatus) -> PeerLogStatuses:
 
 
 def intact_status(term: int, last_index: int = 7) -> LogStatus:
-    return LogStatus(term, last_index, intact=True)
+    return LogStatus(term, last_index, intact=True, last_term=0, configuration=Configuration())
 
 
 def lost_status(term: int = 0, last_index: int = 1) -> LogStatus:
-    return LogStatus(term, last_index, intact=False)
+    return LogStatus(term, last_index, intact=False, last_term=0, configuration=Configuration())
 
 
 class TestPeerLogStatuses:

@@ -18,9 +18,8 @@ def wiped(make_member):
 
 
 def tell(member, names, term=5, last=9, is_whole=True):
-    """Report as release 0.4.0 does."""
     for name in names:
-        member.receive(name, "memory", term=term, last_log_index=last, whole=is_whole)
+        member.receive(name, "memory", **status("".join(member.settings.peers), (term, last), is_whole=is_whole))
 
 
 def status(voters, end=(5, 9), *, non_voters="", version=1, is_whole=True):
@@ -107,8 +106,10 @@ def test_follows_no_leader_until_enough_whole_peers_have_told_their_terms(wiped,
     assert (wiped.journal.getCurrentTerm(), wiped.journal.getVotedForNodeId()) == (5, "b")
 
 
-def test_neither_votes_nor_campaigns_also_after_a_power_loss(wiped):
-    tell(wiped, "ac")
+def test_neither_votes_nor_campaigns_also_after_a_power_loss(make_member):
+    wiped = make_member("abcde")  # too many for a vote before it has caught up
+    wiped.start()
+    tell(wiped, "acde")
     wiped.append(5, (1, 0), entry(2, 4), commit=9)
     for _ in range(2):
         wiped.receive("a", "timeout_now", term=5)
@@ -207,9 +208,9 @@ class TestVoteFence:
     @pytest.fixture
     def ping(self, member):
         """The ping to `a` that follows a report to `c`."""
-        member.transport.telling_time = {"a", "c"}
+        member.time_requests.clear()
         member.receive("c", "ask_memory")
-        return dict(member.take("ask_time"))["a"]
+        return dict(member.time_requests)["a"]
 
     def pong(self, member, sent_at):
         member.receive("a", "time", sent_at=sent_at, wall=0.0, schedule=0.0)
@@ -230,10 +231,9 @@ class TestVoteFence:
         assert votes_for(member, (2, 4)) != has_restarted
 
     def test_candidate_that_this_log_does_not_know_is_pinged_too(self, member, ping):
-        member.transport.telling_time.add("x")
         member.connect("x")
         assert not votes_for(member, (2, 4), "x")
-        member.receive("x", "time", sent_at=dict(member.take("ask_time"))["x"]["sent_at"], wall=0.0, schedule=0.0)
+        member.receive("x", "time", sent_at=dict(member.time_requests)["x"]["sent_at"], wall=0.0, schedule=0.0)
         assert votes_for(member, (2, 4), "x")
 
 
@@ -329,6 +329,7 @@ class TestIntactLog:
         restart_damaged(member, "vote")
         member.restart_after_power_loss()
         assert member.receive("c", "ask_memory")[0]["term"] == 2
+        member.receive("a", "time", sent_at=member.now, wall=0.0, schedule=0.0)  # lifts the vote fence
         member.receive("a", "memory", **status("abc", (1, 3)))
         assert is_rejoining(member) and not votes_for(member, (5, 9))
         member.receive("c", "memory", **status("abc", (1, 3), is_whole=False))
@@ -427,12 +428,6 @@ def test_intact_peers_must_intersect_the_quorums_of_the_reported_voters_too(make
     member.receive("a", "memory", **status("abc"))
     member.receive("c", "memory", **status("abc", (0, 1), is_whole=False))
     assert not member.journal.has_stored_vote
-
-
-def test_no_log_is_known_to_be_complete_while_one_peer_runs_an_earlier_release(wiped):
-    wiped.receive("a", "memory", **status("abc"))
-    tell(wiped, "c", last=10)
-    assert not votes_for(wiped, (5, 9))
 
 
 def test_entry_that_was_acknowledged_just_before_the_rejoin_could_end_is_remembered(member, tmp_path):

@@ -295,17 +295,6 @@ def test_member_of_another_chain_with_the_same_password_and_genesis_is_rejected(
     sock.close()
 
 
-def test_member_of_an_earlier_release_is_accepted_and_not_asked_for_the_time(harness):
-    a = harness.open("a", chain=ChainIdentity("901", run="aa"))
-    assert not a.transport.tells_time("b")
-    for data, tells_time in ((handshake("b", "a"), True), (_encode(["hi", "b", "a", ["a", "b"], 1, [1, 2]]), False)):
-        sock, _ = connect_with_handshake(harness, data)
-        harness.until(a.transport.connected)
-        assert a.transport.tells_time("b") is tells_time
-        sock.close()
-        harness.until(lambda: not a.transport.connected())
-
-
 def test_accepts_member_with_other_membership_version(harness):
     a = harness.open("a")
     sock, _ = connect_with_handshake(harness, handshake("b", "a", members=["a", "b", "c"], version=2))
@@ -388,22 +377,6 @@ def test_members_use_the_highest_version_that_all_speak(harness, monkeypatch):
         sock.close()
         harness.until(lambda: not a.transport.connected())
         assert a.transport.status()["protocol"] == used
-
-
-def test_member_of_the_release_before_tls_is_reported_with_the_remedy(harness, caplog):
-    host, port = harness.peers["a"].split(":")
-    with socket.create_server((host, int(port))) as listener:
-        b = harness.open("b")
-        b.transport.maintain_links()
-        listener.settimeout(WAIT_S)
-        with listener.accept()[0] as sock:
-            sock.sendall(b"FBRAFT\x00\x01" + bytes(32))
-            harness.until(lambda: b.transport.status()["incompatible"])
-    reason = b.transport.status()["incompatible"]["a"]
-    assert "version 0" in reason
-    assert f"version {PROTOCOL};" in reason
-    assert "stop the whole cluster" in reason
-    assert reason in caplog.text
 
 
 OLD = b"o" * 32

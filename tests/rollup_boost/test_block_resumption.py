@@ -97,7 +97,7 @@ def test_open_block_survives_a_conductor_that_replays_the_log_from_before_a_rewi
 
     harness.dispatch(ConductorDisconnectedEvent(), LeadershipEvent(1, False))
     harness.dispatch(
-        FlashblockCommittedEvent(discarded) if replayed == "flashblock" else BlockSealedEvent(first.number)
+        FlashblockCommittedEvent(discarded) if replayed == "flashblock" else BlockSealedEvent(first.number, 1)
     )
     harness.dispatch(LeadershipEvent(2, False))  # its state has caught up before it reports the rewind
     harness.dispatch(rewind, LeadershipEvent(2, False), FlashblockCommittedEvent(first), LeadershipEvent(3, True))

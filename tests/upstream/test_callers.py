@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from flashblocks.actors.conductor import actor, problems
+from flashblocks.actors.conductor import problems
 from flashblocks.actors.conductor.miner_relay import MERGE_METHOD
 from flashblocks.actors.conductor.rewind_check import OLDEST_METHOD
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
@@ -34,14 +34,6 @@ async def assert_conductors_reach_each_other(stack):
 
 @on_stacks(client="op-reth")
 async def test_conductors_with_different_jwt_secrets_check_a_rewind_and_relay_the_throttle(stack):
-    await assert_conductors_reach_each_other(stack)
-
-
-@on_stacks(DOUBLES, client="op-geth")
-async def test_conductor_of_the_previous_release_is_called_with_the_jwt_secret(stack, monkeypatch):
-    monkeypatch.setattr(actor, "admit_peers", lambda secret, unguarded, guarded: guarded)
-    stack.options.conductor["jwt_secret_path"] = stack.secret_path("a")
-    stack.secret_path = lambda name: stack.options.conductor["jwt_secret_path"]
     await assert_conductors_reach_each_other(stack)
 
 

@@ -36,7 +36,7 @@ def test_majority_can_name_a_new_genesis_but_not_another_chain_id():
         assert choice.chain == expected
 
 
-def test_upstream_of_an_earlier_release_is_accepted_at_once():
+def test_upstream_that_names_no_chain_is_accepted_at_once():
     assert connect(ChainChoice(), "a", UNKNOWN_CHAIN)
 
 

@@ -30,10 +30,8 @@ from flashblocks.wire.frames import (
     LeadershipFrame,
     RejectedFrame,
     SealedFrame,
-    build_frame,
     decode_frame,
     encode_frame,
-    frame_for_protocol,
 )
 from flashblocks.wire.hexadecimal import WireError
 from tests.wire.additions import with_additions
@@ -187,22 +185,18 @@ def test_frames_tolerate_fields_that_a_later_release_appends():
 
 @pytest.mark.extended
 @given(flashblocks)
-def test_bodies_tolerate_appended_fields_and_lose_them_for_version_1(flashblock):
-    body = encode_body(flashblock)
-    extended = with_additions(body)
-    assert decode_body(extended) == flashblock
-    frame = build_frame(flashblock, extended, bytes(32))
-    assert frame_for_protocol(frame, 2) is frame
-    old = decode_frame(encode_frame(frame_for_protocol(frame, 1)))
-    assert decode_body(old.body) == flashblock
-    assert b"added" not in old.body
-    plain = build_frame(flashblock, body, bytes(32))
-    assert frame_for_protocol(plain, 1) is plain
+def test_bodies_tolerate_appended_fields(flashblock):
+    assert decode_body(with_additions(encode_body(flashblock))) == flashblock
 
 
-def test_unset_optional_fields_are_not_encoded():
-    assert encode_frame(HealthFrame(200, "")) == msgpack.packb(["health", 200, ""])
-    assert len(msgpack.unpackb(encode_frame(FRAME))) == 10
+def test_frames_are_flat_arrays_after_their_tag():
+    assert encode_frame(LeadershipFrame(7, True)) == msgpack.packb(["leadership", 7, True, 3])
+    assert encode_frame(CommittedFrame(FRAME)) == msgpack.packb(["committed", msgspec.structs.astuple(FRAME), b"", []])
+
+
+def test_frames_may_lack_their_optional_fields():
+    assert decode_frame(msgpack.packb(["health", 200, ""])) == HealthFrame(200, "")
+    assert decode_frame(msgpack.packb(["flashblock", *msgspec.structs.astuple(FRAME)[:9]])) == FRAME
 
 
 @pytest.mark.parametrize(

@@ -46,14 +46,12 @@ from flashblocks.wire.frames import (
     FlashblockFrame,
     Frame,
     RewindFrame,
-    SealedFrame,
     decode_frame,
     encode_frame,
 )
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jwt import TokenError, authenticate, check_token, has_valid_token
 from flashblocks.wire.keys import Secret
-from flashblocks.wire.protocol import COMMITTED_HEADS
 from flashblocks.wire.sizes import FRAME_SIZE_BYTES_MAX
 
 OFFERED_SUBPROTOCOLS = [Subprotocol(name) for name in FRAME_SUBPROTOCOLS.names]
@@ -79,15 +77,13 @@ class LinkCounters(msgspec.Struct):
 class Peer:
     """One connected subscriber of a `FrameServer`."""
 
-    __slots__ = ("_connection", "frames", "is_internal", "protocol", "query", "remote")
+    __slots__ = ("_connection", "frames", "is_internal", "query", "remote")
 
     def __init__(self, connection: SubscriberConnection, query: Query, is_internal: bool = False) -> None:
         self._connection = connection
         self.query = query
         self.frames: bool = connection.subprotocol in FRAME_SUBPROTOCOLS.names
         """True if the peer exchanges binary frames, False if it only receives public JSON."""
-        versions = FRAME_SUBPROTOCOLS.versions_in(connection.subprotocol)
-        self.protocol = 0 if versions is None else versions.highest
         address = connection.remote_address
         self.remote: str = f"{address[0]}:{address[1]}" if address else "?"
         self.is_internal = is_internal
@@ -210,7 +206,7 @@ class FrameServer:
         return _EncodedFrame(frame, self._traced, self._predecessors.predecessor(frame.number, frame.index))
 
     def _send_or_shed(self, peer: Peer, connection: SubscriberConnection, messages: "_EncodedFrame") -> None:
-        message = messages.binary(peer.protocol) if peer.frames else messages.text()
+        message = messages.binary() if peer.frames else messages.text()
         if message is None:
             return
         if connection.try_send(message):
@@ -291,7 +287,7 @@ class FrameServer:
         self.counters.connects += 1
         messages = [self._messages(frame) for frame in backlog]
         connection.send_backlog(
-            [partial(each.binary, peer.protocol) if peer.frames else each.text for each in messages],
+            [each.binary if peer.frames else each.text for each in messages],
             is_paced=not peer.frames,  # converting to JSON is costly, and no component of ours waits for it
         )
         self._peers[peer] = connection
@@ -331,16 +327,14 @@ class _EncodedFrame:
         self._frame = frame
         self._traced = traced
         self._previous = previous
-        self._binary: dict[int, bytes] = {}  # by protocol version
+        self._binary: bytes | None = None
         self._text: bytes | None = None
 
-    def binary(self, protocol: int) -> bytes | None:
-        """Return the frame's message, or None if subscribers of that protocol version do not expect it."""
-        if protocol < COMMITTED_HEADS and isinstance(self._frame, SealedFrame):
-            return None
-        if protocol not in self._binary:
-            self._binary[protocol] = binary_message(encode_frame(self._frame, protocol))
-        return self._binary[protocol]
+    def binary(self) -> bytes:
+        """Return the frame's message."""
+        if self._binary is None:
+            self._binary = binary_message(encode_frame(self._frame))
+        return self._binary
 
     def text(self) -> bytes | None:
         """Return the public JSON message, or None if the frame is not a flashblock."""

@@ -20,8 +20,7 @@ STARTED_FILE = "started"
 RESTART_DELAY_S = 0.3
 """Delay before a restarted worker starts, by which time another group has become the leader."""
 EVM_COMPONENTS = frozenset({"builder", "fallback-el", "rpc-node"})
-SERVER_MODULE = "flashblocks.actors.cluster.fork_server"
-"""The name under which every release has the worker server. A rollout may start that of an earlier one."""
+SERVER_MODULE = "flashblocks.actors.local.fast_start.worker_server"
 WARM_UP = "flashblocks.actors.execution.warm_up:warm_up_process"
 OTLP_EXPORTER = "flashblocks.tracing.exporter_config:import_exporter"
 OTLP_VARIABLES = frozenset({"OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"})

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
 from secrets import token_bytes
 from typing import Any, Protocol
 
@@ -11,7 +10,7 @@ import msgspec
 
 from flashblocks.actors.execution.fork.discovery import UNPREDICTABLE_STATE
 from flashblocks.actors.links.client_list import ClientList
-from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.fan_out import ask_all, call_all
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.rpc_node.anvil.fork_deposits import ForkDeposits
@@ -20,7 +19,7 @@ from flashblocks.execution.block.state_edits import StateEdit
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE
 from flashblocks.execution.primitives.transaction import decode_transaction, encode_deposit
 from flashblocks.wire.hexadecimal import data
-from flashblocks.wire.jsonrpc import INVALID_PARAMS, SERVER_ERROR, RpcError
+from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.seal_request import SealRequest
@@ -128,7 +127,8 @@ class DepositInjector:
         if self.sealer is not None and timestamp:
             params.append(self.sealer.request_for(timestamp).to_json())
         for _ in range(TRIES_MAX):
-            for outcome in (await ask_all(self.op_nodes, partial(_force_at, params))).values():
+            outcomes = await ask_all(self.op_nodes, lambda each: each.call("flashblocks_forceDeposits", *params))
+            for outcome in outcomes.values():
                 if isinstance(outcome, RpcRejected):  # one that does not respond is not the leader
                     raise RpcError(SERVER_ERROR, outcome.message)
             last = keccak256(raws[-1])
@@ -137,15 +137,6 @@ class DepositInjector:
             if await self._sender.wait_for_inclusion(last, INCLUSION_S_MAX):
                 return
         raise RpcError(SERVER_ERROR, "no block included the deposit; check the cluster with: flashblocks status")
-
-
-async def _force_at(params: list[Any], op_node: RpcClient) -> None:
-    try:
-        await op_node.call("flashblocks_forceDeposits", *params)
-    except RpcRejected as rejected:
-        if rejected.code != INVALID_PARAMS or len(params) == 1:
-            raise
-        await _force_at(params[:1], op_node)  # the previous release takes no seal request
 
 
 def _encode(deposit: Deposit) -> bytes:

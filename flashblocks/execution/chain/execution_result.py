@@ -26,7 +26,7 @@ class FlashblockOutcome(msgspec.Struct, frozen=True, array_like=True):
     header: bytes  # RLP of the block's header so far
     changes: StateDiff  # since the previous flashblock
     receipts: tuple[bytes, ...]  # packed receipts of this flashblock's transactions
-    previous_hash: bytes | None = None  # of the block before this flashblock, or of its parent; release 0.2.0 omits it
+    previous_hash: bytes  # of the block before this flashblock, or of its parent
 
 
 class ExecutionResult(msgspec.Struct, frozen=True, array_like=True):
@@ -54,7 +54,6 @@ class ExecutionResult(msgspec.Struct, frozen=True, array_like=True):
         outcome = self.outcome
         return (
             outcome is not None
-            and outcome.previous_hash is not None
             and len(self.senders) == len(outcome.receipts) == len(flashblock.diff.transactions)
             and keccak256(outcome.header) == flashblock.diff.block_hash
         )

@@ -32,7 +32,7 @@ def guard_at(quorum_time, offset_s, block_time_s=2):
         (6, -3, True),
         (6.1, 3, False),
         (6.1, 0, False),  # only the op-node's clock is wrong
-        (6.1, None, False),  # the other members run an earlier release
+        (6.1, None, False),  # the other members have not reported their clocks
         (2, None, True),
         (2, 3.1, False),
         (2, -3.1, False),

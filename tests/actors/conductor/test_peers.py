@@ -80,7 +80,7 @@ async def stale_name(monkeypatch, wrong_methods):
             await server.start()
             cleanup.push_async_callback(server.close)
         url = f"http://localhost:{port}"
-        relay = PeerClient(url, SECRET, None, REAL_PLATFORM)
+        relay = PeerClient(url, SECRET, REAL_PLATFORM)
         poller = PeerPoller(
             {"b": RpcClient(url)}, lambda event: reports.append(event.report), NULL_LOGGER, relay.on_identity
         )

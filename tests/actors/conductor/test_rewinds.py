@@ -35,7 +35,6 @@ def small_limits(monkeypatch):
     monkeypatch.setattr(pruning, "SEGMENT_SIZE_BYTES_MIN", 2_000)
     monkeypatch.setattr(state_sync, "PIVOT_DEPTH_BLOCKS_MIN", REACH_BLOCKS)
     monkeypatch.setattr(sync_pivot, "PIVOT_DEPTH_BLOCKS_MIN", REACH_BLOCKS)
-    monkeypatch.setattr(rewind_check, "PREVIOUS_RELEASE_BLOCKS_MAX", REACH_BLOCKS)
     monkeypatch.setattr(safety_labels, "SAFE_DEPTH_L1_BLOCKS", safety_labels.FINALIZED_DEPTH_L1_BLOCKS)
 
 
@@ -187,19 +186,6 @@ def test_client_without_the_method_is_probed_with_standard_ones():
         await assert_all_follow(chain)
 
     run(scenario, groups=1)
-
-
-@pytest.mark.extended
-def test_groups_of_the_previous_release_count_only_for_a_short_rewind():
-    async def scenario(chain):
-        await grow_to(chain, 3 * REACH_BLOCKS)
-        remove_method(chain, "conductor", "conductor_oldestState")
-        oldest = await refusal(chain, 1)
-        assert abs(oldest - (state_of(chain).head_number - REACH_BLOCKS)) <= 1
-        await rewind(chain, oldest + 2)
-        assert await refusal(chain, oldest + 1) == oldest + 2
-
-    run(scenario, groups=2)
 
 
 def test_silent_minority_does_not_delay_a_rewind_and_a_silent_majority_prevents_it():

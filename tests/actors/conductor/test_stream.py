@@ -12,9 +12,8 @@ from flashblocks.conductor.actions import PublishAction
 from flashblocks.tracing import names
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import noop_tracer
-from flashblocks.wire.frames import FlashblockFrame, LeadershipFrame, RewindFrame, SealedFrame
-from flashblocks.wire.protocol import LIMIT_PROTOCOL_METHOD, PROTOCOL
-from tests.actors.conductor.running_groups import call, start_groups, status, subscribe
+from flashblocks.wire.frames import FlashblockFrame, RewindFrame, SealedFrame
+from tests.actors.conductor.running_groups import start_groups, status, subscribe
 from tests.actors.group_under_test import Cluster, cluster
 from tests.actors.websocket_proxy.upstreams import flashblock_frame, position_of
 from tests.support.virtual_clock import on_virtual_clock
@@ -53,16 +52,6 @@ async def test_json_subscriber_is_spared_a_flashblock_that_an_earlier_leader_has
             assert [position_of(await subscriber.recv()) for _ in range(2)] == [(1, 1), (1, 2)]
     finally:
         await conductor.close()
-
-
-@on_virtual_clock
-async def test_rollup_boost_learns_once_that_the_members_protocol_has_changed(world, tmp_path):
-    (group,) = await start_groups(world, tmp_path)
-    before = list(group.boost.leaderships)
-    await call(group, LIMIT_PROTOCOL_METHOD, "0x1")
-    await asyncio.sleep(0.6)
-    assert before[-1].protocol == PROTOCOL.highest
-    assert group.boost.leaderships == [*before, LeadershipFrame(before[-1].epoch, True, 1)]
 
 
 @pytest.mark.parametrize(

@@ -32,7 +32,7 @@ class Hosts:
         hosts += [Host(address=address, edge=True) for address in EDGES]
         options = ClusterOptions(name="x", groups=3, rpc_nodes=2)
         placement = place_components(hosts, **options.counts)
-        self.spec = cluster_spec(options=options, placement=placement, replaced_hosts={})
+        self.spec = cluster_spec(options=options, placement=placement)
         self.agents = {host.address: self.agent(host.address) for host in hosts}
         for agent in self.agents.values():
             agent.deliver({"order.json": msgspec.json.encode(self.spec), "chain.json": b"ours"})

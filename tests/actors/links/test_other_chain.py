@@ -18,7 +18,7 @@ from tests.support.waiting import until
 OWN = {"chain_id": 901, "genesis_hash": "0x" + "11" * 32, "run": "aa"}
 PEERS = {
     "the same chain": (OWN, True),
-    "an earlier release": (None, True),
+    "another program": (None, True),
     "a chain.json without a run": ({**OWN, "run": ""}, True),
     "another chain id": ({**OWN, "chain_id": 902}, False),
     "another genesis": ({**OWN, "genesis_hash": "0x" + "22" * 32}, False),

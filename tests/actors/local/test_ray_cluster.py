@@ -109,7 +109,7 @@ def assert_nothing_is_left(directory: RunDirectory, marker: str) -> None:
 
 def kill_worker_server(directory: RunDirectory) -> None:
     for pid in reaper.descendants(supervisor_pid(directory)):
-        if b"flashblocks.actors.cluster.fork_server" in Path(f"/proc/{pid}/cmdline").read_bytes():
+        if b"flashblocks.actors.local.fast_start.worker_server" in Path(f"/proc/{pid}/cmdline").read_bytes():
             os.kill(pid, signal.SIGKILL)
             return
     raise AssertionError("no worker server")

@@ -29,10 +29,9 @@ def test_compatible_installation_reports_its_version(tmp_path):
     [
         (prints(python="3.99"), r"has Python 3.99, but the cluster runs 3\.\d+; to change it, stop the cluster"),
         (prints(ray="9.0.0"), r"has Ray 9.0.0, but the cluster runs 2\."),
-        ("echo \"No module named 'flashblocks.actors.operations'\" >&2", "a release from before rollouts"),
         ("echo 'SyntaxError: bad' >&2", "cannot load flashblocks: SyntaxError: bad"),
     ],
-    ids=["python", "ray", "old release", "broken"],
+    ids=["python", "ray", "broken"],
 )
 def test_unusable_installation_is_refused(tmp_path, script, reason):
     with pytest.raises(ClusterError, match=reason):

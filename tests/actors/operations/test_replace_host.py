@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+from collections.abc import Sequence
 
 import pytest
 
@@ -21,19 +22,15 @@ NEW = "10.0.0.99"
 
 
 class ModelHosts(ModelCluster):
-    """With `reads_addresses_once`, conductors behave like those of earlier releases."""
-
     is_multi_host = True
 
-    def __init__(self, groups: int = 5, lost: tuple[str, ...] = (), reads_addresses_once: bool = False) -> None:
+    def __init__(self, groups: int = 5, lost: tuple[str, ...] = (), outdated: Sequence[str] = ()) -> None:
         super().__init__(groups)
         options = ClusterOptions(groups=groups)
         self.lost = set(lost)
-        self.reads_addresses_once = reads_addresses_once
-        self.outdated: list[str] = []
+        self.outdated = outdated
         self.delivered_at = math.inf
         self.adopt(cluster_spec(options=options, placement=place_components(HOSTS, **options.counts)))
-        self.first_groups = self.groups()
         self.started_at |= {each.instance: math.inf for each in self.plan if each.host in lost}
 
     def adopt(self, spec) -> None:
@@ -42,15 +39,6 @@ class ModelHosts(ModelCluster):
         self.by_url = {url: each for each in self.plan for url in each.addresses.by_server().values()}
         alive = set(spec.placement.hosts()) - self.lost
         self.found = describe_hosts(spec, self.plan, pids={}, restarts={}, chain={}, alive=alive)
-
-    def client(self, url):
-        self.called = self.by_url[url].instance
-        return self
-
-    async def call(self, method):
-        is_stale = self.reads_addresses_once and self.started_at[self.called] < self.delivered_at
-        groups = self.first_groups if is_stale else self.groups()
-        return {"servers": [{"id": g.name, "addr": g.conductor.raft, "suffrage": 0} for g in groups]}
 
     async def ask_manager(self, request, /, timeout_s=0, old="", new="", **arguments):
         if request == "deliver-replacement" and not self.spec.has_replaced(old, new):
@@ -64,7 +52,7 @@ class ModelHosts(ModelCluster):
         if request == "restart":
             self.started_at |= {name.partition("/")[0]: now() for name in arguments["names"]}
         if request == "outdated-instances":
-            return self.outdated
+            return [each for each in self.outdated if self.started_at[each] < self.delivered_at]
         return await super().ask_manager(request, **arguments)
 
 
@@ -94,15 +82,15 @@ async def test_running_host_that_the_quorum_needs_is_refused(groups, lost):
 
 
 @on_virtual_clock
-async def test_conductors_of_an_earlier_release_restart_once_the_new_group_is_in_sync():
-    cluster = ModelHosts(3, lost=(FOLLOWER,), reads_addresses_once=True)
+async def test_outdated_groups_restart_once_the_new_group_is_in_sync():
+    cluster = ModelHosts(3, lost=(FOLLOWER,), outdated=sequencers(1, 2))
     await replace_host(cluster, FOLLOWER, NEW)
     assert cluster.steps == ["deliver", *sequencers(0, 2), "transfer", "sequencer-1"]
 
 
 @on_virtual_clock
 async def test_second_run_finishes_an_interrupted_one():
-    cluster = ModelHosts(lost=(FOLLOWER,), reads_addresses_once=True)
+    cluster = ModelHosts(lost=(FOLLOWER,), outdated=sequencers(1, 2, 3, 4))
     first = asyncio.create_task(replace_host(cluster, FOLLOWER, NEW))
     cluster.on_restart = lambda instance: instance == "sequencer-2" and first.cancel()
     await asyncio.wait([first])
@@ -113,7 +101,7 @@ async def test_second_run_finishes_an_interrupted_one():
 
 @on_virtual_clock
 async def test_restart_that_would_cost_the_quorum_is_refused():
-    cluster = ModelHosts(lost=(FOLLOWER, "10.0.0.13", "10.0.0.14"), reads_addresses_once=True)
+    cluster = ModelHosts(lost=(FOLLOWER, "10.0.0.13", "10.0.0.14"), outdated=sequencers(1, 2))
     with pytest.raises(ClusterError, match=r"would cost the quorum: .*\n.* Run the command again"):
         await replace_host(cluster, FOLLOWER, NEW)
     assert cluster.steps == ["deliver", "sequencer-0"]

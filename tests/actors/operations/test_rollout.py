@@ -7,8 +7,9 @@ import pytest
 
 from flashblocks.actors.cluster.client import ClusterError
 from flashblocks.actors.cluster.inventory import Installations
+from flashblocks.actors.component.version import Version
 from flashblocks.actors.operations.rollout import Rollout
-from tests.actors.operations.model_cluster import SYNC_S, ModelCluster, sequencers
+from tests.actors.operations.model_cluster import SYNC_S, VERSIONS, ModelCluster, sequencers
 from tests.support.virtual_clock import now, on_virtual_clock
 
 EDGE = ["proxy-0", "proxy-1", "ingress-0", "rpc-0", "page-0"]
@@ -57,6 +58,32 @@ async def test_stops_at_the_first_unhealthy_group_and_rolls_back_only_that():
         await Rollout(cluster, "/broken", timeout_s=9).run()
     assert (await Rollout(cluster, "/old").run())["restarted"] == ["sequencer-0"]
     assert cluster.steps == sequencers(0, 0)
+
+
+@pytest.mark.parametrize("release", ["0.4.0", "0.6.0", "0.7.0.dev0"])
+@on_virtual_clock
+async def test_cluster_before_the_oldest_release_is_refused_before_any_restart(release, monkeypatch):
+    monkeypatch.setitem(VERSIONS, "/old", Version(release, VERSIONS["/old"].protocol))
+    cluster = ModelCluster()
+    with pytest.raises(ClusterError, match=f"runs release {release}, .* first upgrade to 0.7.0 .* `flashblocks down`"):
+        await Rollout(cluster, "/new").run()
+    assert not cluster.steps
+
+
+@on_virtual_clock
+async def test_installation_before_the_oldest_release_is_refused_before_any_restart(monkeypatch):
+    monkeypatch.setitem(VERSIONS, "/new", Version("0.6.0", VERSIONS["/new"].protocol))
+    cluster = ModelCluster()
+    with pytest.raises(ClusterError, match=r"/new has release 0.6.0; go back to 0.7.0 first, or stop the cluster"):
+        await Rollout(cluster, "/new").run()
+    assert not cluster.steps
+
+
+@pytest.mark.parametrize("release", ["0.7.0", "0.8.0.dev0+g1a2b3c4d", "0.10.0", "unknown"])
+@on_virtual_clock
+async def test_cluster_of_the_oldest_release_or_a_later_one_is_upgraded(release, monkeypatch):
+    monkeypatch.setitem(VERSIONS, "/old", Version(release, VERSIONS["/old"].protocol))
+    assert (await Rollout(ModelCluster(3), "/new").run())["restarted"][3:] == EDGE
 
 
 @on_virtual_clock

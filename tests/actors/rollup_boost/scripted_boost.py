@@ -126,7 +126,6 @@ class ScriptedBoost:
         self.committed_frames: list[FlashblockFrame] = []
         self.rejected: list[RejectedFrame] = []
         self.sealed: list[SealedFrame] = []
-        self.leaderships: list[LeadershipFrame] = []
         self.fail_new_payload = False
         self.calls: list[str] = []
         self._frame_received = asyncio.Event()
@@ -274,7 +273,6 @@ class ScriptedBoost:
             self.committed_frames.append(frame.frame)
             self._apply(decode_body(frame.frame.body))
         elif isinstance(frame, LeadershipFrame):
-            self.leaderships.append(frame)
             self.leading = frame.leading
             self.epoch = frame.epoch
         elif isinstance(frame, RejectedFrame):

@@ -7,11 +7,10 @@ import pytest
 
 from flashblocks.rollup_boost.get_payload import COMMIT_WAIT_S_MAX
 from flashblocks.wire.engine import ForkchoiceState
-from flashblocks.wire.frames import LeadershipFrame, RejectedFrame, RewindFrame, SealedFrame, frame_for_protocol
+from flashblocks.wire.frames import LeadershipFrame, RejectedFrame, RewindFrame, SealedFrame
 from tests.actors.rollup_boost.boost_harness import ChainFiles, SimulatedSubscriber, running_harness
 from tests.support.virtual_clock import on_virtual_clock
 from tests.support.waiting import until
-from tests.wire.additions import frame_with_additions
 
 
 @pytest.mark.parametrize("kind", ["none", "rejection", "seal", "rewind", "deposition"])
@@ -53,18 +52,6 @@ async def test_get_payload_waits_for_a_silent_conductor_only_until_the_deadline(
         harness.conductor.commit(first)
         async with asyncio.timeout(COMMIT_WAIT_S_MAX + 0.1):
             assert (await harness.engine.get_payload(payload_id)).payload.block_hash == first.block_hash
-
-
-@on_virtual_clock
-async def test_submissions_use_the_protocol_that_the_conductor_names(world, tmp_path):
-    async with running_harness(tmp_path, platform=world.platform, scripted=True) as harness:
-        await until(lambda: harness.boost.core.leading, "it leads")
-        harness.conductor.link.send(LeadershipFrame(1, True, 1))
-        harness.builder.source.script = lambda built: [frame_with_additions(built[0])]
-        await harness.open_block()
-        (submitted,) = await until(lambda: harness.conductor.submissions, "a flashblock is submitted")
-        streamed = frame_with_additions(harness.builder.source.built[0])
-        assert submitted.body == frame_for_protocol(streamed, 1).body != streamed.body
 
 
 @on_virtual_clock

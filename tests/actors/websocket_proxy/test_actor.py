@@ -22,7 +22,7 @@ from flashblocks.wire.flashblock import (
     decode_body,
 )
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.frames import AnnounceGapFrame, RewindFrame, SealedFrame, decode_frame, frame_for_protocol
+from flashblocks.wire.frames import AnnounceGapFrame, RewindFrame, SealedFrame, decode_frame
 from flashblocks.wire.jwt import bearer_header, derive_stream_secret
 from tests.actors.websocket_proxy.upstreams import (
     ZERO,
@@ -73,7 +73,7 @@ async def test_subblocks_dialect_applies_to_json_but_not_frames(upstream):
         cluster.conductors[0].publish(*frames)
         async with connect(cluster.url + "?from=7.0") as reader:
             texts = [await reader.recv() for _ in frames]
-        async with connect(cluster.url + "?from=7.0", subprotocols=["flashblocks.frame.v1"]) as ours:
+        async with connect(cluster.url + "?from=7.0", subprotocols=["flashblocks.frame.v3"]) as ours:
             assert [decode_frame(await ours.recv()) for _ in frames] == frames
     messages = [orjson.loads(text) for text in texts]
     assert all(message["diff"][name] == ZERO for message in messages for name in ZEROED_FIELDS)
@@ -83,13 +83,12 @@ async def test_subblocks_dialect_applies_to_json_but_not_frames(upstream):
         assert ExternalStreamDecoder().read(text).flashblock.metadata == decode_body(frame.body).metadata
 
 
-async def test_appended_fields_reach_only_the_subscribers_that_tolerate_them():
+async def test_appended_fields_reach_the_subscribers():
     frame = frame_with_additions(flashblock_frame(7, 0))
     async with ProxyHarness() as cluster:
         cluster.conductors[0].publish(frame)
-        for version, expected in ((2, frame), (1, frame_for_protocol(frame, 1))):
-            async with connect(cluster.url + "?from=7.0", subprotocols=[f"flashblocks.frame.v{version}"]) as client:
-                assert decode_frame(await client.recv()) == expected
+        async with connect(cluster.url + "?from=7.0", subprotocols=["flashblocks.frame.v3"]) as client:
+            assert decode_frame(await client.recv()) == frame
 
 
 async def test_every_format_by_subprotocol_and_by_query():
@@ -97,7 +96,7 @@ async def test_every_format_by_subprotocol_and_by_query():
         frame = flashblock_frame(7, 0)
         text = text_of(frame)
         unpack = {
-            "flashblocks.frame.v1": lambda m: text_of(decode_frame(m)),
+            "flashblocks.frame.v3": lambda m: text_of(decode_frame(m)),
             "flashblocks.json.v1": lambda m: m,
             "flashblocks.json-binary.v1": bytes.decode,
             "flashblocks.json-brotli.v1": lambda m: brotli.decompress(m).decode(),
@@ -179,7 +178,7 @@ async def test_a_gap_is_filled_over_a_second_link_without_touching_the_first():
 async def test_unfillable_gap_is_announced_to_opted_in_subscribers():
     async with (
         ProxyHarness(gap_wait_ms=30) as cluster,
-        connect(cluster.url, subprotocols=["flashblocks.frame.v1"]) as ours,
+        connect(cluster.url, subprotocols=["flashblocks.frame.v3"]) as ours,
         connect(cluster.url + "?announce=1") as opted_in,
         connect(cluster.url) as plain,
     ):
@@ -209,7 +208,7 @@ async def test_joining_mid_block_and_resuming():
             assert position_of(await client.recv()) == (9, 0)
         async with connect(cluster.url + "?from=7.1") as client:
             assert [position_of(await client.recv()) for _ in range(3)] == [(7, 1), (7, 2), (8, 0)]
-        async with connect(cluster.url + "?from=3.0", subprotocols=["flashblocks.frame.v1"]) as client:
+        async with connect(cluster.url + "?from=3.0", subprotocols=["flashblocks.frame.v3"]) as client:
             assert decode_frame(await client.recv()) == AnnounceGapFrame(3, 0, 0)
             assert decode_frame(await client.recv()).key == (7, 0)
 
@@ -240,7 +239,7 @@ async def test_new_proxy_fetches_history_for_resuming_subscribers():
 async def test_subscriber_that_resumed_before_the_first_flashblock_is_told_of_its_gap():
     async with (
         ProxyHarness(resume_wait_ms=1) as cluster,
-        connect(cluster.url + "?from=3.2", subprotocols=["flashblocks.frame.v1"]) as client,
+        connect(cluster.url + "?from=3.2", subprotocols=["flashblocks.frame.v3"]) as client,
     ):
         await asyncio.sleep(0.02)  # longer than the proxy waits for its history
         cluster.conductors[0].publish(flashblock_frame(7, 0))
@@ -289,14 +288,13 @@ async def test_subscriber_that_knows_the_rewind_and_is_ahead_of_proxy_gets_no_du
                 assert position_of(await ahead.recv()) == (7, 2)
 
 
-async def test_heads_reach_only_the_subscribers_of_version_3_even_while_they_wait_to_resume():
+async def test_heads_reach_only_the_subscribers_of_frames_even_while_they_wait_to_resume():
     first, second = (SealedFrame(number, block_hash(number, last_index), 1) for number in (5, 6))
     async with ProxyHarness(resume_wait_ms=60_000) as cluster:
         conductor = cluster.conductors[0]
         conductor.server.publish(first)
         await until(lambda: cluster.proxy.core.ordering.lineage.head == first)
         async with (
-            connect(cluster.url, subprotocols=["flashblocks.frame.v2"]) as old,
             connect(cluster.url + "?announce=true") as json,
             connect(cluster.url + "?from=7.0", subprotocols=["flashblocks.frame.v3"]) as new,
         ):
@@ -304,7 +302,7 @@ async def test_heads_reach_only_the_subscribers_of_version_3_even_while_they_wai
             conductor.server.publish(second)
             assert decode_frame(await new.recv()) == second
             conductor.publish(frame := flashblock_frame(7, 0))
-            assert (decode_frame(await old.recv()), await json.recv()) == (frame, text_of(frame))
+            assert await json.recv() == text_of(frame)
 
 
 async def test_a_slow_subscriber_is_closed_with_1013_and_can_resume():
@@ -350,7 +348,7 @@ async def test_proxies_can_be_chained():
         second = WebsocketProxy(Settings(port=0, upstream_ws=[cluster.url]), structlog.get_logger())
         await second.start()
         conductor = cluster.conductors[0]
-        async with connect(f"ws://127.0.0.1:{second.port}/ws", subprotocols=["flashblocks.frame.v1"]) as client:
+        async with connect(f"ws://127.0.0.1:{second.port}/ws", subprotocols=["flashblocks.frame.v3"]) as client:
             frames = [flashblock_frame(7, i) for i in range(3)]
             conductor.publish(*frames)
             assert [decode_frame(await client.recv()) for _ in frames] == frames
@@ -481,7 +479,7 @@ async def test_foreign_upstreams_text_binary_and_brotli_are_one_stream():
         async with connect(f"ws://127.0.0.1:{proxy.port}/ws") as client:
             send.set()
             assert [await client.recv() for _ in frames] == texts
-        async with connect(f"ws://127.0.0.1:{proxy.port}/ws", subprotocols=["flashblocks.frame.v1"]) as client:
+        async with connect(f"ws://127.0.0.1:{proxy.port}/ws", subprotocols=["flashblocks.frame.v3"]) as client:
             assert [decode_frame(await client.recv()) for _ in frames] == frames
         await proxy.close()
 

@@ -139,16 +139,15 @@ async def test_each_kind_of_subscriber_gets_each_rewind_once_whether_it_connects
         for frames in ([*rewinds, rebuilt], []):
             plain = await join()
             opted_in = await join("?announce=true")
-            native = [await join(subprotocols=[f"flashblocks.frame.v{version}"]) for version in (1, 2, 3)]
+            native = await join(subprotocols=["flashblocks.frame.v3"])
             for frame in frames:
                 cluster.conductors[0].server.publish(frame)
             assert orjson.loads(await plain.recv())["index"] == 0
             assert [orjson.loads(await opted_in.recv()) for _ in rewinds] == as_json
-            for subscriber in native:
-                received = []
-                while (frame := decode_frame(await subscriber.recv())) != rebuilt:
-                    received.append(frame)
-                assert [each for each in received if isinstance(each, RewindFrame)] == rewinds
+            received = []
+            while (frame := decode_frame(await native.recv())) != rebuilt:
+                received.append(frame)
+            assert [each for each in received if isinstance(each, RewindFrame)] == rewinds
 
 
 @pytest.mark.usefixtures("idle_clock")

@@ -8,6 +8,7 @@ from websockets.exceptions import InvalidStatus
 
 from flashblocks.actors.links.websocket.connections import Query
 from flashblocks.wire.external_stream import ExternalStreamDecoder
+from flashblocks.wire.protocol import PROTOCOL
 from tests.actors.websocket_proxy.upstreams import ProxyHarness, flashblock_frame
 from tests.support.stubs import raising
 
@@ -19,10 +20,12 @@ async def test_public_port_reveals_neither_the_story_nor_the_address_of_any_upst
         assert status == 200 and b"ws://" not in body
 
 
-async def test_subscriber_with_only_unknown_frame_versions_is_told_to_upgrade():
+@pytest.mark.parametrize("versions", [[999], [2, 1]])
+async def test_subscriber_with_only_unknown_frame_versions_is_told_to_upgrade(versions):
     async with ProxyHarness() as cluster:
-        with pytest.raises(InvalidStatus, match="426"):
-            await connect(cluster.url, subprotocols=["flashblocks.frame.v999"], proxy=None)
+        with pytest.raises(InvalidStatus, match="426") as rejected:
+            await connect(cluster.url, subprotocols=[f"flashblocks.frame.v{each}" for each in versions], proxy=None)
+    assert f"but this process speaks version {PROTOCOL}; upgrade" in rejected.value.response.body.decode()
 
 
 async def test_malformed_message_is_counted_and_an_empty_ping_is_not():

@@ -166,7 +166,7 @@ def test_leader_that_the_edge_has_never_reached_gives_way():
         assert 2.5 < s.time_until(s.has_new_leader(), 5.0) < 4.8
 
 
-def test_peers_of_an_earlier_release_are_no_evidence():
+def test_peers_that_reject_the_probe_are_no_evidence():
     with DefaultScenario(2) as s:
         for group in s.followers:
             del s.conductor(group).server.methods[PROBE_METHOD]

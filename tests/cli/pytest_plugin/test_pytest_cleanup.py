@@ -105,9 +105,7 @@ from tests.support.endpoints import write_endpoints
 calls = []
 
 
-def call_an_earlier_release(method, *params):
-    if not method.startswith("evm_"):
-        raise RuntimeError(f"{method}: the method {method} does not exist/is not available")
+def call(method, *params):
     calls.append(method)
     return True
 
@@ -117,7 +115,7 @@ def flashblocks(tmp_path_factory):
     path = write_endpoints(tmp_path_factory.mktemp("chain") / "endpoints.json")
     with pytest.MonkeyPatch.context() as patch:
         with scripted_chain(path, patch, OBSERVERS) as chain, scripted_chain(path, patch, OBSERVERS) as same:
-            chain.call = call_an_earlier_release
+            chain.call = call
             chain.wait_until_healthy = lambda: pytest.fail("waits although a fixture holds a fault")
             same.inject(NotedFault())
             yield chain
@@ -128,7 +126,7 @@ def test_first(flashblocks_clean):
 
 
 def test_rewound():
-    assert calls == ["evm_snapshot", "evm_revert"]
+    assert calls == ["evm_snapshot", "flashblocks_restoreSnapshot"]
 """
 NOT_CLEAN = """
 import pytest
@@ -183,7 +181,7 @@ def test_fault_ends_with_the_test_or_fixture_that_injected_it(tmp_path):
 
 
 @pytest.mark.extended
-def test_clean_chain_of_an_earlier_release_with_a_fault_from_another_connection(tmp_path):
+def test_clean_chain_with_a_fault_from_another_connection(tmp_path):
     (tmp_path / "test_app.py").write_text(OWN_FIXTURE)
     failed, output = failures(tmp_path)
     assert not failed and "2 passed" in output, output

@@ -150,7 +150,7 @@ def test_status_shows_the_measured_round_trip_beside_its_override():
     assert describe_round_trip(snapshot({"conductor": {"raft": raft}})) == [
         "longest round trip: 82 ms measured, overridden by --round-trip 200; election timeout: 700 ms"
     ]
-    assert describe_round_trip(snapshot({})) == [], "an earlier release measures none"
+    assert describe_round_trip(snapshot({})) == []
 
 
 def test_status_warns_of_edge_cuts_and_says_why_the_leader_stays():

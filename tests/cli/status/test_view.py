@@ -101,13 +101,6 @@ def test_only_unplanned_restarts_are_reported() -> None:
     assert status_line(make_snapshot(cluster), StreamView(), 0).endswith("restarts 3")
 
 
-def test_restarts_are_not_blamed_on_a_crash_if_an_earlier_release_counted_them() -> None:
-    cluster = snapshot()
-    cluster["groups"][0]["actors"] = {"conductor": entry({}, 1)}
-    del cluster["groups"][0]["actors"]["conductor"]["planned_restarts"]
-    assert describe_problems(make_snapshot(cluster)) == ["sequencer-0: restarted once after a crash, kill or rollout"]
-
-
 def test_the_live_view_counts_user_transactions_and_gaps() -> None:
     stream = StreamView()
     stream.add(seen_flashblock(9, 0, at=100.0, transactions=1))  # deposits are not user transactions

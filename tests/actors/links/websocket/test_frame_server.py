@@ -78,16 +78,15 @@ async def test_frames_travel_both_ways_unchanged():
     await server.close()
 
 
-@pytest.mark.parametrize("version", [1, 2])
-async def test_appended_fields_reach_only_the_subscribers_that_tolerate_them(version):
+async def test_appended_fields_reach_the_subscribers():
     frame = frame_with_additions(flashblock_frame())
     server = FrameServer("127.0.0.1", 0, greet=lambda _: [frame])
-    async with connect(await start_server(server), subprotocols=[f"flashblocks.frame.v{version}"]) as client:
+    async with connect(await start_server(server), subprotocols=["flashblocks.frame.v3"]) as client:
         received = [await client.recv()]
         server.publish(frame)
         received.append(await client.recv())
     await server.close()
-    assert [b"added" in message for message in received] == [version == 2] * 2
+    assert all(b"added" in message for message in received)
 
 
 async def test_subscriber_without_subprotocol_gets_only_flashblock_json():
@@ -361,7 +360,7 @@ async def test_frame_subprotocol_requires_a_valid_token():
     url = await start_server(server)
     for headers in ({}, bearer_header(secrets.token_bytes(32), time.time()), bearer_header(secret, time.time() - 61)):
         with pytest.raises(InvalidStatus) as rejected:
-            await connect(url, subprotocols=["flashblocks.frame.v1"], additional_headers=headers)
+            await connect(url, subprotocols=["flashblocks.frame.v3"], additional_headers=headers)
         assert rejected.value.response.status_code == 401
     async with connect(url) as listener:  # a JSON subscriber may connect, but its frames are ignored
         await listener.send(encode_frame(LeadershipFrame(9, True)))

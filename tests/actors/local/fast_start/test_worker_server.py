@@ -37,7 +37,7 @@ def socket_path(tmp_path: Path) -> Iterator[Path]:
         tmp_path.joinpath(*name.split(".")).mkdir(parents=True, exist_ok=True)  # a fake Ray that imports quickly
     path = tmp_path / "s"
     environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
-    command = [sys.executable, "-P", "-m", "flashblocks.actors.cluster.fork_server", str(path)]
+    command = [sys.executable, "-P", "-m", "flashblocks.actors.local.fast_start.worker_server", str(path)]
     command += ["warm_module:prepare"]
     with subprocess.Popen(command, env=environment) as server:
         deadline = time.monotonic() + 20
