@@ -15,6 +15,8 @@ from flashblocks.rpc_node.actions import InvalidateAction
 from flashblocks.rpc_node.pending_snapshot import PendingSnapshot
 from flashblocks.wire.hexadecimal import quantity
 
+RECEIPT_FIELDS = ("status", "gasUsed", "cumulativeGasUsed", "contractAddress", "logsBloom", "logs")
+
 
 class LogEntry(NamedTuple):
     """A log with its block and its JSON form. Built once per update and matched against every filter."""
@@ -128,9 +130,8 @@ def _log_entries(block: ChainBlock | PendingSnapshot, first: int = 0) -> list[Lo
 
 
 def _transaction_with_receipt(block: RpcBlock, position: int, receipt: dict[str, Any]) -> dict[str, Any]:
-    """Return a transaction's JSON with the receipt fields that Base's node adds; only `gasUsed` is a JSON number."""
-    added = {name: receipt[name] for name in ("status", "cumulativeGasUsed", "contractAddress", "logsBloom", "logs")}
-    return included_transaction_json(block, position) | added | {"gasUsed": block.receipts[position].gas_used}
+    """Return a transaction's JSON with the receipt fields that Base's node adds."""
+    return included_transaction_json(block, position) | {name: receipt[name] for name in RECEIPT_FIELDS}
 
 
 def _mark_removed(entry: LogEntry) -> LogEntry:

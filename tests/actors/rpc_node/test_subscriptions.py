@@ -82,8 +82,7 @@ async def test_flashblock_transactions_include_receipt_and_filter_by_logs(
     assert (created["contractAddress"], moved["contractAddress"]) == (data(TOKEN), None)
     for item in (created, moved):
         receipt = await socket.call("eth_getTransactionReceipt", item["hash"])
-        assert item["gasUsed"] == int(receipt["gasUsed"], 16)
-        for name in ("status", "cumulativeGasUsed", "contractAddress", "logsBloom", "logs"):
+        for name in ("status", "gasUsed", "cumulativeGasUsed", "contractAddress", "logsBloom", "logs"):
             assert item[name] == receipt[name], name
     assert socket.notifications[filtered] == [moved]
     assert len(moved["logs"]) == 1
