@@ -24,13 +24,13 @@ def documented(program: str) -> str:
 
 
 @contextmanager
-def running(program: str, configuration: str, directory: Path) -> Iterator[None]:
+def running(program: str, configuration: str, directory: Path, port: int = 8000) -> Iterator[None]:
     file = directory / "proxy.conf"
     file.write_text(NGINX_MAIN % (NGINX_TEMPORARY + configuration) if program == "nginx" else configuration)
     options = ["-p", directory, "-e", "stderr", "-c", file] if program == "nginx" else ["-db", "-f", file]
     with subprocess.Popen([program, *options]) as process:
         try:
-            wait_until(lambda: process.poll() is not None or not can_listen("127.0.0.1", 8000))
+            wait_until(lambda: process.poll() is not None or not can_listen("127.0.0.1", port))
             assert process.poll() is None, f"{program} rejected the configuration"
             yield
         finally:

@@ -303,6 +303,12 @@ class IdlePingConnection(Connection):
         if self._continuation_frames < FRAGMENTS_MAX:  # otherwise the frame follows a message that was cut off
             super().process_event(event)
 
+    def send_pong(self, payload: bytes = b"") -> None:
+        """Send an unsolicited pong, if the connection is open."""
+        if self.protocol.state is State.OPEN and not self.transport.is_closing():
+            self.protocol.send_pong(payload)
+            self.send_data()
+
     def _fail(self, code: CloseCode, reason: str) -> None:
         """Send a close frame, and discard whatever the peer sends from now on."""
         self.protocol.fail(code, reason)
@@ -353,12 +359,6 @@ class LinkClientConnection(IdlePingConnection, ClientConnection):
         if self.on_progress is not None and self.loop.time() >= self._reported_at + PROGRESS_INTERVAL_S_MIN:
             self._reported_at = self.loop.time()
             self.on_progress()
-
-    def send_pong(self, payload: bytes = b"") -> None:
-        """Send an unsolicited pong, if the connection is open."""
-        if self.protocol.state is State.OPEN:
-            self.protocol.send_pong(payload)
-            self.send_data()
 
     def _check_idle(self, idle_s_max: float) -> None:
         if self.protocol.state is State.OPEN and not self.transport.is_reading():
