@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import socket
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -11,8 +12,10 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from flashblocks.actors.cluster.endpoints import Endpoints
+from flashblocks.actors.cluster.placement import LOOPBACK, http_url
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import CommandError, print_json, print_notice
+from flashblocks.wire.host_port import split_host_port
 
 SCRAPER_SILENT_S_MAX = 10.0
 SCRAPE_S_MAX = 2.0
@@ -138,14 +141,20 @@ def _serve(address: str, find_endpoints: Callable[[], Endpoints]) -> int:
         def log_message(self, *_: Any) -> None:
             """Suppress per-request logging."""
 
-    host, _, port = address.rpartition(":")
+    class Server(ThreadingHTTPServer):
+        def server_bind(self) -> None:
+            if self.address_family == socket.AF_INET6:
+                self.socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)  # `::` accepts IPv4 too
+            super().server_bind()
+
     try:
-        server = ThreadingHTTPServer((host or "127.0.0.1", int(port)), Handler)
-    except (OSError, ValueError, OverflowError, TypeError) as error:
+        host, port = split_host_port(address)
+        host = host or LOOPBACK
+        Server.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        server = Server((host, port), Handler)
+    except (OSError, ValueError, TypeError) as error:
         raise CommandError(f"--serve {address}: {error}") from None
-    print_notice(
-        f"serving http://{server.server_address[0]!s}:{server.server_address[1]}/metrics and /targets until Ctrl-C"
-    )
+    print_notice(f"serving {http_url(host, server.server_port)}/metrics and /targets until Ctrl-C")
     with server:
         server.serve_forever()
     return 0

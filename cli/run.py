@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import socket
 from typing import TYPE_CHECKING, Any, get_args
 
 from flashblocks.actors.component.aliases import flag_aliases, ignored_flags
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from msgspec.structs import FieldInfo
 
 NO_SETTINGS = ("component", "command")
+CONDUCTOR_HOSTS = ("host", "raft_host", "metrics_host")
 
 
 def configure(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
@@ -110,6 +112,8 @@ def run(options: argparse.Namespace) -> int:
                 raise CommandError(f"--{flag}: {error}", status=2) from None
     values.update({key: value for key, value in given.items() if not key.startswith("upstream ")})
     values.setdefault("name", component)
+    if component == "conductor" and socket.has_dualstack_ipv6():  # as in op-conductor, 0.0.0.0 is every address
+        values.update({field: "::" for field in CONDUCTOR_HOSTS if values.get(field) == "0.0.0.0"})
     try:
         return run_component(component, values)
     except SettingsError as error:

@@ -6,6 +6,7 @@ import math
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -13,6 +14,7 @@ import msgspec
 
 from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.files import BYTE_ORDER_MARKS, decode_text
+from flashblocks.wire.host_port import split_host_port
 from flashblocks.wire.keys import Secret, keys_of
 
 PASSWORD_BYTES_MIN: Final = 32
@@ -189,10 +191,11 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
 def split_address(address: str, label: str) -> tuple[str, int]:
     """Split "host:port" into (host, port). Raises RaftSettingsError, naming `label`, if the address is invalid."""
-    host, _, port = address.rpartition(":")
-    if not host or not port.isdigit() or not 0 < int(port) < 65536:
-        raise RaftSettingsError(f"address of {label} is {address!r}, expected host:port")
-    return host.strip("[]"), int(port)
+    with suppress(ValueError):
+        host, port = split_host_port(address)
+        if host and port:
+            return host, port
+    raise RaftSettingsError(f"address of {label} is {address!r}, expected host:port")
 
 
 def library_options(settings: RaftSettings) -> dict[str, Any]:

@@ -172,6 +172,8 @@ class Transport:
         listener = socket.socket(family, socket.SOCK_STREAM)
         try:
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if family == socket.AF_INET6:
+                listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)  # `::` accepts IPv4 too
             self._set_socket_options(listener)
             listener.setblocking(False)
             listener.bind(address)
@@ -355,7 +357,8 @@ class Transport:
             return
         self._set_socket_options(sock)
         sock.setblocking(False)
-        self._unauthenticated.add(self._new_link(sock, address[0], self._clock(), initiator=False))
+        remote = address[0].removeprefix("::ffff:")  # an IPv4 peer of a dual-stack socket
+        self._unauthenticated.add(self._new_link(sock, remote, self._clock(), initiator=False))
 
     def _new_link(self, sock: socket.socket, remote: str, now: float, initiator: bool) -> Link:
         channel = Channel(self._credentials, initiator)

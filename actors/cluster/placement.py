@@ -14,6 +14,8 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
+from flashblocks.wire.host_port import WILDCARDS
+
 SEQUENCER = "sequencer"
 EDGE = "edge"
 EDGE_HOSTS = "edge_hosts"
@@ -21,7 +23,6 @@ EDGE_HOSTS = "edge_hosts"
 NODE_PREFIX = "node:"
 HEAD_RESOURCE = "node:__internal_head__"
 LOOPBACK = "127.0.0.1"
-ANY_ADDRESS = ("0.0.0.0", "::")
 
 
 class PlacementError(ValueError):
@@ -214,6 +215,6 @@ def ws_url(host: str, port: int, path: str = "") -> str:
 
 def _connect_address(host: str) -> str:
     """Return the URL host for a server bound to *host*; a wildcard address becomes loopback."""
-    if host in ANY_ADDRESS:
+    if host in WILDCARDS:
         return LOOPBACK
     return f"[{host}]" if ":" in host else host

@@ -18,7 +18,7 @@ from typing import Any, Literal
 import msgspec
 
 from flashblocks.actors.cluster.jaeger import JAEGER, JaegerPorts, jaeger_program, spans_per_block
-from flashblocks.actors.cluster.placement import ANY_ADDRESS, LOOPBACK, Placement, http_url, local_placement, ws_url
+from flashblocks.actors.cluster.placement import LOOPBACK, Placement, http_url, local_placement, ws_url
 from flashblocks.actors.cluster.ports import (
     GROUPS_MAX,
     INGRESSES_MAX,
@@ -43,6 +43,7 @@ from flashblocks.actors.external.programs import (
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.l1.headers import BATCHER
 from flashblocks.wire.forwarded_for import EXCLUDED_PREFIX, AddressAllowlist, is_loopback
+from flashblocks.wire.host_port import WILDCARDS
 
 UINT64_MAX = 2**64 - 1
 NAME_LENGTH_MAX = 16  # the name is part of Ray's socket paths, which are limited to 107 bytes
@@ -426,7 +427,7 @@ class _PlanBuilder:
 
     def _trusted_proxy_settings(self, *others: str) -> dict[str, Any]:
         """Trust client IP headers from this machine, the operator's load balancers and *others*."""
-        own = {"127.0.0.1", "::1", *others} - set(ANY_ADDRESS)
+        own = {"127.0.0.1", "::1", *others} - set(WILDCARDS)
         return {"trusted_proxy_addresses": sorted({*own, *self.options.trusted_proxy_addresses})}
 
     def _genesis_settings(self) -> dict[str, str]:

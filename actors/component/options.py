@@ -6,7 +6,7 @@ from msgspec import Meta
 
 Name = Annotated[str, Meta(description="Name of this instance in logs, traces and status output")]
 Group = Annotated[int, Meta(description="Index of the sequencer group or replica, used to label the logs")]
-Host = Annotated[str, Meta(description="IP address to listen on")]
+Host = Annotated[str, Meta(description="IP address to listen on; :: is every IPv4 and IPv6 address")]
 DataDir = Annotated[str, Meta(description="Directory for this component's stored data and traces")]
 LogLevel = Annotated[str, Meta(description="Lowest level to log: debug, info, warning or error")]
 GenesisPath = Annotated[str, Meta(description="Path to the chain's genesis file")]

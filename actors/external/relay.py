@@ -12,6 +12,8 @@ import asyncio
 import sys
 from collections.abc import Callable
 
+from flashblocks.wire.host_port import WILDCARDS, is_dual_stack, split_host_port
+
 CHUNK_BYTES = 65_536
 CONNECT_S_MAX = 5.0
 
@@ -31,7 +33,7 @@ async def serve(listen: str, target: str, *, is_allowed: Callable[[str], bool] =
             return
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
-                target_reader, target_writer = await asyncio.open_connection(*_address(target))
+                target_reader, target_writer = await asyncio.open_connection(*split_host_port(target))
         except (OSError, TimeoutError):
             writer.transport.abort()
             return
@@ -46,7 +48,8 @@ async def serve(listen: str, target: str, *, is_allowed: Callable[[str], bool] =
             target_writer.close()
             writer.close()
 
-    return await asyncio.start_server(relay, *_address(listen))
+    host, port = split_host_port(listen)
+    return await asyncio.start_server(relay, WILDCARDS if is_dual_stack(host) else host, port)
 
 
 async def _copy(
@@ -62,11 +65,6 @@ async def _copy(
         writer.write_eof()
     except OSError:
         writer.transport.abort()
-
-
-def _address(text: str) -> tuple[str, int]:
-    host, _, port = text.rpartition(":")
-    return host.strip("[]"), int(port)
 
 
 async def _main(pairs: list[str]) -> None:

@@ -17,6 +17,7 @@ from flashblocks.actors.cluster.ports import CONTROLLER_PORT
 from flashblocks.actors.cluster.process_registry import Restarts
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
 from flashblocks.execution.accounts import FundedAccount
+from flashblocks.wire.host_port import split_host_port
 
 # The clients of each (component, server). A firewall must allow these servers unless they are on loopback.
 CLIENTS_BY_SERVER: Mapping[tuple[str, str], str] = {
@@ -39,8 +40,7 @@ CLIENTS_BY_SERVER: Mapping[tuple[str, str], str] = {
 
 def parse_host_port(url: str) -> tuple[str, int]:
     """Return (host, port) from ``http://host:port/path`` or ``host:port``."""
-    host, _, port = url.rpartition("//")[2].partition("/")[0].rpartition(":")
-    return host, int(port)
+    return split_host_port(url.rpartition("//")[2].partition("/")[0])
 
 
 def listen_addresses(each: ComponentPlan) -> list[tuple[str, int]]:

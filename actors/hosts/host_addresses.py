@@ -28,9 +28,3 @@ def resolve(address: str) -> str:
     with contextlib.suppress(OSError, UnicodeError):
         return socket.gethostbyname(host) + separator + port
     return address
-
-
-def split_address(address: str) -> tuple[str, int]:
-    """Return the host and the port of ``HOST:PORT``."""
-    host, _, port = address.rpartition(":")
-    return host.strip("[]"), int(port)

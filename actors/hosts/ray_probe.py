@@ -9,7 +9,7 @@ import ssl
 import time
 from pathlib import Path
 
-from flashblocks.actors.hosts.host_addresses import split_address
+from flashblocks.wire.host_port import split_host_port
 
 RESPONSE_S_MAX = 3.0
 RECONNECT_S_MAX = 6.0  # a raylet that has lost its head tries again every 2 s
@@ -56,7 +56,7 @@ def verify_server(address: str, credentials: Path) -> None:
     context.load_verify_locations(credentials)
     context.load_cert_chain(credentials)
     context.set_alpn_protocols(["h2"])
-    host, port = split_address(address)
+    host, port = split_host_port(address)
     with socket.create_connection((host, port), RESPONSE_S_MAX) as connection:
         context.wrap_socket(connection, server_hostname=host).close()
 
@@ -64,7 +64,7 @@ def verify_server(address: str, credentials: Path) -> None:
 def _exchange(address: str, greeting: bytes) -> bytes:
     """Return the first byte of the response, or b"" if the server closes the connection."""
     with (
-        socket.create_connection(split_address(address), RESPONSE_S_MAX) as connection,
+        socket.create_connection(split_host_port(address), RESPONSE_S_MAX) as connection,
         contextlib.suppress(ConnectionError),
     ):
         connection.sendall(greeting)

@@ -54,6 +54,11 @@ def parse_sockets(text: str) -> list[Socket]:
     return found
 
 
+def read_sockets() -> dict[int, Socket]:
+    """Return the machine's TCP sockets by inode. An IPv4 connection to a dual-stack listener is in `tcp6`."""
+    return {one.inode: one for table in Path("/proc/net").glob("tcp*") for one in parse_sockets(table.read_text())}
+
+
 def connections_between(left: Iterable[Socket], right: Iterable[Socket]) -> set[tuple[int, int]]:
     """Return (left port, right port) for every established connection between two sets of sockets."""
     right_ends = {(one.remote_port, one.local_port) for one in right if one.state == ESTABLISHED}
@@ -147,7 +152,7 @@ class NetworkPartition(Fault):
 
     def _scan_flows(self) -> set[tuple[int, int]]:
         """Return the port pairs to drop for the connections that currently exist."""
-        by_inode = {one.inode: one for one in parse_sockets(Path("/proc/net/tcp").read_text())}
+        by_inode = read_sockets()
         left, right = ([by_inode[inode] for inode in socket_inodes(pids) if inode in by_inode] for pids in self._sides)
         return flows_to_drop(connections_between(left, right), self.kind)
 
@@ -168,7 +173,7 @@ class FullIsolation(NetworkPartition):
         self._machines = [[one.pid for one in select_victims([group], ACTORS)] for group in groups]
 
     def _scan_flows(self) -> set[tuple[int, int]]:
-        by_inode = {one.inode: one for one in parse_sockets(Path("/proc/net/tcp").read_text())}
+        by_inode = read_sockets()
         machines = [[by_inode[inode] for inode in socket_inodes(pids) if inode in by_inode] for pids in self._machines]
         return {
             packet

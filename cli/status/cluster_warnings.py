@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 
 from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory
-from flashblocks.actors.hosts.host_addresses import split_address
 from flashblocks.actors.hosts.ray_probe import Mode, probe_server
 from flashblocks.wire.forwarded_for import is_loopback
+from flashblocks.wire.host_port import split_host_port
 
 if TYPE_CHECKING:
     from flashblocks.actors.cluster.status import Status
@@ -99,7 +99,7 @@ def describe_ray_head(address: str) -> list[str]:
             f"WARNING: the Ray head at {address} is not responding, so Ray cannot restart an actor that fails; "
             "start Ray there with its systemd unit or with `ray up`"
         ]
-    if mode is Mode.PLAIN and not is_loopback(split_address(address)[0]):
+    if mode is Mode.PLAIN and not is_loopback(split_host_port(address)[0]):
         return [
             "WARNING: Ray's connections are not encrypted, so its token, jwt.hex and raft-password cross the network "
             f"in clear text. To encrypt them, run `flashblocks down --stop-ray`. Then {REPLACE_SECRETS}"

@@ -14,7 +14,8 @@ def configure(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
     group.add_argument(
         "--host",
         default=defaults.host,
-        help="address on which the RPC nodes, proxies and ingresses listen; all other components stay on loopback",
+        help="address on which the RPC nodes, proxies and ingresses listen, where 0.0.0.0 is every IPv4 address, and "
+        ":: every IPv4 and IPv6 address; all other components stay on loopback",
     )
     group.add_argument(
         "--trusted-proxy-addresses",

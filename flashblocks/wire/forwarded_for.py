@@ -35,7 +35,7 @@ class AddressAllowlist(Container[str]):
         self._reported = set[str]()
         names = set(entries)
         self._allows_any = ANY_ADDRESS in names
-        self._networks = tuple(ip_network(name) for name in sorted(names - {ANY_ADDRESS}))
+        self._networks = tuple(map(_parse_network, sorted(names - {ANY_ADDRESS})))
         self._cached_lookup = lru_cache(LOOKUP_CACHE_SIZE)(self._lookup)
 
     def __contains__(self, address: object) -> bool:
@@ -123,6 +123,14 @@ def _parse_address(text: str) -> IPv4Address | IPv6Address | None:
         return None
     mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
     return mapped or address
+
+
+def _parse_network(text: str) -> IPv4Network | IPv6Network:
+    """Parse an address or a network. An IPv4-mapped one is returned as IPv4, like the addresses that it must match."""
+    network = ip_network(text)
+    if isinstance(network, IPv6Network) and (mapped := network.network_address.ipv4_mapped):
+        return IPv4Network((mapped, network.prefixlen - (network.max_prefixlen - mapped.max_prefixlen)))
+    return network
 
 
 def _in_network(address: IPv4Address | IPv6Address, network: IPv4Network | IPv6Network) -> bool:

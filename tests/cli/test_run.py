@@ -43,6 +43,14 @@ def test_accepts_upstream_flags(started: list[tuple[str, dict[str, Any]]]) -> No
     assert started[0][1] == {"name": "sequencer-1", "raft_port": "50051"}
 
 
+def test_conductor_keeps_the_ipv4_wildcard_on_a_kernel_without_ipv6(
+    started: list[tuple[str, dict[str, Any]]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("socket.has_ipv6", False)
+    assert main(["run", "conductor", "--rpc.addr", "0.0.0.0"]) == 0
+    assert started[0][1]["host"] == "0.0.0.0"
+
+
 def test_accepts_upstream_rollup_boost_command_line(
     started: list[tuple[str, dict[str, Any]]], capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -155,11 +155,3 @@ class HttpRoutesServer:
 
 async def _unreachable_handler(connection: ServerConnection) -> None:
     """Do nothing: `process_request` responds to every request, so this handler is never called."""
-
-
-def split_address(address: str) -> tuple[str, int]:
-    """Parse `host:port`, `[v6]:port` or `:port` (all interfaces); raise ValueError if malformed."""
-    host, _, port = address.rpartition(":")
-    if not port.isascii() or not port.isdigit():
-        raise ValueError(f"{address!r} is not host:port")
-    return host.removeprefix("[").removesuffix("]") or "0.0.0.0", int(port)

@@ -1,4 +1,4 @@
-"""The GET-only server, address parsing, and the proxy's separate metrics port."""
+"""The GET-only server, and the proxy's separate metrics port."""
 
 import asyncio
 
@@ -7,30 +7,11 @@ import pytest
 import structlog
 
 from flashblocks.actors.links.websocket.connections import HttpReply
-from flashblocks.actors.links.websocket.stream_server import HttpRoutesServer, split_address
+from flashblocks.actors.links.websocket.stream_server import HttpRoutesServer
 from flashblocks.actors.websocket_proxy.actor import WebsocketProxy
 from flashblocks.actors.websocket_proxy.metrics import add_global_labels
 from flashblocks.actors.websocket_proxy.settings import Settings
 from tests.support.ports import CLOSED_ADDRESS
-
-
-@pytest.mark.parametrize(
-    ("text", "address"),
-    [
-        ("127.0.0.1:8545", ("127.0.0.1", 8545)),
-        (":9000", ("0.0.0.0", 9000)),
-        ("[::1]:80", ("::1", 80)),
-        ("localhost:0", ("localhost", 0)),
-    ],
-)
-def test_splits_host_and_port(text: str, address: tuple[str, int]) -> None:
-    assert split_address(text) == address
-
-
-@pytest.mark.parametrize("text", ["", "localhost", "1.2.3.4:", "1.2.3.4:x", "1.2.3.4:-1"])
-def test_rejects_malformed_address(text: str) -> None:
-    with pytest.raises(ValueError, match="host:port"):
-        split_address(text)
 
 
 async def test_routes_server_serves_gets_and_rejects_upgrades() -> None:
