@@ -18,6 +18,7 @@ from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.ownership import find_own_cluster, is_of_another_job
 from flashblocks.actors.cluster.ray_nodes import watched_addresses
 from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.component.command_line import StoreList
 from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts.known_clusters import fetch_endpoints
 from flashblocks.actors.hosts.ray_watchdog import stopped_addresses
@@ -51,7 +52,9 @@ def add_conductor_option(
 ) -> None:
     """Add the ``--conductor`` option of the commands that also work without a cluster of `up`."""
     text = f"{what}, if `up` has not started them (default: {default})"
-    parser.add_argument("--conductor", metavar="URL,…", type=_parse_conductor_urls, default=(), help=text)
+    parser.add_argument(
+        "--conductor", metavar="URL,…", action=StoreList, type=_parse_conductor_urls, default=(), help=text
+    )
 
 
 def _parse_conductor_urls(text: str) -> tuple[str, ...]:

@@ -25,7 +25,7 @@ from flashblocks.actors.cluster.ray_environment import (
     token_path,
 )
 from flashblocks.actors.cluster.ray_nodes import TLS_VARIABLE, watched_addresses, without_generated_tls
-from flashblocks.actors.component.command_line import ArgumentParser
+from flashblocks.actors.component.command_line import ArgumentParser, StoreList
 from flashblocks.actors.component.own_programs import own_program
 from flashblocks.actors.component.start_directory import ROOT, absolute_path, detached_environment, own_python
 from flashblocks.actors.component.urls import url_argument
@@ -41,6 +41,7 @@ from flashblocks.cli.output import CommandError, print_json, print_line, print_n
 from flashblocks.tracing.cluster_variables import check_variables
 from flashblocks.wire.durable import make_directory, write_file
 from flashblocks.wire.forwarded_for import is_loopback
+from flashblocks.wire.named_values import RepeatedName, unique_dict
 
 STARTED_S_MAX = 150.0  # three attempts by the watchdog on a busy machine; Ray times out after 30 s
 STOPPED_S_MAX = 30.0
@@ -115,12 +116,14 @@ def _add_start_options(start: argparse.ArgumentParser) -> None:
     )
     start.add_argument(
         "--edge",
+        action=StoreList,
         default="",
         metavar="A,B",
         help="addresses or names of the edge hosts; a worker that is not listed is a sequencer host (default: none)",
     )
     start.add_argument(
         "--resources",
+        action=StoreList,
         default=None,
         metavar="JSON",
         help='role of this host as Ray resources: {"sequencer": 1} or {"edge": 1} (default: derived from --edge)',
@@ -308,7 +311,10 @@ def _ray_options(options: argparse.Namespace) -> ray_options.RayOptions:
     address = options.node_address or own_address(destination)
     if options.resources is not None:
         try:
-            resources = {str(name): float(value) for name, value in json.loads(options.resources).items()}
+            given = json.loads(options.resources, object_pairs_hook=unique_dict)
+            resources = {str(name): float(value) for name, value in given.items()}
+        except RepeatedName as error:
+            raise CommandError(f"--resources: {error}", 2) from None
         except (ValueError, AttributeError, TypeError):
             raise CommandError(f'--resources {options.resources}: expected JSON like {{"edge": 1}}', 2) from None
     elif options.head or os.environ.get(OVERRIDE_VARIABLE):

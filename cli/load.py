@@ -7,6 +7,7 @@ import asyncio
 import time
 from typing import Any
 
+from flashblocks.actors.component.command_line import StoreList
 from flashblocks.actors.component.urls import url_argument
 from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
@@ -32,6 +33,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     )
     parser.add_argument(
         "--mix",
+        action=StoreList,
         metavar="KINDS",
         help="comma-separated transaction kinds to send in rotation: transfer, erc20, swap (default: transfer)",
     )

@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from contextlib import nullcontext
 
 from flashblocks.actors.component.command_line import ArgumentParser, HelpFormatter, suggest
+from flashblocks.actors.component.service_variables import is_service_variable
 from flashblocks.cli.init_process import continue_under_init, exit_on_sigterm
 from flashblocks.cli.output import INTERRUPTED_STATUS, CommandError, discard, print_notice, tolerating_lost_output
 
@@ -174,6 +175,9 @@ def _expand_option_files(words: Sequence[str], depth: int = OPTION_FILE_DEPTH_MA
 
 
 def _run(command: str, arguments: list[str]) -> int:
+    for name, value in list(os.environ.items()):
+        if name.startswith(("RAY_", "OTEL_")) and is_service_variable(name, value):  # not a setting of these libraries
+            del os.environ[name]
     if "RAY_AUTH_TOKEN_PATH" in os.environ:  # possibly from `flashblocks env`
         from flashblocks.actors.local.ray_access import forget_local_access
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import argparse
 import os
-import socket
 from typing import TYPE_CHECKING, Any, get_args
 
 from flashblocks.actors.component.aliases import flag_aliases, ignored_flags
+from flashblocks.actors.component.command_line import StoreList
 from flashblocks.actors.component.registry import COMPONENTS
 from flashblocks.cli.output import CommandError, print_notice
 from flashblocks.execution.chain.store import StoreError
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from msgspec.structs import FieldInfo
 
 NO_SETTINGS = ("component", "command")
-CONDUCTOR_HOSTS = ("host", "raft_host", "metrics_host")
 
 
 def configure(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
@@ -45,7 +44,7 @@ def _add_flags(parser: argparse.ArgumentParser, component: str) -> None:
     import msgspec
 
     from flashblocks.actors.component.process import settings_type
-    from flashblocks.actors.component.settings import field_types, flag_name
+    from flashblocks.actors.component.settings import field_types, flag_name, is_list
 
     types = field_types(settings_type(component))
     upstream: dict[str, list[str]] = {}
@@ -54,11 +53,13 @@ def _add_flags(parser: argparse.ArgumentParser, component: str) -> None:
     for field in msgspec.structs.fields(settings_type(component)):
         own = flag_name(field.name)
         # As upstream, a boolean flag without a value means true.
-        bare: dict[str, Any] = {"nargs": "?", "const": "true"} if types[field.name] in (bool, bool | None) else {}
-        parser.add_argument(own, dest=field.name, default=None, metavar="VALUE", help=_help(field), **bare)
+        form: dict[str, Any] = {"nargs": "?", "const": "true"} if types[field.name] in (bool, bool | None) else {}
+        if is_list(types[field.name]):
+            form = {"action": StoreList}
+        parser.add_argument(own, dest=field.name, default=None, metavar="VALUE", help=_help(field), **form)
         for flag in upstream.get(field.name, []):
             if f"--{flag}" != own:
-                parser.add_argument(f"--{flag}", dest=f"upstream {flag}", default=None, help=argparse.SUPPRESS, **bare)
+                parser.add_argument(f"--{flag}", dest=f"upstream {flag}", default=None, help=argparse.SUPPRESS, **form)
     for flag in ignored_flags(component):
         parser.add_argument(f"--{flag}", dest=f"ignored {flag}", nargs="?", const="true", help=argparse.SUPPRESS)
 
@@ -90,7 +91,7 @@ def _format_default(value: object) -> str:
 def run(options: argparse.Namespace) -> int:
     """Run the component until it receives a stop signal."""
     from flashblocks.actors.component.process import run_component, settings_type
-    from flashblocks.actors.component.settings import SettingsError, from_environment
+    from flashblocks.actors.component.settings import SettingsError, flag_name, from_environment
 
     component = options.component
     aliases = flag_aliases(component)
@@ -107,18 +108,19 @@ def run(options: argparse.Namespace) -> int:
         if key.startswith("upstream "):
             flag = key.removeprefix("upstream ")
             try:
-                values.update(aliases[flag].values(value))
+                for field, converted in aliases[flag].values(value).items():
+                    values.set(field, converted, f"--{flag}")
             except ValueError as error:
                 raise CommandError(f"--{flag}: {error}", status=2) from None
-    values.update({key: value for key, value in given.items() if not key.startswith("upstream ")})
+    for key, value in given.items():
+        if not key.startswith("upstream "):
+            values.set(key, value, flag_name(key))
     values.setdefault("name", component)
-    if component == "conductor" and socket.has_dualstack_ipv6():  # as in op-conductor, 0.0.0.0 is every address
-        values.update({field: "::" for field in CONDUCTOR_HOSTS if values.get(field) == "0.0.0.0"})
     try:
         return run_component(component, values)
     except SettingsError as error:
-        raise CommandError(str(error), status=2) from None
+        raise CommandError(values.explain(error), status=2) from None
     except (OSError, ValueError, StoreError) as error:  # a file is missing or has invalid content
-        raise CommandError(f"cannot start {component}: {error}", status=2) from None
+        raise CommandError(f"cannot start {component}: {values.explain(error)}", status=2) from None
     except LookupError as error:
         raise CommandError(f"cannot start {component}: {error!r}", status=2) from None

@@ -138,11 +138,12 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
     def _check_members(self) -> None:
         if self.node_id not in self.peers:
-            raise RaftSettingsError(f"node_id {self.node_id!r} is not among the peers {sorted(self.peers)}")
+            names = ", ".join(sorted(self.peers))
+            raise RaftSettingsError(f"--name {self.node_id!r} is not among the peers in --raft-peers: {names}")
         if len(self.peers) > MEMBERS_MAX:
-            raise RaftSettingsError(f"{len(self.peers)} members, at most {MEMBERS_MAX} supported")
+            raise RaftSettingsError(f"--raft-peers: {len(self.peers)} members, at most {MEMBERS_MAX} supported")
         if len(set(self.peers.values())) != len(self.peers):
-            raise RaftSettingsError("two members have the same address")
+            raise RaftSettingsError("--raft-peers: two members have the same address")
         for node, address in self.peers.items():
             split_address(address, label=node)
         if self.listen is not None:

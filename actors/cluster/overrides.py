@@ -12,7 +12,7 @@ from flashblocks.actors.cluster.ports import cluster_ports
 from flashblocks.actors.component.command_line import suggest
 from flashblocks.actors.component.process import settings_type
 from flashblocks.actors.component.registry import COMPONENTS, PROGRAM_KEY
-from flashblocks.actors.component.settings import SettingsError, field_types, load
+from flashblocks.actors.component.settings import GivenValues, SettingsError, field_types, load
 
 OVERRIDABLE = frozenset(
     {
@@ -33,7 +33,7 @@ SOMETIMES_PLANNED = frozenset(
 
 
 def parse_overrides(assignments: Iterable[str]) -> dict[str, dict[str, str]]:
-    """Return the values of *assignments* by component and key. Raise `OptionsError` if one is malformed."""
+    """Return *assignments* by component and key. Raise `OptionsError` if one is malformed or repeated."""
     found: dict[str, dict[str, str]] = {}
     for assignment in assignments:
         target, equals, value = assignment.partition("=")
@@ -46,7 +46,8 @@ def parse_overrides(assignments: Iterable[str]) -> dict[str, dict[str, str]]:
                 f"--set {target}: unknown component{suggest(component, COMPONENTS)} "
                 f"The components are {', '.join(COMPONENTS)}"
             )
-        found.setdefault(component, {})[key.replace("-", "_")] = value
+        if found.setdefault(component, {}).setdefault(key.replace("-", "_"), value) != value:
+            raise OptionsError(f"--set {target} is repeated; give it once, and separate a list's values with commas")
     return found
 
 
@@ -83,7 +84,10 @@ def check_overrides(options: ClusterOptions) -> None:
                     f"--set {component}.{key}: unknown setting{suggest(key, valid)} "
                     f"The settings are {', '.join(valid)}; 'flashblocks run {component} --help' describes them"
                 )
+        given = GivenValues()
+        for key, value in values.items():
+            given.set(key, value, f"--set {component}.{key}")
         try:
             load(settings_type(component), planned | values)
         except SettingsError as error:
-            raise OptionsError(f"--set {component}: {error}") from None
+            raise OptionsError(given.explain(error)) from None

@@ -34,7 +34,7 @@ def read_genesis_hash(given: str, genesis_path: str) -> bytes:
         ValueError: If no source has the hash. The message names the option to set.
     """
     if given:
-        return to_bytes(given, 32, "genesis_hash")
+        return to_bytes(given, 32, "--genesis-hash")
     for path in _chain_file_paths(genesis_path):
         try:
             chain = read_json(path)

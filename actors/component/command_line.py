@@ -24,6 +24,16 @@ class HelpFormatter(argparse.ArgumentDefaultsHelpFormatter):
         return action.help if no_default or mentions_default else super()._get_help_string(action)
 
 
+class StoreList(argparse.Action):
+    """Stores a comma-separated list, and rejects a second one, which would replace the first in silence."""
+
+    def __call__(self, parser: argparse.ArgumentParser, namespace: argparse.Namespace, values: Any, *_: Any) -> None:  # type: ignore[override]
+        """Store *values*, unless the option already has others."""
+        if getattr(namespace, self.dest) not in (self.default, values):
+            raise argparse.ArgumentError(self, "is repeated; give it once, with all values separated by commas")
+        setattr(namespace, self.dest, values)
+
+
 class ArgumentParser(argparse.ArgumentParser):
     """Reports a mistake briefly, with a suggestion, and without the names of Python functions."""
 

@@ -7,6 +7,7 @@ import gc
 import importlib
 import os
 import signal
+import socket
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -159,9 +160,16 @@ def run_component(component: str, values: Mapping[str, Any]) -> int:
     """
     data_dir = values.get("data_dir")
     log = set_up_process(component, values, Path(data_dir) / "logs" if data_dir else None, stderr=True)
-    instance = create_component(component, values, log)
+    instance = create_component(component, with_standalone_wildcards(component, values), log)
     with create_runner(log) as runner:
         return runner.run(_run_until_signal(instance, log))
+
+
+def with_standalone_wildcards(component: str, values: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Make 0.0.0.0 cover IPv6 for a standalone conductor, as in op-conductor. Elsewhere it would bypass a firewall."""
+    if component != "conductor" or not socket.has_dualstack_ipv6():
+        return values
+    return {key: "::" if key.endswith("host") and value == "0.0.0.0" else value for key, value in values.items()}
 
 
 def _limit_exit_time() -> None:

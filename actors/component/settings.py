@@ -8,21 +8,31 @@ from the environment themselves.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
 from types import UnionType
-from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
 from flashblocks.actors.component.aliases import ENVIRONMENT_PREFIXES, Alias, flag_aliases, ignored_flags
 from flashblocks.actors.component.command_line import suggest
 from flashblocks.actors.component.log_levels import parse_log_level
+from flashblocks.actors.component.service_variables import is_service_variable
+from flashblocks.actors.component.trusted_proxies import LOCAL
 from flashblocks.actors.component.urls import strip_url
+from flashblocks.wire.forwarded_for import EXCLUDED_PREFIX, AddressAllowlist
+from flashblocks.wire.host_port import PORT_MAX, split_host_port
+from flashblocks.wire.named_values import unique_dict
 
 T = TypeVar("T", bound=msgspec.Struct)
 
+_Port = Annotated[int, msgspec.Meta(ge=0, le=PORT_MAX)]
+
 ENVIRONMENT_PREFIX = "FLASHBLOCKS_"
 _SECRET = re.compile("key|secret|password|token")
+_FLAG = re.compile(r"(?<![\w'-])--[a-z][a-z0-9-]*")
 _URL_SUFFIXES = ("_url", "_urls", "upstream_ws")
 _NEVER_EMPTY = ("execution_mode", "l2_url", "engine_url", "op_node_url", "upstream_ws", "target_urls")
 """The settings whose type allows an empty value, with which the component cannot work."""
@@ -31,6 +41,40 @@ _TYPE_NAMES = {"int": "a whole number", "float": "a number", "bool": "true or fa
 
 class SettingsError(ValueError):
     """Invalid settings. The message names the option and what is expected."""
+
+
+class GivenValues(dict[str, Any]):
+    """Setting values by field, with the flag or the variable that has set each."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._sources: dict[str, str] = {}
+
+    def set(self, field: str, value: Any, source: str) -> None:
+        """Set a field's value, which comes from the flag or the variable `source`."""
+        self[field] = value
+        self._sources[field] = source
+
+    def explain(self, error: Exception) -> str:
+        """Return the message of an error about these values, naming each setting as it was given."""
+        message = str(error)
+        by_flag = {flag_name(field): source for field, source in self._sources.items()}
+        if _FLAG.search(message):
+            return _FLAG.sub(lambda flag: by_flag.get(flag[0], flag[0]), message)
+        for field, source in self._sources.items():
+            is_path = field.endswith(("_path", "_dir")) and self[field]
+            if is_path and re.search(rf"(^|[ ']){re.escape(str(Path(self[field])))}[:', ]", message):
+                return f"{source}: {message}"
+        return message
+
+
+@contextmanager
+def invalid_setting(field: str) -> Iterator[None]:
+    """Turn a ValueError from the block into a SettingsError that names the flag of `field`."""
+    try:
+        yield
+    except ValueError as error:
+        raise SettingsError(f"{flag_name(field)}: {error}") from None
 
 
 def load(settings_type: type[T], values: Mapping[str, Any]) -> T:
@@ -58,11 +102,16 @@ def load(settings_type: type[T], values: Mapping[str, Any]) -> T:
 
 def migrate(values: Mapping[str, Any]) -> dict[str, Any]:
     """Return setting values that an earlier release has stored, in the form that `load` accepts."""
-    return {
+    migrated = {
         key: value.strip().replace(" ", "%20") if key.endswith("_url") and isinstance(value, str) else value
         for key, value in values.items()
         if key != "builder_ws_urls"  # it had no effect
     }
+    if isinstance(labels := values.get("metrics_global_labels"), str):  # the last of a repeated label counted
+        migrated["metrics_global_labels"] = ",".join(
+            {pair.partition("=")[0].strip(): pair for pair in _split(labels)}.values()
+        )
+    return migrated
 
 
 def field_types(settings_type: type[msgspec.Struct]) -> dict[str, Any]:
@@ -74,6 +123,11 @@ def field_types(settings_type: type[msgspec.Struct]) -> dict[str, Any]:
 def flag_name(field: str) -> str:
     """Return the command-line flag for a field: ``rpc_port`` → ``--rpc-port``."""
     return "--" + field.replace("_", "-")
+
+
+def is_list(wanted: Any) -> bool:
+    """Return whether a setting of this type is written as a comma-separated list."""
+    return get_origin(wanted) in (dict, list, tuple)
 
 
 def parse_text(key: str, text: str, wanted: Any) -> Any:
@@ -88,23 +142,27 @@ def parse_text(key: str, text: str, wanted: Any) -> Any:
             raise SettingsError(
                 f"{flag_name(key)}: expected key=value pairs separated by commas{_describe_value(key, text)}"
             )
-        return {name.strip(): _normalize(key, value.strip()) for name, _, value in pairs}
+        named = [(name.strip(), _normalize(key, value.strip())) for name, _, value in pairs]
+        with invalid_setting(key):
+            return unique_dict(named)
     if origins & {list, tuple}:
         return [_normalize(key, part) for part in _split(text)]
     try:
-        return msgspec.convert(text, wanted, strict=False)
+        return msgspec.convert(text, _Port if key.rpartition("_")[2] == "port" else wanted, strict=False)
     except msgspec.ValidationError as error:
         raise SettingsError(f"{flag_name(key)}: {_describe_invalid(error)}{_describe_value(key, text)}") from error
 
 
 def _normalize(key: str, text: str) -> str:
-    """Validate a log level or a URL, and return its canonical form. Return the text of other settings unchanged."""
-    try:
+    """Validate a log level, a URL or an address, and return its canonical form. Return other text unchanged."""
+    with invalid_setting(key):
         if key == "log_level":
             return parse_log_level(text)
+        if key.endswith("_addresses") and text != LOCAL:
+            AddressAllowlist([text.removeprefix(EXCLUDED_PREFIX)])
+        elif key.endswith(("_addr", "_peers")) and text:
+            split_host_port(text)
         return strip_url(text) if key.endswith(_URL_SUFFIXES) else text
-    except ValueError as error:
-        raise SettingsError(f"{flag_name(key)}: {error}") from None
 
 
 def _describe_invalid(error: msgspec.ValidationError) -> str:
@@ -116,7 +174,7 @@ def _describe_invalid(error: msgspec.ValidationError) -> str:
 
 def _describe_value(key: str, text: str) -> str:
     """Return the ", got …" suffix for an error message, or nothing if the setting may be a secret."""
-    return "" if _SECRET.search(key) else f", got {text!r}"
+    return "" if _SECRET.search(key) or key.endswith(_URL_SUFFIXES) else f", got {text!r}"
 
 
 def _split(text: str) -> list[str]:
@@ -131,12 +189,12 @@ def _unknown_setting_message(key: str, known: Iterable[str]) -> str:
 
 def from_environment(
     component: str, settings_type: type[msgspec.Struct], environment: Mapping[str, str], warn: Callable[[str], None]
-) -> dict[str, Any]:
+) -> GivenValues:
     """Return the setting values for `component` that are defined in `environment`.
 
     Native variables are named ``FLASHBLOCKS_<COMPONENT>_<FIELD>``. The upstream component's variables are accepted if
     an equivalent setting exists. Unknown variables with either prefix are reported through `warn`. An empty variable
-    counts as unset, unless its setting can be empty.
+    counts as unset, unless its setting can be empty. The variables of Kubernetes Services are skipped.
     """
     known = field_types(settings_type)
     own_prefix = f"{ENVIRONMENT_PREFIX}{component.upper().replace('-', '_')}_"
@@ -146,8 +204,10 @@ def from_environment(
             by_name.setdefault(environment_name(component, alias_name), alias)
     ignored = {environment_name(component, flag): why for flag, why in ignored_flags(component).items()}
     ignored |= {own_prefix + environment_name("", flag): why for flag, why in ignored_flags(component).items()}
-    values: dict[str, Any] = {}
+    values = GivenValues()
     for name, raw in environment.items():
+        if is_service_variable(name, raw):
+            continue
         text = _strip_quotes(raw)
         matched = by_name.get(name)
         if matched is not None:
@@ -160,7 +220,7 @@ def from_environment(
                 raise SettingsError(f"{name}: {error}") from None
             for field, value in given.items():
                 if field in known and (own or field not in values):
-                    values[field] = value
+                    values.set(field, value, name)
         elif name in ignored and (name.startswith(own_prefix) or _has_upstream_prefix(component, name)):
             warn(f"{name} has no effect: {ignored[name]}")
         elif name.startswith(own_prefix) or _has_upstream_prefix(component, name):

@@ -20,6 +20,7 @@ from yarl import URL
 
 from flashblocks.actors.component.options import Group, Host, LogLevel, Name
 from flashblocks.actors.component.process import CannotStart
+from flashblocks.actors.component.service_variables import is_service_link
 from flashblocks.actors.component.start_directory import START_VARIABLE, absolute_path, start_directory
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.external.bootstrap import BootstrapSpec, bootstrap_cluster
@@ -173,7 +174,8 @@ class ExternalBinary:
         if program is None:
             raise CannotStart(f"{command[0]}: program not found or not executable")
         self._output = self._output or ProgramOutput(Path(self._program.log_path))
-        inherited = {name: value for name, value in os.environ.items() if name != START_VARIABLE}
+        inherited = {name: value for name, value in os.environ.items() if not is_service_link(name, value)}
+        inherited.pop(START_VARIABLE, None)
         self._process = subprocess.Popen(
             [sys.executable, "-I", "-S", "-c", PARENT_DEATH_WRAPPER, program, *command[1:]],
             cwd=self._working_directory(),

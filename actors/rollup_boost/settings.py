@@ -9,6 +9,7 @@ from msgspec import Meta
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.options import Group, Host, LogLevel, Name
+from flashblocks.actors.component.settings import invalid_setting
 from flashblocks.rollup_boost.config import FLASHBLOCK_TIME_S_DEFAULT, MAX_UNSAFE_INTERVAL_S_DEFAULT, CoreConfig
 from flashblocks.rollup_boost.selection import BlockSelectionPolicy, ExecutionMode
 from flashblocks.wire.jwt import read_secret
@@ -132,10 +133,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 def build_core_config(settings: Settings) -> CoreConfig:
     """Build the core's configuration from the settings. Raises ValueError for an unknown mode or policy."""
+    with invalid_setting("execution_mode"):
+        mode = ExecutionMode.parse(settings.execution_mode)
+    with invalid_setting("block_selection_policy"):
+        policy = BlockSelectionPolicy(settings.block_selection_policy or "builder")
     return CoreConfig(
         commit_required=settings.commit_required,
-        mode=ExecutionMode.parse(settings.execution_mode),
-        policy=BlockSelectionPolicy(settings.block_selection_policy or "builder"),
+        mode=mode,
+        policy=policy,
         ignore_unhealthy_builders=settings.ignore_unhealthy_builders,
         max_unsafe_interval_s=settings.max_unsafe_interval_s,
         flashblock_time_s=settings.flashblock_time_ms / 1000,
@@ -152,10 +157,14 @@ class JwtSecrets(msgspec.Struct, frozen=True):
 
 def load_secrets(settings: Settings) -> JwtSecrets:
     """Load the JWT secrets from the settings and their files. Raises OSError or ValueError."""
-    common = _load_secret("", settings.jwt_secret_path)
-    l2 = _load_secret(settings.l2_jwt_token, settings.l2_jwt_path) or common
-    return JwtSecrets(common or l2, l2, _load_secret(settings.builder_jwt_token, settings.builder_jwt_path) or common)
+    common = read_jwt_secret(settings.jwt_secret_path)
+    l2 = _load_secret("l2_jwt_token", settings.l2_jwt_token, settings.l2_jwt_path) or common
+    builder = _load_secret("builder_jwt_token", settings.builder_jwt_token, settings.builder_jwt_path) or common
+    return JwtSecrets(common or l2, l2, builder)
 
 
-def _load_secret(token: str, path: str) -> Secret | None:
-    return read_secret(token) if token else read_jwt_secret(path)
+def _load_secret(token_field: str, token: str, path: str) -> Secret | None:
+    if not token:
+        return read_jwt_secret(path)
+    with invalid_setting(token_field):
+        return read_secret(token)

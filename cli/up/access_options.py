@@ -6,6 +6,7 @@ import argparse
 
 from flashblocks.actors.cluster.container import default_gateways
 from flashblocks.actors.cluster.plan import ClusterOptions, DevAccess
+from flashblocks.actors.component.command_line import StoreList
 from flashblocks.wire.forwarded_for import AddressAllowlist, is_loopback
 
 
@@ -19,6 +20,7 @@ def configure(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
     )
     group.add_argument(
         "--trusted-proxy-addresses",
+        action=StoreList,
         type=_parse_addresses,
         default=defaults.trusted_proxy_addresses,
         metavar="A,B",
@@ -27,6 +29,7 @@ def configure(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
     )
     group.add_argument(
         "--operator-addresses",
+        action=StoreList,
         type=_parse_addresses,
         default=defaults.operator_addresses,
         metavar="A,B",

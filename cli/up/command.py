@@ -64,6 +64,7 @@ from flashblocks.tracing.cluster_variables import check_variables, has_otel_vari
 from flashblocks.tracing.collector_variables import collector_variables, parse_collector_url
 from flashblocks.wire.forwarded_for import is_loopback
 from flashblocks.wire.genesis_outline import is_large_file
+from flashblocks.wire.named_values import RepeatedName, unique_dict
 
 RPC_NODE_READY_S_MAX = 60.0
 RPC_NODE_POLL_S = 0.1
@@ -140,8 +141,8 @@ def _add_general_options(group: argparse._ArgumentGroup, defaults: ClusterOption
         dest="overrides",
         action="append",
         metavar="COMPONENT.KEY=VALUE",
-        help="give a setting to every instance of a component, as in builder.max_gas_per_txn=5000000; can be repeated, "
-        "and replaces all settings that --data-dir has stored; --set '' removes them; "
+        help="give a setting to every instance of a component, as in builder.max_gas_per_txn=5000000; can be repeated "
+        "for other settings, and replaces all settings that --data-dir has stored; --set '' removes them; "
         "'flashblocks run COMPONENT --help' describes the settings (default: as before in --data-dir, else none)",
     )
     group.add_argument(
@@ -329,6 +330,13 @@ def _parse_upgrade(text: str) -> tuple[str, int]:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
+def _upgrades(options: argparse.Namespace) -> dict[str, int]:
+    try:
+        return unique_dict(options.upgrade)
+    except RepeatedName as error:
+        raise CommandError(f"--upgrade: {error}", status=2) from None
+
+
 def _parse_boolean(text: str) -> bool:
     try:
         return msgspec.convert(text, bool, strict=False)
@@ -389,7 +397,7 @@ def run(options: argparse.Namespace) -> int:
         idle_timeout_s=options.idle_timeout,
         dev_access=access_options.read_dev_access(options),
         chain_id=_chain_id(options, custom) if fork is None else fork.chain_id,
-        upgrades=dict(options.upgrade),
+        upgrades=_upgrades(options),
         seats={
             component: choices
             for component in EXTERNAL_BINARY_HELP

@@ -33,13 +33,13 @@ class FlashblockTiming:
     def __post_init__(self) -> None:
         if not 0 < self.flashblock_time_ms <= self.block_time_ms:
             raise ValueError(
-                f"flashblock time {self.flashblock_time_ms} ms must be positive and at most the block time, "
+                f"--flashblock-time-ms {self.flashblock_time_ms} must be positive and at most the block time, "
                 f"{self.block_time_ms} ms"
             )
         if abs(self.send_offset_ms) >= self.block_time_ms:
-            raise ValueError(f"send offset {self.send_offset_ms} ms must be shorter than the block time")
+            raise ValueError(f"--send-offset-ms {self.send_offset_ms} must be shorter than the block time")
         if not 0 <= self.end_buffer_ms < self.block_time_ms:
-            raise ValueError(f"end buffer {self.end_buffer_ms} ms must be at least 0 and shorter than the block time")
+            raise ValueError(f"--end-buffer-ms {self.end_buffer_ms} must be at least 0 and shorter than the block time")
 
     @property
     def flashblocks_per_block(self) -> int:

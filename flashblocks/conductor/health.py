@@ -79,4 +79,8 @@ class HealthLimits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
     def __post_init__(self) -> None:
         if (self.partial_tolerance_limit > 0) != (self.partial_tolerance_interval_s > 0):
-            raise ValueError("partial health tolerance: set both the limit and the interval, or neither")
+            raise ValueError(
+                "--healthcheck-rollup-boost-partial-healthiness-tolerance-limit and "
+                "--healthcheck-rollup-boost-partial-healthiness-tolerance-interval-s: "
+                "set both the limit and the interval, or neither"
+            )

@@ -19,6 +19,8 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NoReturn
 
+from flashblocks.wire.named_values import unique_dict
+
 FILE_BYTES_MAX: Final = 1 << 30
 UNPACKED_BYTES_MAX: Final = 256 << 20
 """Limit on what a compressed file expands to. An alloc of a million accounts has about 100 MB."""
@@ -61,9 +63,9 @@ def read_text(path: Path | str, characters_max: int = FILE_BYTES_MAX) -> str:
     return text
 
 
-def read_json(path: Path | str) -> Any:
-    """Read the JSON value in a file. Raises FileError or OSError."""
-    return _parse_text(read_text(path), str(path))
+def read_json(path: Path | str, *, unique_keys: bool = False) -> Any:
+    """Read the JSON value in a file. Raises FileError, with `unique_keys` also for a repeated key, or OSError."""
+    return _parse_text(read_text(path), str(path), unique_keys)
 
 
 def decode_text(content: bytes, name: str) -> str:
@@ -191,7 +193,7 @@ def _open_decompressor(kind: str, content: BytesIO) -> tuple[Any, tuple[type[Exc
     return zstd.ZstdFile(content), (EOFError, zstd.ZstdError)
 
 
-def _parse_text(text: str, name: str) -> Any:
+def _parse_text(text: str, name: str, unique_keys: bool = False) -> Any:
     # Every value but the outermost follows one of the first three. Those in strings only make the limit stricter.
     if sum(text.count(mark) for mark in (",", "[", "{", "//", "/*") if mark[0] in text) > VALUES_MAX:
         raise FileError(f"{name}: more than the limit of {VALUES_MAX:,} JSON values")
@@ -202,7 +204,10 @@ def _parse_text(text: str, name: str) -> Any:
             raise ValueError(f"nested deeper than the limit of {DEPTH_MAX} levels")
         if _TRAILING_COMMA.search(text):
             text = _UP_TO_TRAILING_COMMA.sub(lambda found: found[1] + " " * len(found[2]), text)
-        return json.loads(text, parse_float=_parse_exact_number, parse_constant=_reject_constant)
+        hook = unique_dict if unique_keys else None
+        return json.loads(
+            text, parse_float=_parse_exact_number, parse_constant=_reject_constant, object_pairs_hook=hook
+        )
     except json.JSONDecodeError as error:
         if not text or text.isspace():
             raise FileError(f"{name}: the file is empty") from None

@@ -1,6 +1,7 @@
 """`flashblocks run` reads its own flags, upstream flags and the environment, in that order of precedence."""
 
 import argparse
+import os
 from typing import Any
 
 import pytest
@@ -9,6 +10,11 @@ from flashblocks.actors.component import process
 from flashblocks.actors.component.registry import COMPONENTS
 from flashblocks.cli import run
 from flashblocks.cli.main import main
+from tests.support.ports import CLOSED_ADDRESS
+
+PROXY = f"websocket-proxy --upstream-ws ws://{CLOSED_ADDRESS}"
+BOOST = f"rollup-boost --l2-url http://{CLOSED_ADDRESS} --builder-url http://{CLOSED_ADDRESS}"
+BOOST += f" --builder-ws-url ws://{CLOSED_ADDRESS}"
 
 
 @pytest.fixture
@@ -41,14 +47,6 @@ def test_flags_override_environment(started: list[tuple[str, dict[str, Any]]], m
 def test_accepts_upstream_flags(started: list[tuple[str, dict[str, Any]]]) -> None:
     assert main(["run", "conductor", "--raft.server.id", "sequencer-1", "--consensus.port=50051"]) == 0
     assert started[0][1] == {"name": "sequencer-1", "raft_port": "50051"}
-
-
-def test_conductor_keeps_the_ipv4_wildcard_on_a_kernel_without_ipv6(
-    started: list[tuple[str, dict[str, Any]]], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("socket.has_ipv6", False)
-    assert main(["run", "conductor", "--rpc.addr", "0.0.0.0"]) == 0
-    assert started[0][1]["host"] == "0.0.0.0"
 
 
 def test_accepts_upstream_rollup_boost_command_line(
@@ -151,3 +149,71 @@ def test_component_help_describes_settings(component: str, capsys: pytest.Captur
     if component == "websocket-proxy":
         description = "Maximum number of subscriber connections per IP address; 0 means no limit"
         assert f"--per-ip-connection-limit VALUE {description} (default: 10)" in output
+
+
+def service_variables(name: str) -> dict[str, str]:
+    """Return the variables that Kubernetes sets for a Service."""
+    link = "tcp://10.0.0.9:8545"
+    return {
+        **{f"{name}_PORT": link, f"{name}_SERVICE_HOST": "10.0.0.9", f"{name}_SERVICE_PORT": "8545"},
+        **{f"{name}_SERVICE_PORT_HTTP": "8545", f"{name}_PORT_8545_TCP": link, f"{name}_PORT_8545_TCP_PROTO": "tcp"},
+        **{f"{name}_PORT_8545_TCP_PORT": "8545", f"{name}_PORT_8545_TCP_ADDR": "10.0.0.9"},
+    }
+
+
+@pytest.mark.parametrize(
+    ("component", "service"),
+    [
+        ("websocket-proxy", "FLASHBLOCKS_WEBSOCKET_PROXY"),
+        ("conductor", "OP_CONDUCTOR"),
+        ("conductor", "OP_CONDUCTOR_RPC"),
+        ("op-node", "OP_NODE_METRICS"),
+        ("builder", "FLASHBLOCKS"),
+        ("rollup-boost", "RPC"),
+    ],
+)
+def test_variables_of_a_kubernetes_service_are_no_settings(
+    component: str,
+    service: str,
+    started: list[tuple[str, dict[str, Any]]],
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    libraries = service_variables("RAY_GCS_SERVER") | service_variables("OTEL_COLLECTOR")
+    for name, value in (service_variables(service) | libraries).items():
+        monkeypatch.setenv(name, value)
+    assert main(["run", component]) == 0
+    assert started == [(component, {"name": component})]
+    assert capsys.readouterr().err == ""
+    assert libraries.keys().isdisjoint(os.environ)
+
+
+@pytest.mark.parametrize(
+    ("command", "source", "value"),
+    [
+        (PROXY, "FLASHBLOCKS_WEBSOCKET_PROXY_PORT", "many"),
+        (PROXY, "LISTEN_ADDR", "127.0.0.1:99999"),
+        (PROXY, "LOG_LEVEL", "loud"),
+        (PROXY, "METRICS_ADDR", "nowhere"),
+        (PROXY, "METRICS_GLOBAL_LABELS", "zone=a,zone=b"),
+        (PROXY, "API_KEYS", "shop:hunter2,desk:hunter2"),
+        (PROXY, "FLASHBLOCKS_WEBSOCKET_PROXY_TRUSTED_PROXY_ADDRESSES", "balancer"),
+        (PROXY, "FLASHBLOCKS_WEBSOCKET_PROXY_JWT_SECRET_PATH", "/no/such/file"),
+        (PROXY, "--global-connection-limit", "many"),
+        (BOOST, "EXECUTION_MODE", "sometimes"),
+        (BOOST, "L2_JWT_TOKEN", "hunter2"),
+        ("conductor", "OP_CONDUCTOR_RPC_PORT", "many"),
+        ("conductor", "--raft-peers", "a=h:1,b=h:2,b=h:3"),
+        ("conductor", "FLASHBLOCKS_CONDUCTOR_RAFT_PEERS", "a=h"),
+        ("conductor", "--peer-urls", "http://user:hunter2@a"),
+        ("conductor", "--peer-urls", "http://user:hunter2@a?b=1,http://user:hunter2@a?b=2"),
+    ],
+)
+def test_error_names_the_variable_or_flag_that_caused_it_and_no_secret(
+    command: str, source: str, value: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv(source, value)
+    assert main(["run", *command.split(), *([source, value] if source.startswith("--") else [])]) == 2
+    output = capsys.readouterr().err
+    assert f" {source}: " in output
+    assert "hunter2" not in output

@@ -23,7 +23,9 @@ Every command also has `--help`. An argument `@FILE` is replaced with the argume
 `rollout`, `scale`, `backup`, `rotate-secrets` and `replace-host` change a cluster, and run one at a time."""
 SETTINGS_INTRODUCTION = """\
 These are the options of `flashblocks run COMPONENT`. `flashblocks up --set COMPONENT.KEY=VALUE` sets one for a whole
-cluster, where `KEY` is the option's name with underscores, such as `builder.max_gas_per_txn`."""
+cluster, where `KEY` is the option's name with underscores, such as `builder.max_gas_per_txn`.
+Write a list once, with commas, and without repeating a name. The variables that Kubernetes sets for a Service, such as
+`OP_CONDUCTOR_RPC_PORT=tcp://…`, are ignored."""
 SERVER_LIMITS_POINTER = "It also has the [server limits](#server-limits)."
 SERVER_LIMITS_INTRODUCTION = """\
 A component's own table lists one of these only if its default differs. [Limits](limits.md#resources) says what happens

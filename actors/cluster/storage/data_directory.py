@@ -80,7 +80,8 @@ def read_custom_genesis(genesis: Path | None, alloc: Path | None) -> CustomGenes
 
 def _read_option_file(option: str, path: Path | None, check: Callable[[Any], dict[str, Any]]) -> dict[str, Any] | None:
     try:
-        return None if path is None else check(read_json(path))
+        # A genesis is read as geth reads it, where the last of a repeated key counts.
+        return None if path is None else check(read_json(path, unique_keys=option == "--alloc"))
     except OSError as error:
         raise OptionsError(f"{option} {path}: {error.strerror}") from None
     except FileError as error:

@@ -18,6 +18,7 @@ from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.wire.base_time import BASE_TIME_PREDEPLOY as BASE_TIME
 from flashblocks.wire.files import parse_json, parse_uint, parse_unix_seconds, read_json, with_canonical_keys
 from flashblocks.wire.genesis_outline import read_json_outline
+from flashblocks.wire.named_values import unique_dict
 
 UPGRADES: Final = ("jovian", "karst", "lagoon", "denim")
 """The forks that a running chain can still activate, in order. Lagoon and Denim exclude each other."""
@@ -132,7 +133,7 @@ def read_alloc(document: Any) -> dict[str, dict[str, Any]]:
     if not isinstance(document, dict) or not any(map(_ADDRESS.fullmatch, document)):
         raise ValueError("no accounts by address found; expected {address: {balance, nonce, code, storage}}")
     accounts = _normalize_accounts(document, "", legacy=False)
-    return {_normalize_address(address): account for address, account in accounts.items()}
+    return unique_dict((_normalize_address(address), account) for address, account in accounts.items())
 
 
 def with_alloc(genesis: dict[str, Any], alloc: Mapping[str, dict[str, Any]]) -> dict[str, Any]:

@@ -66,6 +66,14 @@ async def test_start_failure_includes_the_log_tail(tmp_path: Path, code: str, pr
     await external.close()
 
 
+async def test_program_does_not_get_a_service_link_as_its_port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("OP_NODE_RPC_PORT", "tcp://10.0.0.9:9545")
+    external = create_external(tmp_path, 1, "import os; raise SystemExit(os.environ.get('OP_NODE_RPC_PORT', 'unset'))")
+    with pytest.raises(CannotStart, match="\n  unset"):
+        await external.start()
+    await external.close()
+
+
 @pytest.mark.parametrize("condition", CONDITIONS)
 async def test_a_program_does_not_depend_on_its_log(tmp_path: Path, condition: str) -> None:
     external = create_external(tmp_path, 1, "print('line\\n' * 10**6, flush=True); raise SystemExit('the end')")

@@ -10,6 +10,7 @@ import pytest
 import structlog
 
 from flashblocks.actors.cluster.ports import can_listen
+from flashblocks.actors.component.process import with_standalone_wildcards
 from flashblocks.actors.external import relay
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.server import RpcServer
@@ -68,6 +69,11 @@ def test_access_lists_treat_a_mapped_address_as_its_ipv4_address(entry):
     allowed = AddressAllowlist([entry])
     assert "10.0.0.9" in allowed and "::ffff:10.0.0.9" in allowed
     assert "10.0.1.9" not in allowed and "::ffff:10.0.1.9" not in allowed
+
+
+def test_conductor_keeps_the_ipv4_wildcard_on_a_kernel_without_ipv6(monkeypatch):
+    monkeypatch.setattr("socket.has_ipv6", False)
+    assert with_standalone_wildcards("conductor", {"host": "0.0.0.0"}) == {"host": "0.0.0.0"}
 
 
 async def check_commands(directory):

@@ -4,7 +4,9 @@ import asyncio
 from contextlib import aclosing
 
 import pytest
+from websockets.asyncio.client import connect
 from websockets.asyncio.server import serve
+from websockets.exceptions import InvalidStatus
 
 from flashblocks.cli.stream import SeenFlashblock, follow_stream
 from flashblocks.client import preconfirmed, stream
@@ -113,3 +115,11 @@ async def test_preconfirmed_finds_a_transaction_in_any_retained_block(query, num
         await publish(cluster, frames(range(7, 16), [(number, 1)]))
         found = await preconfirmed(cluster.url + query, keccak256(bytes([2, number, 1])))
     assert (found.number, found.index) == (number, 1)
+
+
+async def test_repeated_filter_parameter_is_rejected():
+    async with ProxyHarness() as cluster:
+        with pytest.raises(InvalidStatus) as rejected:
+            await connect(f"{cluster.url}?{BY_ADDRESS}&addresses=0x{'12' * 20}")
+    assert rejected.value.response.status_code == 400
+    assert b"'addresses' is repeated" in rejected.value.response.body

@@ -27,12 +27,12 @@ async def publish_blocks(cluster, numbers, interval_s):
         await asyncio.sleep(interval_s)
 
 
-@pytest.mark.usefixtures("idle_clock")
 @pytest.mark.parametrize(
     ("query", "interval_s", "settings"),
     [(BY_ADDRESS, 1, {}), (BY_ADDRESS, 1, {"client_ping_enabled": False}), ("", 10, {"stale_after_ms": 30_000})],
 )
-async def test_stream_is_silent_only_once_a_flashblock_is_overdue(query, interval_s, settings):
+async def test_stream_is_silent_only_once_a_flashblock_is_overdue(query, interval_s, settings, idle_clock):
+    idle_clock.speed = 100
     now = asyncio.get_running_loop().time
     received_at = []
 
@@ -41,7 +41,7 @@ async def test_stream_is_silent_only_once_a_flashblock_is_overdue(query, interva
             received_at.append(now())
 
     async with (
-        ProxyHarness(client_ping_interval_ms=600_000, **settings) as cluster,
+        ProxyHarness(client_ping_interval_ms=600_000, subscriber_ping_interval_ms=600_000, **settings) as cluster,
         aiohttp.ClientSession() as session,
         session.ws_connect(f"{cluster.url}?{query}", autoping=False) as link,
     ):

@@ -80,6 +80,14 @@ def test_imports_alloc_from_foundry_and_anvil_dumps(tmp_path: Path) -> None:
         prepare_data_directory(directory, ClusterOptions(), 1_900_000_000, read_custom_genesis(None, file))
 
 
+@pytest.mark.parametrize("again", ["0x" + "ab" * 20, "AB" * 20])
+def test_rejects_an_alloc_that_repeats_an_account(tmp_path: Path, again: str) -> None:
+    file = tmp_path / "alloc.json"
+    file.write_text(f'{{"0x{"ab" * 20}": {{"balance": "0x1"}}, "{again}": {{"balance": "0x2"}}}}')
+    with pytest.raises(OptionsError, match=r"--alloc .*abab' is repeated"):
+        read_custom_genesis(None, file)
+
+
 @pytest.mark.parametrize(("content", "text"), [("{}", "config and alloc and gasLimit missing"), ("[", "own.json")])
 def test_rejects_invalid_genesis_file(tmp_path: Path, content: str, text: str) -> None:
     file = tmp_path / "own.json"

@@ -254,9 +254,13 @@ def test_new_round_trip_and_settings_replace_the_stored_ones(tmp_path):
 
 def test_settings_that_an_earlier_release_has_stored_are_migrated(tmp_path):
     earlier = {"rpc-node": {"builder_ws_urls": "ws://a"}, "conductor": {"builder_url": "http://a/b c"}}
+    earlier["websocket-proxy"] = {"metrics_global_labels": "a=1,b=2, a=3"}
     stored = read_stored_cluster(write_directory(tmp_path, replace(THREE, overrides=earlier)))
     options, _ = reconcile(ClusterOptions(), UNTUNED, stored)
-    assert options.overrides == {"conductor": {"builder_url": "http://a/b%20c"}}
+    assert options.overrides == {
+        "conductor": {"builder_url": "http://a/b%20c"},
+        "websocket-proxy": {"metrics_global_labels": "a=3,b=2"},
+    }
 
 
 def test_stored_setting_that_no_longer_applies_is_refused(tmp_path):
