@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from pathlib import Path
 from types import UnionType
 from typing import Annotated, Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
@@ -18,6 +17,7 @@ import msgspec
 
 from flashblocks.actors.component.aliases import ENVIRONMENT_PREFIXES, Alias, flag_aliases, ignored_flags
 from flashblocks.actors.component.command_line import suggest
+from flashblocks.actors.component.given_values import GivenValues
 from flashblocks.actors.component.log_levels import parse_log_level
 from flashblocks.actors.component.service_variables import is_service_variable
 from flashblocks.actors.component.trusted_proxies import LOCAL
@@ -32,7 +32,6 @@ _Port = Annotated[int, msgspec.Meta(ge=0, le=PORT_MAX)]
 
 ENVIRONMENT_PREFIX = "FLASHBLOCKS_"
 _SECRET = re.compile("key|secret|password|token")
-_FLAG = re.compile(r"(?<![\w'-])--[a-z][a-z0-9-]*")
 _URL_SUFFIXES = ("_url", "_urls", "upstream_ws")
 _NEVER_EMPTY = ("execution_mode", "l2_url", "engine_url", "op_node_url", "upstream_ws", "target_urls")
 """The settings whose type allows an empty value, with which the component cannot work."""
@@ -41,31 +40,6 @@ _TYPE_NAMES = {"int": "a whole number", "float": "a number", "bool": "true or fa
 
 class SettingsError(ValueError):
     """Invalid settings. The message names the option and what is expected."""
-
-
-class GivenValues(dict[str, Any]):
-    """Setting values by field, with the flag or the variable that has set each."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._sources: dict[str, str] = {}
-
-    def set(self, field: str, value: Any, source: str) -> None:
-        """Set a field's value, which comes from the flag or the variable `source`."""
-        self[field] = value
-        self._sources[field] = source
-
-    def explain(self, error: Exception) -> str:
-        """Return the message of an error about these values, naming each setting as it was given."""
-        message = str(error)
-        by_flag = {flag_name(field): source for field, source in self._sources.items()}
-        if _FLAG.search(message):
-            return _FLAG.sub(lambda flag: by_flag.get(flag[0], flag[0]), message)
-        for field, source in self._sources.items():
-            is_path = field.endswith(("_path", "_dir")) and self[field]
-            if is_path and re.search(rf"(^|[ ']){re.escape(str(Path(self[field])))}[:', ]", message):
-                return f"{source}: {message}"
-        return message
 
 
 @contextmanager
