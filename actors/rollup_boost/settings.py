@@ -12,7 +12,7 @@ from flashblocks.actors.component.options import Group, Host, LogLevel, Name
 from flashblocks.actors.component.settings import invalid_setting
 from flashblocks.rollup_boost.config import FLASHBLOCK_TIME_S_DEFAULT, MAX_UNSAFE_INTERVAL_S_DEFAULT, CoreConfig
 from flashblocks.rollup_boost.selection import BlockSelectionPolicy, ExecutionMode
-from flashblocks.wire.jwt import read_secret
+from flashblocks.wire.jwt import TokenError, read_secret
 from flashblocks.wire.keys import Secret
 
 
@@ -158,13 +158,15 @@ class JwtSecrets(msgspec.Struct, frozen=True):
 def load_secrets(settings: Settings) -> JwtSecrets:
     """Load the JWT secrets from the settings and their files. Raises OSError or ValueError."""
     common = read_jwt_secret(settings.jwt_secret_path)
-    l2 = _load_secret("l2_jwt_token", settings.l2_jwt_token, settings.l2_jwt_path) or common
-    builder = _load_secret("builder_jwt_token", settings.builder_jwt_token, settings.builder_jwt_path) or common
+    l2 = _load_secret("--l2-jwt-token", settings.l2_jwt_token, settings.l2_jwt_path) or common
+    builder = _load_secret("--builder-jwt-token", settings.builder_jwt_token, settings.builder_jwt_path) or common
     return JwtSecrets(common or l2, l2, builder)
 
 
-def _load_secret(token_field: str, token: str, path: str) -> Secret | None:
+def _load_secret(token_flag: str, token: str, path: str) -> Secret | None:
     if not token:
         return read_jwt_secret(path)
-    with invalid_setting(token_field):
+    try:
         return read_secret(token)
+    except TokenError as error:
+        raise TokenError(f"{token_flag}: {error}") from None
