@@ -27,6 +27,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+import psutil
 from helpers import CpuSpeedProbe, Durations, cpu_s
 
 from flashblocks.actors.cluster.progress import ProgressReader
@@ -166,10 +167,9 @@ def _components(endpoints: dict[str, Any]) -> dict[int, str]:
 
 def _pss_kb(pid: int) -> int:
     try:
-        lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()
-    except OSError:
+        return int(psutil.Process(pid).memory_full_info().pss) // 1024
+    except psutil.Error:
         return 0
-    return next(int(line.split()[1]) for line in lines if line.startswith("Pss:"))
 
 
 def format_breakdown(amounts: Counter[str], unit: str, digits: int = 2) -> str:

@@ -10,7 +10,6 @@ import asyncio
 import gc
 import json
 import math
-import os
 import statistics
 import sys
 import time
@@ -24,6 +23,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 import orjson
+import psutil
 from execution_workloads import (
     HOSTILE_CONTRACTS,
     TOKEN,
@@ -192,7 +192,7 @@ def state_root() -> dict[str, Any]:
 
 def resident_bytes() -> int:
     """Return the resident memory of this process in bytes."""
-    return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    return int(psutil.Process().memory_info().rss)
 
 
 def traces(repeats: int) -> dict[str, Any]:

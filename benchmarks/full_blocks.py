@@ -31,6 +31,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+import psutil
 from cluster_cost import FLASHBLOCKS, LATENCY_LIMITS_MS, STARTUP_SETTLE_S, Cluster, format_breakdown
 from helpers import CpuSpeedProbe, Durations, Figures, cpu_s, print_rows
 
@@ -212,8 +213,8 @@ def measure_anvil(options: argparse.Namespace) -> Figures:
     process = subprocess.Popen([options.anvil, *words], start_new_session=True)
 
     def cpu_seconds() -> Counter[str]:  # npm's anvil is a script that starts the binary
-        children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
-        return Counter(anvil=sum(cpu_s(int(pid)) for pid in (process.pid, *children)))
+        children = psutil.Process(process.pid).children()
+        return Counter(anvil=sum(cpu_s(each.pid) for each in (process, *children)))
 
     try:
         warm_up(target, options.steady_mgas)

@@ -21,6 +21,7 @@ from collections import Counter, defaultdict
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+import psutil
 from aiohttp import web
 from cluster_cost import FLASHBLOCKS, Cluster
 from helpers import Durations
@@ -204,7 +205,7 @@ class LongRun:
 
 
 def _program(pid: int) -> str:
-    return Path(f"/proc/{pid}/comm").read_text().strip()
+    return str(psutil.Process(pid).name())
 
 
 async def measure(options: argparse.Namespace) -> None:

@@ -23,6 +23,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from flashblocks.tracing import names
 from flashblocks.tracing.builder_spans import BuildTrace
 from flashblocks.tracing.context import transaction_root
@@ -41,7 +43,6 @@ NAME = "tracing-cost"
 COMMAND_S_MAX = 300.0
 WARM_UP_S = 10
 FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
-TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
 def cost_per_span_us(tracer: Tracer) -> float:
@@ -143,8 +144,8 @@ def _pids(obj: Any) -> Iterator[int]:
 
 
 def _processor_s(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
+    times = psutil.Process(pid).cpu_times()
+    return float(times.user + times.system)
 
 
 def share_of_a_core(directory: Path, groups: int, seconds: int, *, traced: bool) -> float:

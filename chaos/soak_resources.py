@@ -1,24 +1,21 @@
-"""Memory and file descriptor usage of every cluster process during a soak test, read from /proc."""
+"""Memory and file descriptor usage of every cluster process during a soak test."""
 
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Final
 
 import msgspec
+import psutil
 
 from flashblocks.chaos.target import DrillError, DrillTarget
 
 SAMPLE_PERIOD_S: Final = 5.0
 WARMUP_S: Final = 30.0
 """Process age from which growth is measured. A younger process is still filling its caches."""
-PROC: Final = Path("/proc")
 KIB: Final = 1024
-PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 
 class ResourceSample(msgspec.Struct, frozen=True):
@@ -52,9 +49,8 @@ class ResourceGrowth(msgspec.Struct, frozen=True):
 class ResourceMonitor:
     """Samples every process listed in endpoints.json, including processes that start later."""
 
-    def __init__(self, target: DrillTarget, proc: Path = PROC) -> None:
+    def __init__(self, target: DrillTarget) -> None:
         self._target = target
-        self._proc = proc
         self._samples: dict[tuple[str, int], list[ResourceSample]] = {}
 
     async def watch(self) -> None:
@@ -71,11 +67,11 @@ class ResourceMonitor:
             return  # the cluster is shutting down
         for name, pid in pids.items():
             try:
-                pages = int((self._proc / str(pid) / "statm").read_text().split()[1])
-                descriptors = len(os.listdir(self._proc / str(pid) / "fd"))
-            except (OSError, IndexError, ValueError):
+                process = psutil.Process(pid)
+                sample = ResourceSample(now, process.memory_info().rss, process.num_fds())
+            except psutil.Error:
                 continue
-            self._samples.setdefault((name, pid), []).append(ResourceSample(now, pages * PAGE_BYTES, descriptors))
+            self._samples.setdefault((name, pid), []).append(sample)
 
     def growth(self) -> list[ResourceGrowth]:
         """Return each process's growth, fastest first. Processes that exited during warm-up are omitted."""

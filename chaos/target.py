@@ -6,7 +6,8 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from functools import cached_property
-from pathlib import Path
+
+import psutil
 
 from flashblocks.actors.cluster.catch_up import CatchUpDeadline
 from flashblocks.actors.cluster.client import POLL_S, ClusterClient, ClusterError
@@ -141,7 +142,7 @@ class DrillTarget(ClusterClient):
 
 
 def _exists(pid: int) -> bool:
-    return is_remote_pid(pid) or Path(f"/proc/{pid}").exists()
+    return is_remote_pid(pid) or psutil.pid_exists(pid)
 
 
 def remote_hosts_skip_reason(target: DrillTarget) -> str | None:

@@ -12,6 +12,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
+
 from flashblocks.actors.component.processes import is_alive
 from flashblocks.tracing.disk_budget import RAY_LOGS_BYTES_MAX
 from flashblocks.wire.durable import write_file
@@ -22,7 +24,7 @@ ROTATION_VARIABLE = "RAY_ROTATION_MAX_BYTES"
 BLOCK_BYTES = 512
 FILE_BYTES_MIN = 4096  # counted for an empty file, which limits their number
 TAIL_BYTES = 64 * 1024
-SESSION_OPTION = re.compile(rb"\0--session_dir=([^\0]+)")
+SESSION_OPTION = "--session_dir="
 ROTATED_FILE = re.compile(r".*\.\d+(\.log|\.out|\.err)?")
 WORKER_FILE = re.compile(r".*[-_](?P<pid>\d{1,7})\.(log|out|err)")
 
@@ -30,9 +32,10 @@ WORKER_FILE = re.compile(r".*[-_](?P<pid>\d{1,7})\.(log|out|err)")
 def session_of(pids: Iterable[int]) -> Path | None:
     """Return the session directory of the raylet among *pids*. On a worker, the head has chosen it."""
     for pid in pids:
-        with suppress(OSError):
-            if found := SESSION_OPTION.search(Path(f"/proc/{pid}/cmdline").read_bytes()):
-                return Path(os.fsdecode(found[1]))
+        with suppress(psutil.Error):
+            for word in psutil.Process(pid).cmdline():
+                if word.startswith(SESSION_OPTION):
+                    return Path(word.removeprefix(SESSION_OPTION))
     return None
 
 

@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 
+import psutil
+
 EXIT_POLL_S = 0.1
-# The fields of /proc/PID/stat, counted after the program's name
-STATE_FIELD = 0
-PARENT_FIELD = 1
-START_TIME_FIELD = 19
+START_TIME_FIELD = 19  # of /proc/PID/stat, counted after the program's name
 
 
 async def wait_for_exit(pid: int) -> None:
@@ -34,31 +33,36 @@ async def wait_for_exit(pid: int) -> None:
 
 def is_alive(pid: int) -> bool:
     """Return whether the process exists and is not a zombie."""
-    return _read_state(pid) not in (b"Z", b"X")
+    return _read_status(pid) not in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD)
 
 
 def is_stalled(pid: int) -> bool:
     """Return whether a process is stopped by a signal or a debugger, or is in an uninterruptible wait."""
-    return _read_state(pid) in (b"T", b"t", b"D")
+    return _read_status(pid) in (psutil.STATUS_STOPPED, psutil.STATUS_TRACING_STOP, psutil.STATUS_DISK_SLEEP)
 
 
 def identify_process(pid: int) -> str:
-    """Return "PID:START_TIME", which differs from that of a later process with the same pid."""
-    return f"{pid}:{_read_stat(pid, START_TIME_FIELD).decode()}"
+    """Return "PID:START_TIME", which differs from that of a later process with the same pid.
+
+    The time is in ticks since the boot. psutil reports only a Unix time, which changes when the clock is set.
+    """
+    try:
+        with open(f"/proc/{pid}/stat", "rb") as file:
+            return f"{pid}:{file.read().rpartition(b')')[2].split()[START_TIME_FIELD].decode()}"
+    except OSError:
+        return f"{pid}:"
 
 
 def read_parent_pid(pid: int) -> int:
     """Return the pid of a process's parent, or 0 if there is none."""
-    return int(_read_stat(pid, PARENT_FIELD) or 0)
-
-
-def _read_state(pid: int) -> bytes:
-    return _read_stat(pid, STATE_FIELD) or b"X"
-
-
-def _read_stat(pid: int, field: int) -> bytes:
     try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            return file.read().rpartition(b")")[2].split()[field]
-    except OSError:
-        return b""
+        return int(psutil.Process(pid).ppid())
+    except psutil.Error:
+        return 0
+
+
+def _read_status(pid: int) -> str:
+    try:
+        return str(psutil.Process(pid).status())
+    except (psutil.Error, OSError, ValueError):  # ValueError: the pid is negative
+        return str(psutil.STATUS_DEAD)

@@ -4,22 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from pathlib import Path
 
-FIB_TRIE = Path("/proc/net/fib_trie")
+import psutil
 
 
 def local_addresses() -> list[str]:
     """Return this host's IPv4 addresses, except those of loopback."""
-    found = []
-    address = ""
-    for line in FIB_TRIE.read_text().splitlines():
-        words = line.split()
-        if words[:1] == ["|--"]:
-            address = words[1]
-        elif words[:3] == ["/32", "host", "LOCAL"] and not address.startswith("127."):
-            found.append(address)
-    return list(dict.fromkeys(found))
+    found = (each.address for own in psutil.net_if_addrs().values() for each in own if each.family == socket.AF_INET)
+    return list(dict.fromkeys(address for address in found if not address.startswith("127.")))
 
 
 def resolve(address: str) -> str:

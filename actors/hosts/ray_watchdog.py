@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import psutil
 
 from flashblocks.actors.cluster.ray_environment import GCS, HOST_DIRECTORY, RAY_PROCESSES
 from flashblocks.actors.cluster.ray_logs import TRIM_INTERVAL_S, record_session, session_of, trim_ray_logs
@@ -47,8 +48,8 @@ from flashblocks.wire.durable import PRIVATE_MODE, make_directory, write_file
 GRACEFUL_EXIT_STATUSES = (0, -signal.SIGTERM)
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 HEAD_ADDRESS_FILE = "ray_current_cluster"
-LOG_MONITOR_PROGRAM = b"log_monitor.py"
-AUTOSCALER_PROGRAM = b"autoscaler/_private/monitor.py"
+LOG_MONITOR_PROGRAM = "log_monitor.py"
+AUTOSCALER_PROGRAM = "autoscaler/_private/monitor.py"
 RAY_STOP_S_MAX = 10.0  # from the raylet's exit until ``ray stop`` has ended the log monitor
 RESTART_PAUSE_S = 2.0
 START_S_MAX = 120.0
@@ -320,12 +321,12 @@ def kill_autoscaler(files: WatchdogFiles) -> None:
                 os.kill(pid, signal.SIGKILL)
 
 
-def _find_program(watchdog: int, program: bytes) -> list[int]:
+def _find_program(watchdog: int, program: str) -> list[int]:
     """Return the descendants of *watchdog* whose command line contains *program*."""
     found = []
     for pid in descendants(watchdog):
-        with contextlib.suppress(OSError):
-            if program in Path(f"/proc/{pid}/cmdline").read_bytes():
+        with contextlib.suppress(psutil.Error):
+            if any(program in word for word in psutil.Process(pid).cmdline()):
                 found.append(pid)
     return found
 

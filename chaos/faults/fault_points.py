@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from pathlib import Path
+
+import psutil
 
 from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.undo import Undo, remove_paths
@@ -120,11 +121,9 @@ def fault_point_file(victim: Victim, point: str) -> Path:
 def fault_point_directory(pid: int) -> Path | None:
     """Return the directory in which a process's fault points are armed, or None if it was started without one."""
     try:
-        environment = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
-    except OSError:
+        return Path(psutil.Process(pid).environ()[FAULT_POINTS_VARIABLE])
+    except (psutil.Error, KeyError):
         return None
-    prefix = f"{FAULT_POINTS_VARIABLE}=".encode()
-    return next((Path(os.fsdecode(one.removeprefix(prefix))) for one in environment if one.startswith(prefix)), None)
 
 
 def fault_points_skip_reason(target: DrillTarget, actor: str = "conductor") -> str | None:
@@ -146,6 +145,7 @@ def uses_external_binary(target: DrillTarget, actor: str) -> bool:
 
 def _is_external_binary(pid: int) -> bool:
     try:
-        return "python" not in os.readlink(f"/proc/{pid}/exe")
-    except OSError:
+        program = psutil.Process(pid).exe()
+    except psutil.Error:
         return False
+    return bool(program) and "python" not in program

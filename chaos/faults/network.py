@@ -203,7 +203,10 @@ def raft_ports(groups: Iterable[Group]) -> list[int]:
 
 
 def socket_inodes(pids: Iterable[int]) -> set[int]:
-    """Return the inodes of the sockets that these processes have open. Exited processes are skipped."""
+    """Return the inodes of the sockets that these processes have open. Exited processes are skipped.
+
+    psutil would read the descriptors of every process on the machine, which is too slow for RESCAN_S.
+    """
     found = set()
     for pid in pids:
         with contextlib.suppress(OSError):

@@ -8,8 +8,9 @@ import signal
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from pathlib import Path
 from typing import Any
+
+import psutil
 
 from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.reaper import marked_processes
@@ -220,6 +221,6 @@ class RayProcessKilled(Fault):
 
 def _process_name(pid: int) -> str:
     try:
-        return Path(f"/proc/{pid}/comm").read_text().strip()
-    except OSError:
+        return str(psutil.Process(pid).name())
+    except psutil.Error:
         return ""

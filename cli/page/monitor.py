@@ -10,6 +10,8 @@ import asyncio
 import re
 from collections.abc import Callable
 
+import psutil
+
 from flashblocks.actors.cluster.endpoints import ComponentEntry
 from flashblocks.actors.cluster.status import NO_STATUS, Status
 from flashblocks.actors.hosts.remote_signals import is_remote_pid
@@ -270,15 +272,14 @@ class ClusterMonitor:
 
 
 def process_state(pid: int) -> str:
-    """Return `DOWN`, `HUNG` (stopped by a signal) or `HEALTHY` from /proc. Remote and unknown pids are `HEALTHY`."""
+    """Return `DOWN`, `HUNG` (stopped by a signal) or `HEALTHY`. Remote and unknown pids are `HEALTHY`."""
     if pid <= 0 or is_remote_pid(pid):
         return HEALTHY
     try:
-        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
-            state = file.read().rpartition(b") ")[2][:1]
-    except OSError:
+        status = psutil.Process(pid).status()
+    except (psutil.Error, OSError):
         return DOWN
-    return {b"T": HUNG, b"Z": DOWN}.get(state, HEALTHY)
+    return {psutil.STATUS_STOPPED: HUNG, psutil.STATUS_ZOMBIE: DOWN}.get(status, HEALTHY)
 
 
 def classify_component(process: str, pid: int, status_pid: int, status: Status | None) -> tuple[str, str]:

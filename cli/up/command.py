@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import psutil
 
 from flashblocks.actors.cluster.endpoints import Endpoints, Process, read_endpoints
 from flashblocks.actors.cluster.jaeger import JAEGER, V1_WARNING, JaegerError, find_jaeger
@@ -558,11 +559,8 @@ async def cancel_on_signal(work: Coroutine[Any, Any, int]) -> int:
 
 def _process_started_at() -> float:
     """Return the Unix time at which this process started, so that imports count toward the startup time."""
-    with open("/proc/self/stat", "rb") as file:
-        ticks = int(file.read().rpartition(b")")[2].split()[19])
-    with open("/proc/uptime", "rb") as file:
-        uptime_s = float(file.read().split()[0])
-    return time.time() - (uptime_s - ticks / os.sysconf("SC_CLK_TCK"))
+    since_boot_s: float = psutil.Process().create_time() - psutil.boot_time()  # the boot time is rounded to a second
+    return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + since_boot_s
 
 
 async def _run_cluster(

@@ -1,38 +1,28 @@
 """``flashblocks ray``: the generated command, address detection and the private token."""
 
+import os
+import shutil
 import socket
 import stat
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.hosts.host_addresses import local_addresses
 from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles
 from flashblocks.cli.host_ray import app
 from flashblocks.cli.main import main
 from flashblocks.cli.output import CommandError
 
-FIB_TRIE = """Main:
-  +-- 0.0.0.0/0 3 0 5
-     |-- 10.77.3.0
-        /24 link UNICAST
-     |-- 10.77.3.11
-        /32 host LOCAL
-     |-- 127.0.0.1
-        /32 host LOCAL
-     |-- 10.77.3.255
-        /32 link BROADCAST
-Local:
-     |-- 10.77.3.11
-        /32 host LOCAL
-"""
 
-
-def test_reads_local_addresses_from_routing_table(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr("flashblocks.actors.hosts.host_addresses.FIB_TRIE", routes := tmp_path / "routes")
-    for text, addresses in ((FIB_TRIE, ["10.77.3.11"]), ("", [])):
-        routes.write_text(text)
-        assert local_addresses() == addresses
+@pytest.mark.extended
+@pytest.mark.skipif(os.geteuid() != 0 or shutil.which("ip") is None, reason="needs root and ip")
+def test_local_addresses_are_those_of_ipv4_outside_loopback() -> None:
+    code = "from flashblocks.actors.hosts.host_addresses import local_addresses; print(local_addresses())"
+    script = 'set -e; ip link set lo up; "$@"; ip address add 10.77.3.11/24 dev lo; "$@"'
+    command = ["unshare", "--net", "sh", "-c", script, "sh", sys.executable, "-c", code]
+    assert subprocess.check_output(command, text=True).splitlines() == ["[]", "['10.77.3.11']"]
 
 
 def test_a_dry_run_prints_environment_and_command(capsys: pytest.CaptureFixture[str]) -> None:
@@ -120,8 +110,7 @@ def test_edge_host_is_found_by_any_name_or_address(edge, resources, tmp_path, mo
             raise socket.gaierror("Name or service not known")
         return [(0, 0, 0, "", ({"edge-1": "10.0.0.21", "alias": "127.0.1.1", "other": "10.0.0.22"}.get(name, name), 0))]
 
-    (tmp_path / "routes").write_text(FIB_TRIE)
-    monkeypatch.setattr("flashblocks.actors.hosts.host_addresses.FIB_TRIE", tmp_path / "routes")
+    monkeypatch.setattr("flashblocks.cli.host_ray.local_addresses", lambda: ["10.77.3.11"])
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
     start = ["start", "--head-address", "10.0.0.1", "--node-address", "10.0.0.21", "--dry-run", "--edge"]
     assert app([*start, edge]) == 0

@@ -1,13 +1,20 @@
-"""Tests that per-process resource growth is read from /proc and measured from the end of warm-up."""
+"""Tests that per-process resource growth is measured from the end of warm-up."""
 
-import os
-from pathlib import Path
+import subprocess
+import sys
 
-from flashblocks.chaos.soak_resources import PAGE_BYTES, WARMUP_S, ResourceMonitor, growth_table
+import pytest
+
+from flashblocks.chaos.soak_resources import WARMUP_S, ResourceMonitor, growth_table
 from flashblocks.chaos.target import DrillTarget
 from tests.support.endpoints import write_endpoints
 
-MIB_PAGES = 1024 * 1024 // PAGE_BYTES
+HOLDER = """
+held = []
+for mib in map(int, open(0)):
+    held = [*held, (open("/dev/null"), b"x" * (mib << 20))] if mib else held[:-1]
+    print(flush=True)
+"""
 
 
 def endpoints(tmp_path, pid, proxy_pid=0):
@@ -16,11 +23,19 @@ def endpoints(tmp_path, pid, proxy_pid=0):
     return DrillTarget(write_endpoints(tmp_path / "endpoints.json", groups=groups, proxies=proxies))
 
 
-def process(proc: Path, pid: int, mib: int, descriptors: int) -> None:
-    (proc / str(pid) / "fd").mkdir(parents=True, exist_ok=True)
-    (proc / str(pid) / "statm").write_text(f"99999 {mib * MIB_PAGES} 0 0 0 0 0\n")
-    for number in range(descriptors):
-        (proc / str(pid) / "fd" / str(number)).touch()
+@pytest.fixture
+def process():
+    """Return a process that holds one more file and that many more MiB for each line, or frees the last for 0."""
+    with subprocess.Popen(
+        [sys.executable, "-S", "-c", HOLDER], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as process:
+        yield process
+
+
+def grow(process, mib):
+    process.stdin.write(b"%d\n" % mib)
+    process.stdin.flush()
+    process.stdout.readline()
 
 
 def test_lists_every_running_process(tmp_path):
@@ -28,37 +43,23 @@ def test_lists_every_running_process(tmp_path):
     assert target.endpoints().pids() == {"sequencer-0/conductor": 11, "proxy-0": 12}
 
 
-def test_growth_is_measured_after_warmup(tmp_path):
-    resources = ResourceMonitor(endpoints(tmp_path, 11), tmp_path)
-    for at_s, mib, descriptors in (
-        (0.0, 50, 5),
-        (WARMUP_S, 100, 10),
-        (WARMUP_S + 1800, 130, 12),
-        (WARMUP_S + 3600, 120, 11),
-    ):
-        process(tmp_path, 11, mib, descriptors)
+def test_growth_is_measured_after_warmup(tmp_path, process):
+    resources = ResourceMonitor(endpoints(tmp_path, process.pid))
+    for at_s, changes in ((0.0, [1]), (WARMUP_S, [5]), (WARMUP_S + 1800, [20, 10]), (WARMUP_S + 3600, [0])):
+        for mib in changes:
+            grow(process, mib)
         resources.sample(at_s)
     (grown,) = resources.growth()
-    assert (grown.resident_mib_warm, grown.resident_mib_last, grown.resident_mib_most) == (100, 120, 130)
-    assert (grown.descriptors_warm, grown.descriptors_last, grown.descriptors_most) == (10, 12, 12)
-    assert grown.mib_per_hour == 20
+    assert grown.resident_mib_most - grown.resident_mib_warm == pytest.approx(30, abs=3)
+    assert grown.mib_per_hour == pytest.approx(20, abs=3)
+    assert (grown.descriptors_last, grown.descriptors_most) == (grown.descriptors_warm + 1, grown.descriptors_warm + 2)
     assert "sequencer-0/conductor" in growth_table([grown])
 
 
-def test_short_lived_or_missing_process_is_omitted(tmp_path):
-    resources = ResourceMonitor(endpoints(tmp_path, 11), tmp_path)
-    process(tmp_path, 11, 50, 5)
+def test_short_lived_or_missing_process_is_omitted(tmp_path, process):
+    resources = ResourceMonitor(endpoints(tmp_path, process.pid))
     resources.sample(0.0)
     resources.sample(WARMUP_S / 2)
-    assert resources.growth() == []
-    gone = ResourceMonitor(endpoints(tmp_path, 77), tmp_path)
-    gone.sample(0.0)
-    assert gone.growth() == []
-
-
-def test_a_real_process_is_read(tmp_path):
-    resources = ResourceMonitor(endpoints(tmp_path, os.getpid()))
-    resources.sample(0.0)
+    process.communicate()
     resources.sample(WARMUP_S)
-    (grown,) = resources.growth()
-    assert grown.resident_mib_last > 5 and grown.descriptors_last > 2
+    assert resources.growth() == []
