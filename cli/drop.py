@@ -15,11 +15,11 @@ from flashblocks.cli.discovery import (
     read_cluster_secret,
 )
 from flashblocks.cli.output import CommandError, print_json, print_line
+from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keys import Secret
+from flashblocks.wire.pasted import ADDRESS_BYTES, HASH_BYTES, parse_hex
 
 RESPONSE_S_MAX = 25.0
-HASH_CHARACTERS = 66
-ADDRESS_CHARACTERS = 42
 ALL = "all"
 
 
@@ -58,10 +58,10 @@ def _rpc_call_for(subject: str) -> tuple[str, ...]:
     """Return the RPC method and parameters that drop *subject*. Raise `CommandError` if it is invalid."""
     if subject == ALL:
         return ("admin_clearTxpool",)
-    if subject.startswith("0x") and len(subject) == HASH_CHARACTERS:
-        return "admin_dropTransaction", subject
-    if subject.startswith("0x") and len(subject) == ADDRESS_CHARACTERS:
-        return "admin_dropSenderTransactions", subject
+    if tx_hash := parse_hex(subject, [HASH_BYTES]):
+        return "admin_dropTransaction", data(tx_hash)
+    if sender := parse_hex(subject, [ADDRESS_BYTES]):
+        return "admin_dropSenderTransactions", data(sender)
     raise CommandError(f"expected a transaction hash, an address or '{ALL}'; got {subject!r}")
 
 

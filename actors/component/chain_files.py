@@ -18,6 +18,7 @@ from flashblocks.wire.fork_origin import ForkOrigin
 from flashblocks.wire.genesis_outline import read_json_outline
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.keys import Secret
+from flashblocks.wire.pasted import normalize_hex
 
 CHAIN_FILE = "chain.json"
 FORK_FILE = "fork.json"
@@ -34,7 +35,7 @@ def read_genesis_hash(given: str, genesis_path: str) -> bytes:
         ValueError: If no source has the hash. The message names the option to set.
     """
     if given:
-        return to_bytes(given, 32, "--genesis-hash")
+        return to_bytes(normalize_hex(given), 32, "--genesis-hash")
     for path in _chain_file_paths(genesis_path):
         try:
             chain = read_json(path)

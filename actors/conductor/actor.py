@@ -72,8 +72,8 @@ from flashblocks.replicated_state.commands import StateChange
 from flashblocks.tracing.fault_spans import RECORD_FAULT_METHOD, FaultTrace
 from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.wire.frames import Frame, RewindFrame
-from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.jwt import derive_peer_secret, derive_stream_secret
+from flashblocks.wire.pasted import HASH_BYTES, parse_block_number, parse_hex
 
 EXECUTION_S_MAX = 0.5
 SHUTDOWN_TRANSFER_S_MAX = 1.0
@@ -519,13 +519,12 @@ def _start_block(settings: Settings) -> tuple[int, bytes]:
     path = settings.genesis_path
     if not settings.start_block:
         return read_genesis_number(path), read_genesis_hash(settings.genesis_hash, path)
-    try:
-        number, block_hash = settings.start_block.split(":")
-        if not 0 <= int(number, 0) < 1 << 64:
-            raise ValueError(number)
-        return int(number, 0), to_bytes(block_hash, 32)
-    except ValueError:
-        raise ValueError(f"--start-block must be NUMBER:HASH, not {settings.start_block!r}") from None
+    number_text, _, hash_text = settings.start_block.partition(":")
+    number = parse_block_number(number_text)
+    block_hash = parse_hex(hash_text, [HASH_BYTES])
+    if number is None or block_hash is None:
+        raise ValueError(f"--start-block must be NUMBER:HASH, not {settings.start_block!r}")
+    return number, block_hash
 
 
 def build_raft_settings(settings: Settings, platform: Platform = REAL_PLATFORM) -> RaftSettings:

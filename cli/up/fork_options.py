@@ -7,7 +7,6 @@ import asyncio
 import time
 from ipaddress import ip_address
 from pathlib import Path
-from string import hexdigits
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
@@ -19,11 +18,11 @@ from flashblocks.actors.component.urls import url_argument
 from flashblocks.cli.output import CommandError, print_notice
 from flashblocks.execution.accounts import FundedAccount
 from flashblocks.wire.forwarded_for import is_loopback
+from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.pasted import HASH_BYTES, parse_block_number, parse_hex
 
 CALLS_PER_S_MAX = 100_000.0
 TAGS = ("latest", "safe", "finalized")
-HASH_DIGITS = 64
-NUMBER_DIGITS_MAX = 16
 
 
 class ForkSetup(NamedTuple):
@@ -227,16 +226,12 @@ def _is_ip_or_localhost(host: str) -> bool:
 
 def _parse_block(text: str) -> str:
     text = text.strip().strip("\"'").replace("_", "").replace(",", "")
-    digits = text.removeprefix("0x")
     if text in TAGS:
         return "" if text == "latest" else text
-    if text.isascii() and text.isdecimal():
-        return text
-    if text.startswith("0x") and digits and set(digits) <= set(hexdigits):
-        if len(digits) == HASH_DIGITS:
-            return text.lower()
-        if len(digits) <= NUMBER_DIGITS_MAX:
-            return str(int(digits, 16))
+    if block_hash := parse_hex(text, [HASH_BYTES]):
+        return data(block_hash)
+    if (number := parse_block_number(text)) is not None:
+        return str(number)
     raise argparse.ArgumentTypeError(
         f"expected a block number, a 32-byte hash, or one of {', '.join(TAGS)}; got {text!r}"
     )

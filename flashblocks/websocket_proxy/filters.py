@@ -12,6 +12,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.hexadecimal import WireError, to_bytes
+from flashblocks.wire.pasted import normalize_hex
 
 PROGRESS_PARAMETER = "progress"
 """With this set to `true`, a subscriber to frames gets each index 0 that its filter rejects, without a body.
@@ -126,6 +127,6 @@ def _parse_terms(parameters: Mapping[str, str], name: str, length: int) -> froze
     if len(texts) > TERMS_MAX:
         raise InvalidFilter(f"{name}: more than {TERMS_MAX} entries")
     try:
-        return frozenset(to_bytes(text, length, name) for text in texts)
+        return frozenset(to_bytes(normalize_hex(text), length, name) for text in texts)
     except WireError as error:
         raise InvalidFilter(str(error)) from None

@@ -95,6 +95,12 @@ def test_calls_every_rpc_node_and_counts_each_transaction_once(
     assert (first, second, json.loads("".join(rest))) == ("dropped 1", "dropped 1", {"dropped": 3})
 
 
+@pytest.mark.parametrize(("pasted", "sent"), [(HASH[2:], HASH), (f" {ACCOUNT.upper()}\n", ACCOUNT)])
+def test_accepts_pasted_forms(pasted: str, sent: str, servers: AdminServers, cluster: dict[str, Any]) -> None:
+    cluster["rpc_nodes"] = [servers.start("rpc-0", lambda what: what == sent)]
+    assert main(["drop", pasted]) == 0
+
+
 def test_calls_ingresses_without_rpc_node(
     servers: AdminServers, cluster: dict[str, Any], capsys: pytest.CaptureFixture[str]
 ) -> None:

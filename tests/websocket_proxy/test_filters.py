@@ -88,6 +88,10 @@ def test_rejects_invalid_filter(parameters):
         parse_filter(parameters)
 
 
+def test_terms_need_no_prefix():
+    assert parse_filter({"addresses": sender.hex().upper()}).addresses == {sender}
+
+
 def test_bulk_address_search_equals_individual_search():
     unrelated = [number.to_bytes(20, "big") for number in range(1, 300)]
     index = FlashblockIndex(flashblock(current_receipt))

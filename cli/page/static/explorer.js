@@ -11,9 +11,15 @@ import { ago, count, gas, plural } from './format.js';
 const SCAN_BATCH_BLOCKS = 50;
 const hex = (number) => `0x${number.toString(16)}`;
 
+/** Return a pasted hash or address as JSON-RPC writes it, and any other text trimmed. */
+function normalizeHex(text) {
+  const digits = /^(?:0x)?([0-9a-f]{40}|[0-9a-f]{64})$/i.exec(text.trim())?.[1];
+  return digits ? `0x${digits.toLowerCase()}` : text.trim();
+}
+
 /** Return the URL for a search term: a block number, a block or transaction hash, or an address. */
 export async function resolveSearch(connection, text) {
-  const id = text.trim().replace(/,/g, '');
+  const id = normalizeHex(text.replace(/,/g, ''));
   if (/^\d+$/.test(id)) return `/block/${id}`;
   if (/^0x[0-9a-f]{40}$/i.test(id)) return `/address/${id}`;
   if (/^0x[0-9a-f]{64}$/i.test(id)) {
@@ -23,7 +29,8 @@ export async function resolveSearch(connection, text) {
 }
 
 export function Explorer({ page, model, path }) {
-  const [, kind, id] = path.split('/');
+  const [, kind, given = ''] = path.split('/');
+  const id = normalizeHex(given.replaceAll('%20', ' '));
   const View = { tx: Transaction, block: Block, address: Address }[kind];
   return html`<${View} key=${path} ...${{ page, model, id }} /><${DropAbi} />`;
 }

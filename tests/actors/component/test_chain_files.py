@@ -16,6 +16,7 @@ HASH = "0x" + "ab" * 32
 
 def test_explicit_genesis_hash_is_used(tmp_path: Path) -> None:
     assert read_genesis_hash(HASH, str(tmp_path / "genesis.json")) == b"\xab" * 32
+    assert read_genesis_hash("AB" * 32, "") == b"\xab" * 32
 
 
 def test_reads_genesis_hash_from_chain_json(tmp_path: Path) -> None:

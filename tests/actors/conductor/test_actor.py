@@ -325,7 +325,7 @@ async def test_conductors_with_empty_logs_take_over_an_existing_chain(world: Wor
         head_hash = await leader.op_node_rpc().call("admin_stopSequencer")
         number = leader.head
         await until(lambda: all(group.head == number for group in deployment.groups), "every group has the last block")
-        deployment.start_block = f"{number}:{head_hash}"
+        deployment.start_block = f"0{number}:{head_hash[2:]}"  # as it may be pasted
         for group in deployment.groups:
             await group.kill_conductor()
             shutil.rmtree(tmp_path / group.name)

@@ -67,6 +67,24 @@ async def test_connecting_then_load_without_effect_then_disconnected(tmp_path: P
         await page.close()
 
 
+@pytest.mark.extended
+async def test_search_and_routes_accept_a_pasted_hash(tmp_path: Path) -> None:
+    path = tmp_path / "endpoints.json"
+    path.write_bytes(orjson.dumps(ENDPOINTS | {"stream": []}))
+    page = Page(Settings(name="page-0", port=0, endpoints_path=str(path)), structlog.get_logger())
+    await page.start()
+    try:
+        async with browser() as tab:
+            await tab.open(f"{page.server.url}/block/{'1' * 64}")
+            await tab.wait_for(f"document.querySelector('h2')?.textContent === 'Block 0x{'1' * 64}'")
+            await tab.evaluate("document.querySelector('[name=what]').focus()")
+            await tab.call("Input.insertText", text=f" {'AB' * 20} ")
+            await tab.press("Enter", "\r")
+            await tab.wait_for(f"location.pathname === '/address/0x{'ab' * 20}'")
+    finally:
+        await page.close()
+
+
 RECORD_WEBSOCKETS = """
 window.sent = [];
 window.WebSocket = class extends WebSocket {

@@ -54,6 +54,8 @@ def test_rejects_conflicting_options(arguments: list[str], message: str, tmp_pat
     [
         ("154_000_000", "154000000"),
         ("154,000,000", "154000000"),
+        ("1" * 64, "0x" + "1" * 64),
+        ("0X" + "AB" * 32, "0x" + "ab" * 32),
         ("0x92dda80", "154000000"),
         ("'latest'", ""),
         ("finalized", "finalized"),
