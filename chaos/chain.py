@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import json
 import math
 import random
 import secrets
 import time
-import urllib.request
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -34,7 +32,6 @@ from flashblocks.chaos.observers import ChainObserver
 from flashblocks.chaos.recorder import Recorder
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.target import DrillError, DrillTarget, remote_hosts_skip_reason
-from flashblocks.http_proxy import open_url
 from flashblocks.network_faults.rpc import RPC_FAULTS
 from flashblocks.network_faults.selection import RATE_DEFAULT, parse_selection
 from flashblocks.wire.jsonrpc import request_object
@@ -208,10 +205,12 @@ class Chain:
 
     def call(self, method: str, *params: Any) -> Any:
         """Make a JSON-RPC call and return its result. Raise RuntimeError with the node's message on error."""
-        body = json.dumps(request_object(method, *params)).encode()
-        request = urllib.request.Request(self.url, body, {"content-type": "application/json"})
-        with open_url(request, CALL_S_MAX) as response:
-            reply = json.load(response)
+        from flashblocks.http_session import create_session
+
+        with create_session() as session:
+            response = session.post(self.url, json=request_object(method, *params), timeout=CALL_S_MAX)
+        response.raise_for_status()
+        reply = response.json()
         if "error" in reply:
             raise RuntimeError(f"{method}: {reply['error']['message']}")
         return reply["result"]

@@ -14,6 +14,7 @@ from flashblocks.actors.cluster.client import ClusterClient
 from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS, ComponentEntry, Endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.chain_files import read_jwt_secret
+from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.operator_methods import FOR_OPERATORS
 from flashblocks.chaos.clients.node import NodeClient
@@ -27,9 +28,10 @@ from flashblocks.cli.discovery import (
     read_cluster_secret,
 )
 from flashblocks.cli.output import CommandError, print_json, print_line
-from flashblocks.fork.failures import url_origin
 from flashblocks.wire.jwt import TokenError
 from flashblocks.wire.keys import Secret
+from flashblocks.wire.pasted import normalize_hex
+from flashblocks.wire.urls import split_credentials, url_origin
 
 RESPONSE_S_MAX = 25.0
 LEADER = "leader"
@@ -61,7 +63,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     parser.add_argument(
         "--on",
         action="extend",
-        type=lambda text: text.split(","),
+        type=lambda text: [url_argument(each) if "://" in each else each for each in text.split(",")],
         default=[],
         metavar="TARGET,…",
         help=f"the components to call: {EXAMPLES} (default: none; this or --conductor is required)",
@@ -73,6 +75,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 
 def _parse_param(text: str) -> Any:
+    text = normalize_hex(text)  # first, because a hash may have only decimal digits
     try:
         return msgspec.json.decode(text)
     except msgspec.DecodeError:
@@ -107,6 +110,8 @@ def run(options: argparse.Namespace) -> int:
     if failed := [each for each in outcomes if each.outcome != "succeeded"]:
         needs_secret = any(FOR_OPERATORS in each.error for each in failed)
         hint = "; pass the file of their JWT secret with --jwt-secret" if needs_secret else ""
+        if needs_secret and any(split_credentials(url)[1] for url in urls.values()):
+            hint += ", and a URL without credentials, because those are sent in place of the JWT"
         raise CommandError(f"{options.method} did not succeed on {len(failed)} of {len(outcomes)}{hint}")
     return 0
 

@@ -70,8 +70,7 @@ def is_url(text: str, schemes: tuple[str, str]) -> bool:
     try:
         url = urlsplit(text)
         (url.hostname or "").encode("idna")
-        # The WebSocket client rejects a fragment, and a user name without a password.
-        is_rejected = "ws" in schemes and bool(url.fragment or (url.username is not None and url.password is None))
+        is_rejected = "ws" in schemes and bool(url.fragment)  # by the WebSocket client
         return url.scheme in schemes and bool(url.hostname) and url.port != 0 and not is_rejected
     except ValueError:
         return False

@@ -49,8 +49,7 @@ POLL_S = 0.2
 LOG_TAIL_BYTES = 3000
 REDIS_PASSWORD_VARIABLE = "RAY_REDIS_PASSWORD"
 OVERRIDE_VARIABLE = "RAY_OVERRIDE_RESOURCES"
-PROBE_ADDRESS = "192.0.2.1"
-PROBE_PORT = 9  # the discard port; nothing is sent, the kernel only selects a source address
+PROBE_ADDRESS = "192.0.2.1"  # nothing is sent; the kernel only selects a source address
 
 
 def app(arguments: Sequence[str]) -> int:
@@ -361,15 +360,12 @@ def own_address(destination: str = "") -> str:
     Raises:
         CommandError: If the address cannot be determined.
     """
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.connect((destination or PROBE_ADDRESS, PROBE_PORT))
-        except (OSError, TypeError) as error:  # TypeError: the name cannot be encoded
-            if destination:
-                raise CommandError(f"no route to {destination} ({error}); specify --node-address") from None
-            return _only_address()
-        address: str = probe.getsockname()[0]
-    return address
+    from flashblocks.http_proxy import source_address
+
+    address = source_address(destination or PROBE_ADDRESS)
+    if destination and not address:
+        raise CommandError(f"{destination} is unknown, or there is no route to it; specify --node-address")
+    return address or _only_address()
 
 
 def _only_address() -> str:

@@ -19,6 +19,7 @@ from flashblocks.actors.component.command_line import ArgumentParser, HelpFormat
 from flashblocks.actors.component.service_variables import is_service_variable
 from flashblocks.cli.init_process import continue_under_init, exit_on_sigterm
 from flashblocks.cli.output import INTERRUPTED_STATUS, CommandError, discard, print_notice, tolerating_lost_output
+from flashblocks.wire.urls import redact_secrets
 
 OPTION_FILE_DEPTH_MAX = 8
 LINUX_COMMANDS = ("up", "ray", "jaeger")
@@ -96,7 +97,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     rest = words[1:]
     if command not in COMMANDS:
         suggestion = suggest(SYNONYMS.get(command, command), COMMANDS).removesuffix(".")
-        print(f"flashblocks: unknown command {command!r}{suggestion} (see flashblocks --help)", file=sys.stderr)
+        print(
+            f"flashblocks: unknown command {redact_secrets(command)!r}{suggestion} (see flashblocks --help)",
+            file=sys.stderr,
+        )
         return 2
     with nullcontext() if command in ENDED_BY_CLOSED_PIPE else tolerating_lost_output():
         return _run_and_report_errors(command, rest)

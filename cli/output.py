@@ -10,6 +10,7 @@ from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from typing import Any, TextIO
 
 from flashblocks.actors.component.terminal import print_wrapped
+from flashblocks.wire.urls import redact_secrets
 
 INTERRUPTED_STATUS = 130
 
@@ -81,8 +82,8 @@ def print_notice(text: str) -> None:
 
 
 def print_json(value: Any, *, indented: bool = True) -> None:
-    """Print *value* as JSON to stdout, on a single line unless *indented*."""
+    """Print *value* as JSON to stdout, on a single line unless *indented*. URLs lose their credentials."""
     import orjson
 
     option = orjson.OPT_NON_STR_KEYS | (orjson.OPT_INDENT_2 if indented else 0)
-    print(orjson.dumps(value, option=option).decode(), flush=True)
+    print(redact_secrets(orjson.dumps(value, option=option).decode()), flush=True)

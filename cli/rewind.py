@@ -61,7 +61,7 @@ async def _rewind(urls: Sequence[str], secret: Secret, options: argparse.Namespa
     from flashblocks.actors.links.jsonrpc.client import RpcClient
     from flashblocks.cli.status.conductor_status import query_status
 
-    clients = [RpcClient(url, jwt_secret=secret, timeout_s=RESPONSE_S_MAX) for url in urls]
+    clients = [RpcClient(url, jwt_secret=secret, timeout_s=RESPONSE_S_MAX, is_internal=are_all) for url in urls]
     try:
         statuses = await asyncio.gather(*map(query_status, clients))
         responses = [(status, client) for status, client in zip(statuses, clients, strict=True) if status is not None]

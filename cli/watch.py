@@ -11,11 +11,11 @@ from contextlib import aclosing
 from http import HTTPStatus
 
 import msgspec
-from websockets.exceptions import InvalidStatus, InvalidURI
-from websockets.uri import parse_uri
+from websockets.exceptions import InvalidStatus
 
 from flashblocks.actors.component.urls import url_argument
-from flashblocks.cli.discovery import add_name_option, find_cluster, load_endpoints
+from flashblocks.actors.links.websocket.stream_check import NotAStream
+from flashblocks.cli.discovery import add_name_option, find_cluster, is_url, load_endpoints
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.cli.stream import SeenEvent, SeenFlashblock, SeenGap, SeenRewind, follow_stream
 
@@ -41,18 +41,11 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print flashblocks until interrupted or ``--count`` is reached."""
-    for url in options.url or ():
-        _check_url(url)
+    if not all(is_url(url, ("ws", "wss")) for url in options.url or ()):
+        raise CommandError("--url: expected a WebSocket URL, such as ws://127.0.0.1:8550/ws", 2)
     urls = options.url or load_endpoints(find_cluster(options.name)).stream
     asyncio.run(_watch(urls, options.count, options.json))
     return 0
-
-
-def _check_url(url: str) -> None:
-    try:
-        parse_uri(url)
-    except (InvalidURI, ValueError):
-        raise CommandError("--url: expected a WebSocket URL, such as ws://127.0.0.1:8550/ws", 2) from None
 
 
 async def _watch(urls: list[str], count: int, as_json: bool) -> None:
@@ -63,6 +56,8 @@ async def _watch(urls: list[str], count: int, as_json: bool) -> None:
 
     def on_error(error: Exception) -> None:
         nonlocal failures, bad_requests
+        if isinstance(error, NotAStream) and not seen:
+            raise CommandError(f"--url: {error}", 2)
         failures += 1
         if isinstance(error, InvalidStatus) and error.response.status_code == HTTPStatus.BAD_REQUEST:
             bad_requests += 1

@@ -1,17 +1,15 @@
 """Decides which destinations never use the proxy of HTTP_PROXY, HTTPS_PROXY, ALL_PROXY and similar variables.
 
-Every client that honours those variables asks `bypasses_proxy` first. The links between components ignore them.
+Our clients apply this rule through `proxy_choice`, and other programs through `no_proxy_variables`.
 """
 
 from __future__ import annotations
 
-import asyncio
 import socket
 import urllib.request
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import cache, lru_cache
-from http.client import HTTPResponse
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from urllib.parse import urlsplit
 
@@ -42,18 +40,6 @@ def bypasses_proxy(url: str) -> bool:
     return host in _direct_hosts
 
 
-async def bypasses_proxy_async(url: str) -> bool:
-    """Return `bypasses_proxy` without blocking the event loop."""
-    return await asyncio.to_thread(bypasses_proxy, url) if _needs_lookup(_host_of(url)) else bypasses_proxy(url)
-
-
-def open_url(request: urllib.request.Request, timeout_s: float) -> HTTPResponse:
-    """Send *request* as `urllib.request.urlopen` does, but directly if it `bypasses_proxy`."""
-    opener = _direct_opener() if bypasses_proxy(request.full_url) else urllib.request.build_opener()
-    response: HTTPResponse = opener.open(request, timeout=timeout_s)
-    return response
-
-
 def no_proxy_variables(variables: Mapping[str, str], names: Sequence[str] = NO_PROXY_NAMES) -> dict[str, str]:
     """Return the values of *names* with which another program follows `bypasses_proxy`, as far as a list can say it."""
     own = next(filter(None, map(variables.get, (*names, *NO_PROXY_NAMES))), "")
@@ -66,15 +52,10 @@ def no_proxy_variables(variables: Mapping[str, str], names: Sequence[str] = NO_P
 def source_address(destination: str) -> str:
     """Return the address from which this machine reaches *destination*, or "" without a route. Sends no packet."""
     family = socket.AF_INET6 if ":" in destination else socket.AF_INET
-    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-        probe.connect((destination, 1))
+    with suppress(OSError, TypeError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect((destination, 1))  # TypeError: a name that cannot be encoded
         return str(probe.getsockname()[0])
     return ""
-
-
-@cache
-def _direct_opener() -> urllib.request.OpenerDirector:
-    return urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 @lru_cache(URLS_CACHED_MAX)

@@ -15,6 +15,7 @@ from flashblocks.actors.links.websocket.dial import connect_websocket
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.trace.jaeger import Jaeger
 from flashblocks.http_proxy import bypasses_proxy
+from flashblocks.proxy_choice import proxy_for
 from flashblocks.tracing.exporter_config import create_otlp_exporter
 from flashblocks.tracing.jaeger_thrift import send_request
 from tests.support.endpoints import make_endpoints
@@ -120,7 +121,11 @@ def call_fork_endpoint(url):
     asyncio.run(post())
 
 
-CLIENTS = (export, send_request, query_jaeger, read_stream, call_fork_endpoint)
+def post_to_jaeger(url):
+    send_request(url, b"", "application/x-thrift")
+
+
+CLIENTS = (export, post_to_jaeger, query_jaeger, read_stream, call_fork_endpoint)
 
 
 def first_receiver(client, url, monkeypatch, spell=str.lower):
@@ -147,6 +152,26 @@ def test_clients_use_the_proxy_only_for_a_public_host(client, host, scheme, spel
     assert first_receiver(client, f"{scheme}://{host}:{{}}", monkeypatch, spell) == expected
 
 
-@pytest.mark.parametrize(("host", "expected"), [("127.0.0.1", "server"), (PUBLIC_NAME, "proxy")])
-def test_grpc_uses_the_proxy_only_for_a_public_host(host, expected, monkeypatch):
-    assert first_receiver(export_over_grpc, f"http://{host}:{{}}", monkeypatch) == expected
+@pytest.mark.parametrize("spell", [str.lower, str.upper])
+@pytest.mark.parametrize(("host", "expected"), [("a:b@127.0.0.1", "server"), (PUBLIC_NAME, "proxy")])
+def test_grpc_uses_the_proxy_only_for_a_public_host(host, expected, spell, monkeypatch):
+    assert first_receiver(export_over_grpc, f"http://{host}:{{}}", monkeypatch, spell) == expected
+
+
+@pytest.mark.parametrize(
+    ("url", "is_internal", "variables", "expected"),
+    [
+        ("http://public.example", True, {"HTTP_PROXY": "a:1", "HTTPS_PROXY": "b:2"}, None),
+        ("ws://public.example", True, {"HTTP_PROXY": "a:1", "HTTPS_PROXY": "b:2"}, None),
+        ("https://public.example", True, {"HTTP_PROXY": "a:1", "HTTPS_PROXY": "b:2"}, "http://b:2"),
+        ("wss://public.example", False, {"HTTP_PROXY": "a:1"}, None),
+        ("wss://public.example", False, {"ALL_PROXY": "http://c:3/"}, "http://c:3"),
+        ("http://public.example", False, {"ALL_PROXY": "socks5://c:3"}, None),
+        ("ws://a:b@x.public.example:1", False, {"HTTP_PROXY": "a:1", "no_proxy": "public.example"}, None),
+        ("http://public.example", False, {"HTTP_PROXY": "a:1", "NO_PROXY": "*"}, None),
+    ],
+)
+def test_the_proxy_for_a_url(url, is_internal, variables, expected, monkeypatch):
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    assert proxy_for(url, is_internal=is_internal) == expected

@@ -7,19 +7,22 @@ forms. An invalid value is logged and treated as unset (OpenTelemetry, "SDK envi
 
 from __future__ import annotations
 
+import importlib
 import logging
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
+from urllib.parse import quote
 
 import msgspec
 from opentelemetry.sdk.trace.export import SpanExporter
 
-from flashblocks.http_proxy import bypasses_proxy
+from flashblocks.proxy_choice import UnusableProxy, proxy_for
 from flashblocks.tracing.collector_variables import JAEGER_V1_VARIABLE, TRACES_PATH
 from flashblocks.tracing.jaeger_thrift import JaegerThriftExporter
 from flashblocks.tracing.otlp_json import FileExporter
 from flashblocks.tracing.span_record import Exporter
+from flashblocks.wire.urls import split_credentials
 
 QUEUE_SPANS_MAX = 8192
 BATCH_SPANS_MAX = 512
@@ -116,16 +119,34 @@ def create_otlp_exporter(variables: Mapping[str, str], timeout_s: float | None =
     if not is_configured or not is_tracing_enabled(variables):
         return None
     if read_protocol(variables) == GRPC:
-        endpoint = traces_endpoint or base_endpoint
+        endpoint, credentials = split_credentials(traces_endpoint or base_endpoint)
         insecure = endpoint.startswith("http://") or None  # None defers to OTEL_EXPORTER_OTLP_INSECURE
-        options = (("grpc.enable_http_proxy", 0),) if bypasses_proxy(endpoint or "localhost") else None
         exporter = import_otlp(GRPC)(
-            endpoint=endpoint or None, insecure=insecure, timeout=timeout_s, channel_options=options
+            endpoint=endpoint or None,
+            insecure=insecure,
+            headers=_grpc_headers(variables, credentials),
+            timeout=timeout_s,
+            channel_options=(_grpc_proxy_option(endpoint or "localhost"),),
         )
     else:
         url = traces_endpoint or (base_endpoint.rstrip("/") + TRACES_PATH if base_endpoint else None)
         exporter = import_otlp(HTTP)(endpoint=url, timeout=timeout_s)
     return exporter
+
+
+def _grpc_headers(variables: Mapping[str, str], credentials: Mapping[str, str]) -> str:
+    """Return the configured headers and those of a URL's credentials, in the syntax of OTEL_EXPORTER_OTLP_HEADERS."""
+    own = variables.get("OTEL_EXPORTER_OTLP_TRACES_HEADERS") or variables.get("OTEL_EXPORTER_OTLP_HEADERS", "")
+    return ",".join(filter(None, [own, *(f"{name}={quote(value)}" for name, value in credentials.items())]))
+
+
+def _grpc_proxy_option(endpoint: str) -> tuple[str, str | int]:
+    try:
+        proxy = proxy_for(f"grpc://{endpoint.split('//', 1)[-1].lstrip('/')}")
+    except UnusableProxy as error:  # tracing never stops a component
+        _log.warning("%s; exporting directly", error)
+        proxy = None
+    return ("grpc.http_proxy", proxy) if proxy else ("grpc.enable_http_proxy", 0)
 
 
 def read_protocol(variables: Mapping[str, str]) -> str:
@@ -154,6 +175,8 @@ def import_exporter() -> None:
     traces_endpoint, base_endpoint = read_endpoints(os.environ)
     if is_tracing_enabled(os.environ) and (traces_endpoint or base_endpoint):
         import_otlp(read_protocol(os.environ))
+    elif os.environ.get(JAEGER_V1_VARIABLE):
+        importlib.import_module("flashblocks.http_session")
 
 
 def read_endpoints(variables: Mapping[str, str]) -> tuple[str, str]:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 from collections.abc import Sequence
 from importlib.metadata import entry_points
 from typing import Any
@@ -20,7 +19,9 @@ from opentelemetry.sdk.trace.export import SpanExportResult
 from requests import PreparedRequest, Response, Session
 
 from flashblocks.http_proxy import bypasses_proxy
+from flashblocks.http_session import create_session
 from flashblocks.tracing.sink_queue import Sink, dropped
+from flashblocks.wire.urls import redact_secrets
 
 CREDENTIAL_PROVIDER_VARIABLES = (
     "OTEL_PYTHON_EXPORTER_OTLP_HTTP_CREDENTIAL_PROVIDER",
@@ -28,7 +29,6 @@ CREDENTIAL_PROVIDER_VARIABLES = (
 )
 """These name a plugin that supplies the exporter's session."""
 CREDENTIAL_PROVIDER_GROUP = "opentelemetry_otlp_credential_provider"
-URL_SECRETS = re.compile(r"[^/]*@|\?.*")
 
 _log = logging.getLogger("opentelemetry.exporter.flashblocks")
 
@@ -50,7 +50,7 @@ class HttpExporter(OTLPSpanExporter):
         if result is SpanExportResult.FAILURE or response is None:
             return result
         if response.status_code >= 300:
-            target = URL_SECRETS.sub("", response.headers.get("Location", "another URL"))
+            target = redact_secrets(response.headers.get("Location", "another URL").partition("?")[0])
             _log.error("the collector redirects to %s (HTTP %d); export to that URL", target, response.status_code)
             return SpanExportResult.FAILURE
         try:
@@ -63,8 +63,7 @@ class HttpExporter(OTLPSpanExporter):
         return result
 
     def _send(self, request: PreparedRequest, **options: Any) -> Response:
-        # Turning off the session's `trust_env` would also ignore REQUESTS_CA_BUNDLE and .netrc.
-        if bypasses_proxy(request.url or ""):
+        if bypasses_proxy(request.url or ""):  # a plugin's session reads the proxy variables itself
             options["proxies"] = {}
         self._last_response = self._session_send(request, **options)
         return self._last_response
@@ -73,7 +72,7 @@ class HttpExporter(OTLPSpanExporter):
 def _create_session() -> Session:
     provider = next(filter(None, map(os.environ.get, CREDENTIAL_PROVIDER_VARIABLES)), None)
     if provider is None:
-        return Session()
+        return create_session()
     for plugin in entry_points(group=CREDENTIAL_PROVIDER_GROUP, name=provider):
         if isinstance(session := plugin.load()(), Session):
             return session

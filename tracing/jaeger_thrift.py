@@ -5,17 +5,13 @@ Jaeger accepts OTLP only since 1.35, and conda-forge has 1.31. Every 1.x accepts
 
 from __future__ import annotations
 
-import urllib.error
-import urllib.request
 from collections.abc import Mapping, Sequence
-from http.client import HTTPException
 from struct import pack
 from typing import Any
 
 from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace.export import SpanExportResult
 
-from flashblocks.http_proxy import open_url
 from flashblocks.tracing.otlp_json import attributes_json, spans_to_json
 from flashblocks.tracing.span_record import SpanRecord
 
@@ -38,25 +34,22 @@ class JaegerThriftExporter:
         """Send one batch."""
         try:
             post_thrift(self._url, spans_to_json(resource, spans))
-        except (OSError, HTTPException):
+        except OSError:
             return SpanExportResult.FAILURE
         return SpanExportResult.SUCCESS
 
 
 def post_thrift(url: str, otlp: Mapping[str, Any]) -> None:
-    """Send the result of `spans_to_json` to the collector at `url`. Raises OSError or HTTPException on failure."""
+    """Send the result of `spans_to_json` to the collector at `url`. Raises OSError on failure."""
     send_request(f"{url}/api/traces", encode_batch(otlp), "application/x-thrift")
 
 
-def send_request(url: str, body: bytes | None = None, content_type: str = "") -> None:
-    """GET `url`, or POST `body` to it. Raises OSError or HTTPException on failure."""
-    request = urllib.request.Request(url, body, {"Content-Type": content_type} if content_type else {})
-    try:
-        with open_url(request, RESPONSE_S_MAX) as response:
-            response.read()
-    except urllib.error.HTTPError as error:
-        error.close()
-        raise
+def send_request(url: str, body: bytes, content_type: str) -> None:
+    """POST `body` to `url`. Raises OSError on failure."""
+    from flashblocks.http_session import create_session
+
+    with create_session() as session:
+        session.post(url, body, headers={"Content-Type": content_type}, timeout=RESPONSE_S_MAX).raise_for_status()
 
 
 def encode_batch(otlp: Mapping[str, Any]) -> bytes:

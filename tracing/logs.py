@@ -23,6 +23,7 @@ from flashblocks.tracing.context import parse_frame_context, transaction_root
 from flashblocks.tracing.log_repeats import RepeatLimiter
 from flashblocks.tracing.log_sinks import file_queue, queue_standard_streams, reserve_standard_descriptors, stream_queue
 from flashblocks.tracing.sink_queue import Sink
+from flashblocks.wire.urls import redact_secrets
 
 LINE_BYTES_MAX = 32 * 1024
 SHORTENED_LENGTH = 1024  # characters kept at each end of each value in an oversized line
@@ -50,6 +51,8 @@ def get_logger(
 
     def enqueue(_logger: Any, _method: str, event: structlog.typing.EventDict) -> bytes:
         line = _encode(event) + b"\n"
+        if b"@" in line:
+            line = redact_secrets(line.decode()).encode()
         for queue in queues:
             queue.put(line)
         return line
@@ -94,7 +97,7 @@ def summarize_event(event: Mapping[str, Any]) -> str:
     """Return a log event's message and error as one short line."""
     cause = str(event.get("exception") or "").strip().rpartition("\n")[2] or event.get("error") or event.get("fault")
     text = ": ".join(str(part) for part in (event.get("event"), cause) if part)
-    return text[:SUMMARY_LENGTH_MAX].encode(errors="backslashreplace").decode()
+    return redact_secrets(text)[:SUMMARY_LENGTH_MAX].encode(errors="backslashreplace").decode()
 
 
 class _LastWarning:

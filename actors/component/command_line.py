@@ -7,6 +7,8 @@ import re
 from collections.abc import Collection, Sequence
 from typing import Any, NoReturn
 
+from flashblocks.wire.urls import redact_secrets
+
 USAGE_STATUS = 2
 SIMILARITY_MIN = 0.7
 EXPECTED_BY_TYPE = {"int": "expected a whole number, got", "float": "expected a number, got"}
@@ -48,7 +50,9 @@ class ArgumentParser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         """Print *message* and exit with `USAGE_STATUS`."""
-        message = _INVALID_VALUE.sub(lambda found: EXPECTED_BY_TYPE.get(found[1], "invalid value:"), message)
+        message = _INVALID_VALUE.sub(
+            lambda found: EXPECTED_BY_TYPE.get(found[1], "invalid value:"), redact_secrets(message)
+        )
         if found := _INVALID_CHOICE.fullmatch(message):
             choices = [each.strip("'") for each in found[3].split(", ")]
             message = f"{found[1]}{suggest(found[2], choices)} The choices are {', '.join(choices)}"

@@ -9,6 +9,8 @@ import textwrap
 from contextlib import suppress
 from typing import TextIO
 
+from flashblocks.wire.urls import redact_secrets
+
 PROGRAMS = "flashblocks|ray|cast|curl|docker|ssh|sudo|export|rm|mv|cp|chmod|apt-get|pip|python[0-9.]*"
 COMMAND = re.compile(rf"`[^`]*`|(?:^ *|(?<=: )|(?<=run ))(?:\S*/)?(?:{PROGRAMS}) (?!\S+: ).*")
 """A command stays on one line, so that it can be pasted. `flashblocks up: …` begins an error instead."""
@@ -28,7 +30,11 @@ def _wrap_line(line: str, width: int) -> str:
 
 
 def print_wrapped(text: str, file: TextIO | None = None) -> None:
-    """Print and flush `text`, by default to stdout. It is wrapped only on a terminal, so that `grep` finds lines."""
+    """Print and flush `text`, by default to stdout. It is wrapped only on a terminal, so that `grep` finds lines.
+
+    URLs are printed without their credentials.
+    """
+    text = redact_secrets(text)
     file = file or sys.stdout
     with suppress(OSError):
         if file and file.isatty() and (width := os.get_terminal_size(file.fileno()).columns):

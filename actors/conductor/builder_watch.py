@@ -19,6 +19,7 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.wire.engine import ForkchoiceState
 from flashblocks.wire.hexadecimal import WireError, to_int
 from flashblocks.wire.keys import Secret
+from flashblocks.wire.urls import redact_secrets
 
 POLL_S: Final = 0.5
 QUERY_S_MAX: Final = 2.0
@@ -68,7 +69,7 @@ class BuilderWatch:
 
     def _on_connection(self, up: bool) -> None:
         if not up:
-            self._report(BuilderState.DOWN, f"the builder at {self._client.url} refuses connections")
+            self._report(BuilderState.DOWN, f"the builder at {redact_secrets(self._client.url)} refuses connections")
 
     def _report(self, state: BuilderState, problem: str) -> None:
         self.problem = problem

@@ -14,6 +14,7 @@ from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.conductor.health import Health
 from flashblocks.raft.node import RaftNode
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
+from flashblocks.wire.urls import redact_secrets
 
 PREFIX = "op_conductor_"
 LOOP_BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
@@ -119,7 +120,7 @@ class ConductorMetrics(Collector):
         """Return the metrics that use op-conductor's names; called by the registry."""
         links = self._rollup_boost.counters
         for success, number in ((True, links.connects), (False, max(0, links.attempts - links.connects))):
-            labels = {"success": _bool_label(success), "source": self._rollup_boost.url}
+            labels = {"success": _bool_label(success), "source": redact_secrets(self._rollup_boost.url)}
             self._upstream.set_count("rollup_boost_connection_attempts_count", number, **labels)
         self._upstream.gauge("websocket_clients_connected", len(self._stream_server.peers))
         return self._upstream.collect()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
@@ -17,13 +16,13 @@ from flashblocks.conductor.health import Readiness
 from flashblocks.conductor.successors import PeerReport
 from flashblocks.raft.unreachable import UnreachablePeers
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.urls import redact_secrets
 
 POLL_INTERVAL_S = 1.0
 FOLLOWER_POLL_INTERVAL_S = 2.5
 """A follower's poll interval for responsive peers. It polls all peers immediately when it becomes leader."""
 QUERY_S_MAX = 0.4
 REASON_CHARACTERS_MAX = 200
-URL_CREDENTIALS = re.compile(r"(?<=://)[^/?#]*@")
 
 
 class PeerPoller:
@@ -134,13 +133,13 @@ class PeerPoller:
             raise RpcNoResponse(f"{responder} answers there")
 
     async def _on_failure(self, node: str, client: PeerConnection, error: Exception) -> None:
-        reason = str(error).removeprefix(f"{client.url}: ")
+        reason = str(error).removeprefix(f"{redact_secrets(client.url)}: ")
         if not isinstance(error, RpcRejected | RpcNoResponse):
             reason = "the response is not a conductor's"
             await client.close_if_idle()
         if node in self._clients:  # `refresh` may outlast `set_clients`
-            address = URL_CREDENTIALS.sub("", client.url)
-            reason = URL_CREDENTIALS.sub("", reason)[:REASON_CHARACTERS_MAX]
+            address = redact_secrets(client.url)
+            reason = redact_secrets(reason)[:REASON_CHARACTERS_MAX]
             self._unreachable.on_failure(node, address, reason, asyncio.get_running_loop().time())
 
     async def close(self) -> None:

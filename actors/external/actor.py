@@ -30,6 +30,7 @@ from flashblocks.actors.external.readiness import wait_until_ready
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.http_proxy import no_proxy_variables
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.urls import redact_secrets
 
 PARENT_DEATH_WRAPPER = (
     "import ctypes, os, sys; ctypes.CDLL(None).prctl(1, 9, 0, 0, 0); "  # PR_SET_PDEATHSIG, SIGKILL
@@ -214,7 +215,7 @@ class ExternalBinary:
 
     def _log_tail(self) -> str:
         assert self._output is not None
-        return self._output.tail()
+        return redact_secrets(self._output.tail())
 
 
 def _with_absolute_paths(command: list[str]) -> list[str]:

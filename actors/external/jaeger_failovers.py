@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-import urllib.error
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 from http import HTTPStatus
-from http.client import HTTPException
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -22,7 +20,7 @@ import orjson
 
 from flashblocks.actors.external.jaeger_padding import BlockCounter, empty_traces
 from flashblocks.tracing.collector_variables import TRACES_PATH
-from flashblocks.tracing.jaeger_thrift import post_thrift, send_request
+from flashblocks.tracing.jaeger_thrift import RESPONSE_S_MAX, post_thrift, send_request
 from flashblocks.tracing.otlp_json import FAILOVERS_SUFFIX, FAULTS_SUFFIX
 
 POLL_S = 0.1
@@ -92,7 +90,7 @@ class FailoverKeeper:
 
     def poll(self, now: float) -> None:
         """Look for new failovers, and send those that Jaeger lacks. After a failure, the next poll tries again."""
-        with suppress(OSError, HTTPException):
+        with suppress(OSError):
             if now - self._read_at >= READ_PERIOD_S:
                 self._read_at = now
                 changes = self._read_changes()
@@ -141,16 +139,16 @@ class FailoverKeeper:
         return {trace_id: {"resourceSpans": [found[trace_id]]} for trace_id in newest}
 
     def _is_stored(self, trace_id: str) -> bool:
+        from flashblocks.http_session import create_session
+
         path = "api/traces" if self._spec.version == 1 else "api/v3/traces"
-        try:
-            send_request(f"{self._spec.query_url}/{path}/{trace_id}")
-        except urllib.error.HTTPError as error:
-            return error.code != HTTPStatus.NOT_FOUND
-        return True
+        with create_session() as session:
+            response = session.get(f"{self._spec.query_url}/{path}/{trace_id}", timeout=RESPONSE_S_MAX)
+        return response.status_code != HTTPStatus.NOT_FOUND
 
 
 def send_traces(spec: KeeperSpec, traces: dict[str, Any]) -> None:
-    """Send the OTLP JSON of one resource to Jaeger. Raises OSError or HTTPException on failure."""
+    """Send the OTLP JSON of one resource to Jaeger. Raises OSError on failure."""
     if spec.version == 1:
         post_thrift(spec.collector_url, traces)
     else:

@@ -19,7 +19,6 @@ from flashblocks.execution.state.block_state import HISTORY_ADDRESS
 from flashblocks.execution.state.fork_import import FetchedState
 from flashblocks.execution.state.fork_markers import FORK_ADDRESS
 from flashblocks.fork.dry_run import dry_run
-from flashblocks.fork.failures import redact_secrets
 from flashblocks.fork.genesis import (
     FORK_CHAIN_IDS,
     HARD_FORKS_SLOT,
@@ -34,6 +33,7 @@ from flashblocks.fork.queries import FirstQuery
 from flashblocks.fork.requests import RpcRequest, StateKey
 from flashblocks.fork.state_cache import AccessRecorder
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_int
+from flashblocks.wire.urls import redact_secrets
 
 DISCOVERY_ROUNDS_MAX: Final = 32
 

@@ -15,10 +15,11 @@ from flashblocks.actors.fork.store import SharedPacer
 from flashblocks.actors.fork.transport import HttpTransport
 from flashblocks.actors.links.jsonrpc.abandoned_reads import is_read_abandoned
 from flashblocks.fork.endpoint import Endpoint
-from flashblocks.fork.failures import Failure, split_response, url_origin, was_served
+from flashblocks.fork.failures import Failure, split_response, was_served
 from flashblocks.fork.pacing import Lease
 from flashblocks.fork.queries import Query, describe_failure
 from flashblocks.fork.requests import RpcRequest
+from flashblocks.wire.urls import url_origin
 
 CONCURRENT_REQUESTS_MAX: Final = 8
 CONCURRENT_USER_REQUESTS_MAX: Final = 32

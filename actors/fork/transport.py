@@ -6,13 +6,12 @@ import os
 import time
 from email.utils import parsedate_to_datetime
 from typing import Final
-from urllib.parse import urlsplit
-from urllib.request import getproxies, proxy_bypass
 
 import aiohttp
 
 from flashblocks.fork.failures import Failure, FailureKind, HttpResponse
-from flashblocks.http_proxy import bypasses_proxy_async
+from flashblocks.proxy_choice import UnusableProxy, proxy_for_async
+from flashblocks.wire.urls import split_credentials
 
 RESPONSE_S_MAX: Final = 20.0
 RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -36,10 +35,14 @@ class HttpTransport:
         if self._session is None:
             timeout = aiohttp.ClientTimeout(total=RESPONSE_S_MAX)
             self._session = aiohttp.ClientSession(timeout=timeout, headers={"Content-Type": "application/json"})
-        if url not in self._proxies:
-            self._proxies[url] = await _proxy_for(url)
+        session = self._session
+        url, credentials = split_credentials(url)
         try:
-            async with self._session.post(url, data=body, proxy=self._proxies[url], allow_redirects=False) as response:
+            if url not in self._proxies:
+                self._proxies[url] = await proxy_for_async(url)
+            async with session.post(
+                url, data=body, headers=credentials, proxy=self._proxies[url], allow_redirects=False
+            ) as response:
                 raw = bytearray()
                 async for chunk in response.content.iter_any():
                     raw += chunk
@@ -47,6 +50,8 @@ class HttpTransport:
                         return Failure(FailureKind.CALL_FAILED, f"the response exceeds {RESPONSE_BYTES_MAX >> 20} MiB")
         except TimeoutError:
             return Failure(FailureKind.DOWN, f"no response within {RESPONSE_S_MAX:.0f} s")
+        except UnusableProxy as error:
+            return Failure(FailureKind.UNREACHABLE, str(error))
         except aiohttp.ClientConnectorError as error:
             return Failure(FailureKind.UNREACHABLE, _connection_problem(error))
         except aiohttp.ClientHttpProxyError as error:
@@ -54,14 +59,6 @@ class HttpTransport:
         except (aiohttp.ClientError, OSError, ValueError) as error:
             return Failure(FailureKind.DOWN, type(error).__name__)
         return HttpResponse(response.status, bytes(raw), _parse_retry_after(response.headers.get("Retry-After", "")))
-
-
-async def _proxy_for(url: str) -> str | None:
-    parts = urlsplit(url)
-    proxy = getproxies().get(parts.scheme)
-    if not proxy or proxy_bypass(parts.netloc.rpartition("@")[2]) or await bypasses_proxy_async(url):
-        return None
-    return proxy if "://" in proxy else f"http://{proxy}"
 
 
 def _connection_problem(error: aiohttp.ClientConnectorError) -> str:

@@ -15,6 +15,7 @@ from flashblocks.ingress.actions import Action, ReportRemovalAction
 from flashblocks.ingress.outbox import Outbox
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+from flashblocks.wire.urls import redact_secrets
 
 
 class IngressAdmin(DropMethods):
@@ -89,7 +90,7 @@ class IngressAdmin(DropMethods):
         try:
             return await target.call_admin(method, *params)
         except (RpcNoResponse, RpcRejected) as error:
-            return _PoolFailure(f"{target.url} ({error})")
+            return _PoolFailure(f"{redact_secrets(target.url)} ({error})")
 
 
 class _PoolFailure(str):

@@ -7,6 +7,7 @@ import msgspec
 from flashblocks.actors.links.websocket.frame_client import FrameClient
 from flashblocks.actors.websocket_proxy.subscribers import ServingCounters
 from flashblocks.websocket_proxy.ordering import OrderCounters
+from flashblocks.wire.urls import redact_secrets
 
 PREFIX = "websocket_proxy_"
 
@@ -45,7 +46,7 @@ def render_metrics(
     lines += _format_metric("upstream_connection_failures", "counter", [("", attempts - successes)])
     errors = sum(c.losses + c.malformed for c in counters) + sum(malformed for _, _, malformed in links)
     lines += _format_metric("upstream_errors", "counter", [("", errors)])
-    messages = [(_format_label("upstream", url), link.counters.received) for url, link, _ in links]
+    messages = [(_format_label("upstream", redact_secrets(url)), link.counters.received) for url, link, _ in links]
     lines += _format_metric("upstream_messages", "counter", messages)
     count, seconds = fan_outs
     lines += _format_metric("broadcast_queue_size", "gauge", [("", queued_max)])

@@ -6,6 +6,7 @@ import asyncio
 import time
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.websocket.stream_check import NotAStream
 from flashblocks.chaos.audit.auditor import Audit
 from flashblocks.chaos.clients.node import NodeClient
 from flashblocks.chaos.clients.receipts import with_receipts
@@ -24,15 +25,18 @@ SEAL_S_MAX = 60.0
 
 
 async def collect(stream_url: str, rpc_url: str, audit: Audit) -> None:
-    """Read the stream and poll sealed blocks into `audit` until cancelled."""
+    """Read the stream and poll sealed blocks into `audit` until cancelled. Raises NotAStream."""
 
     def on_error(text: str) -> None:
         audit.stream_error = text
 
     subscriber = Subscriber(audit.source, [stream_url], audit.record, frames=False, resumes=False, on_error=on_error)
-    async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(subscriber.run())
-        tasks.create_task(_poll_sealed_blocks(rpc_url, audit))
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(subscriber.run())
+            tasks.create_task(_poll_sealed_blocks(rpc_url, audit))
+    except* NotAStream as errors:
+        raise errors.exceptions[0] from None
 
 
 async def finish(audit: Audit) -> None:

@@ -13,6 +13,7 @@ import msgspec
 
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.component.processes import identify_process
+from flashblocks.actors.links.websocket.stream_check import NotAStream
 from flashblocks.chaos.audit.auditor import Audit
 from flashblocks.chaos.audit.collector import SEAL_S_MAX, collect, finish
 from flashblocks.chaos.audit.commands import ShellCommand, recover_after_exit
@@ -40,7 +41,7 @@ from flashblocks.chaos.history import (
 )
 from flashblocks.chaos.recorder import StreamProgress
 from flashblocks.chaos.target import DrillError
-from flashblocks.fork.failures import redact_secrets
+from flashblocks.wire.urls import redact_secrets
 
 NAME: Final = "audit"
 ANSWER_S_MAX: Final = 15.0
@@ -267,6 +268,8 @@ class AuditDrill:
                         task.result()
             except LoadError as error:
                 raise DrillError(str(error)) from None
+            except NotAStream as error:
+                raise DrillError(f"--stream: {error}") from None
             self._audit.evaluate(time.time())
             if (is_true := condition()) or time.monotonic() >= deadline:
                 return is_true

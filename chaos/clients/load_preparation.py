@@ -17,9 +17,9 @@ from flashblocks.chaos.clients.load_options import ERC20, SWAP, TRANSFER, LoadEr
 from flashblocks.chaos.clients.load_sender import Signer, Workload, submit
 from flashblocks.chaos.clients.senders import Sender, SenderPool
 from flashblocks.execution.primitives.signing import address_of
-from flashblocks.fork.failures import url_origin
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.urls import url_origin
 
 TRADERS_MAX = 2_000
 """Each swap has its own sender, up to this many. That is more than two full blocks hold."""

@@ -18,8 +18,8 @@ from flashblocks.chaos.clients.load_observers import LoadObserver
 from flashblocks.chaos.clients.load_options import LoadOptions, StreamUnavailable
 from flashblocks.chaos.clients.senders import Sender
 from flashblocks.chaos.clients.subscribers import Subscriber
-from flashblocks.fork.failures import url_origin
 from flashblocks.wire.hexadecimal import WireError, data, to_int
+from flashblocks.wire.urls import url_origin
 
 SUBSCRIBE_S_MAX = 10.0
 SEALED_POLL_S = 0.2

@@ -6,7 +6,7 @@ from http import HTTPStatus
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.fork.failures import redact_secrets
+from flashblocks.wire.urls import redact_secrets
 
 PROBE_S_MAX = 2.0
 
@@ -37,6 +37,9 @@ async def find_public_url(url: str) -> str:
 
 class NodeClient(RpcClient):
     """A client whose errors name only the scheme, host and port of its URL, which may contain a provider's key."""
+
+    def __init__(self, url: str, **options: Any) -> None:
+        super().__init__(url, is_internal=False, **options)
 
     async def call(
         self, method: str, *params: Any, timeout_s: float | None = None, headers: dict[str, str] | None = None

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
-from contextlib import suppress
+from contextlib import closing, suppress
 from decimal import Decimal
 from pathlib import Path
 from typing import Final
 
+from websockets.exceptions import WebSocketException
+
 from flashblocks.actors.cluster.endpoints import AccountEntry
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.websocket.dial import connect_websocket
+from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS
+from flashblocks.actors.links.websocket.stream_check import QUIET_S, NotAStream, StreamCheck
 from flashblocks.chaos.clients import erc20, exchange
 from flashblocks.chaos.clients.load import ERC20, SWAP, LoadError, LoadOptions, LoadTarget
 from flashblocks.chaos.clients.node import NodeClient
@@ -18,14 +24,18 @@ from flashblocks.execution.evm.assembler import selector
 from flashblocks.execution.primitives.signing import address_of
 from flashblocks.wire.files import read_text
 from flashblocks.wire.hexadecimal import WireError, data, to_int
+from flashblocks.wire.pasted import parse_hex
+from flashblocks.wire.sizes import JSON_BYTES_MAX
 
-KEY_PATTERN: Final = re.compile("(?:0[xX])?([0-9a-fA-F]{64})")
+KEY_BYTES: Final = 32
+KEY_PATTERN: Final = re.compile("[0-9a-fA-F]{64}")
 KEY_FILE_CHARACTERS_MAX: Final = 100_000
 BASE_FEE_GROWTH_MAX: Final = 8
 """The fee cap is this many times the current base fee, because the load itself raises it."""
 MAX_FEE_WEI_MIN: Final = 10**8
 GAS_PRICE_ORACLE: Final = "0x420000000000000000000000000000000000000F"
 TRANSACTION_BYTES_MAX: Final = 200
+STREAM_CHECK_S_MAX: Final = 3 * QUIET_S
 
 
 def read_keys(path: Path) -> list[AccountEntry]:
@@ -42,9 +52,9 @@ def read_keys(path: Path) -> list[AccountEntry]:
     for number, line in enumerate(lines, 1):
         if not (text := line.partition("#")[0].strip()):
             continue
-        match = KEY_PATTERN.fullmatch(text)
         try:
-            key = bytes.fromhex(match[1] if match else "not a key")
+            if (key := parse_hex(text, [KEY_BYTES])) is None:
+                raise ValueError
             accounts[key] = AccountEntry(data(address_of(key)), data(key))
         except ValueError:
             advice = "put one unencrypted private key of 64 hexadecimal digits on each line"
@@ -65,9 +75,12 @@ async def prepare_load(
         balances = [to_int(await node.call("eth_getBalance", each.address, "latest")) for each in accounts]
         l1_fee_wei = await _l1_fee_wei(node)
     except (RpcRejected, RpcNoResponse, WireError) as error:
-        raise LoadError(f"--rpc: the node does not serve the usual eth_ methods: {error}") from None
+        advice = "check that it is the node's JSON-RPC URL, not the stream's"
+        raise LoadError(f"--rpc: the node does not serve the usual eth_ methods: {error}; {advice}") from None
     finally:
         await node.close()
+    for url in streams:
+        await _check_stream(url)
     if 0 in balances:
         raise LoadError(f"{accounts[balances.index(0)].address} has no ether on chain {chain_id}; fund it first")
     count = round(options.tps * options.duration_s)
@@ -88,6 +101,18 @@ async def prepare_load(
     if l1_fee_wei:
         statement += f" The L1 data fee has no cap; at its current price it adds {_ether(count * l1_fee_wei)} ETH."
     return LoadTarget(rpc_url, streams, chain_id, accounts, fees), statement
+
+
+async def _check_stream(url: str) -> None:
+    """Raise LoadError if *url* turns out not to be a stream. The load reports any other failure of it."""
+    with suppress(OSError, EOFError, WebSocketException):
+        try:
+            async with connect_websocket(url, subprotocols=OFFERED_SUBPROTOCOLS, max_size=JSON_BYTES_MAX) as connection:
+                with closing(StreamCheck(connection)) as check:
+                    if connection.subprotocol is None:
+                        check.on_message(await asyncio.wait_for(connection.recv(), STREAM_CHECK_S_MAX))
+        except NotAStream as error:
+            raise LoadError(f"--stream: {error}") from None
 
 
 async def _choose_fees(node: RpcClient) -> Fees:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import aclosing, suppress
 
 from flashblocks.actors.links.stream_reader import StreamMessage, stream_messages
+from flashblocks.actors.links.websocket.stream_check import NotAStream
 from flashblocks.chaos.clients.receipts import published_results
 from flashblocks.chaos.history import (
     ConnectionChanged,
@@ -22,7 +23,6 @@ from flashblocks.chaos.history import (
     RewindAnnounced,
     SealAnnounced,
 )
-from flashblocks.fork.failures import redact_secrets
 from flashblocks.wire.engine import DEPOSIT_PREFIX
 from flashblocks.wire.external_stream import ExternalFlashblock
 from flashblocks.wire.flashblock import FlashblockDiff, decode_body
@@ -35,6 +35,7 @@ from flashblocks.wire.frames import (
 )
 from flashblocks.wire.hexadecimal import WireError, data
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.urls import redact_secrets
 
 EventRecorder = Callable[[HistoryEvent], None]
 
@@ -64,8 +65,13 @@ class Subscriber:
         self._resumes = resumes and edge
 
     async def run(self) -> None:
-        """Read the stream until cancelled. A lost connection is recorded and reopened."""
+        """Read the stream until cancelled. A lost connection is recorded and reopened.
+
+        Raises:
+            NotAStream: If the server is not a stream, and has never been one.
+        """
         is_up = None
+        has_received = False
         is_foreign = False  # such a server is not asked to resume
 
         def on_link(up: bool) -> None:
@@ -76,12 +82,15 @@ class Subscriber:
 
         def on_error(error: Exception) -> None:
             self._on_error(redact_secrets(str(error) or "timed out", self._urls))
+            if isinstance(error, NotAStream) and not has_received:
+                raise error
 
         messages = stream_messages(
             self._urls, frames=self._frames, resume=self._resumes, heads=self._seals, on_link=on_link, on_error=on_error
         )
         async with aclosing(messages):
             async for message in messages:
+                has_received = True
                 is_foreign |= self._frames and isinstance(message, ExternalFlashblock)
                 try:
                     self._record_message(time.time(), message)

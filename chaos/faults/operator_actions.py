@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-import urllib.error
-import urllib.request
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -29,7 +27,6 @@ from flashblocks.chaos.faults.process import (
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.conductor.lag import BlockStatus
-from flashblocks.http_proxy import open_url
 from flashblocks.wire.jsonrpc import request_object
 from flashblocks.wire.jwt import bearer_header
 from flashblocks.wire.keys import Secret
@@ -183,12 +180,14 @@ def _send_calls(endpoints_path: str, genesis_hash: str | None, calls: Sequence[U
 
 def post_best_effort(secret: Secret | None, url: str, body: bytes) -> bool:
     """Send a request synchronously and return whether it got a response. Works without a running event loop."""
+    from flashblocks.http_session import create_session
+
     headers = {"Content-Type": "application/json", **bearer_header(secret, time.time())}
-    request = urllib.request.Request(url, body, headers)
     try:
-        open_url(request, UNDO_S_MAX).close()
-    except OSError as error:
-        return isinstance(error, urllib.error.HTTPError)
+        with create_session() as session:
+            session.post(url, body, headers=headers, timeout=UNDO_S_MAX)
+    except OSError:
+        return False
     return True
 
 

@@ -75,7 +75,7 @@ def run(options: argparse.Namespace) -> int:
     """Run the audit. Exit with 0 if it passed, 1 if it found violations, and 2 if it is inconclusive or cannot run."""
     from flashblocks.chaos.audit.auditor import Audit
     from flashblocks.chaos.checking.preconfirmations import format_outcomes
-    from flashblocks.fork.failures import url_origin
+    from flashblocks.wire.urls import url_origin
 
     _check_options(options)
     if options.fault or options.recover or options.key_file or (options.count, options.tps) != (None, None):
@@ -123,11 +123,13 @@ async def _run_audit(audit: Audit, options: argparse.Namespace, requests: StopRe
     """Collect and check flashblocks, updating the terminal output and the HTML report."""
     from rich.live import Live
 
+    from flashblocks.actors.links.websocket.stream_check import NotAStream
     from flashblocks.chaos.audit.collector import collect, finish
     from flashblocks.chaos.history import EvidenceMissing
     from flashblocks.cli.audit.view import live_panel
 
     report_at = 0.0
+    failing_options: set[str] = set()
 
     async def run_to_end() -> None:
         nonlocal report_at
@@ -151,6 +153,7 @@ async def _run_audit(audit: Audit, options: argparse.Namespace, requests: StopRe
                 screen.update(live_panel(audit, now, screen.console.width - 3), refresh=True)
             else:
                 _print_results(results, options.json)
+                _print_first_errors(audit, failing_options)
             if options.report is not None and (is_over or now - report_at >= REPORT_INTERVAL_S):
                 _write_report(audit, options, now, final=is_over)
                 report_at = now
@@ -158,8 +161,22 @@ async def _run_audit(audit: Audit, options: argparse.Namespace, requests: StopRe
                 break
             await asyncio.wait(tasks, timeout=STEP_S, return_when=asyncio.FIRST_COMPLETED)
     collecting.cancel()
-    with suppress(asyncio.CancelledError):
-        await collecting  # raises what has ended it early, if anything has
+    try:
+        with suppress(asyncio.CancelledError):
+            await collecting  # raises what has ended it early, if anything has
+    except NotAStream as error:
+        raise CommandError(f"--stream: {error}", CANNOT_RUN_STATUS) from None
+
+
+def _print_first_errors(audit: Audit, reported: set[str]) -> None:
+    """Report once each URL that has failed before it has delivered anything, and so may be the wrong one."""
+    for option, error, has_delivered, expected in (
+        ("--stream", audit.stream_error, audit.last is not None, "the stream's URL, not the node's"),
+        ("--rpc", audit.rpc_error, audit.head is not None, "the node's JSON-RPC URL, not the stream's"),
+    ):
+        if error and not has_delivered and option not in reported:
+            reported.add(option)
+            print_notice(f"flashblocks audit: {option}: {' '.join(error.split())}; check that it is {expected}")
 
 
 def _print_results(results: list[Finding | CheckedBlock], as_json: bool) -> None:
@@ -177,7 +194,7 @@ def _write_report(audit: Audit, options: argparse.Namespace, now: float, *, fina
     """Write the HTML report atomically. A failure, such as a full disk, does not end the audit."""
     from flashblocks.chaos.audit.html_report import render_audit_report
     from flashblocks.chaos.history import EvidenceMissing
-    from flashblocks.fork.failures import url_origin
+    from flashblocks.wire.urls import url_origin
 
     try:
         write_file(options.report, render_audit_report(audit, url_origin(options.rpc), now, final=final).encode())

@@ -9,6 +9,7 @@ from flashblocks.actors.cluster.status import Status, parse_status
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.cli.output import print_json, print_line, print_notice
 from flashblocks.cli.status.cluster_warnings import describe_stay
+from flashblocks.wire.urls import redact_secrets
 
 RESPONSE_S_MAX = 2.0
 STALL_S = 7.0
@@ -25,14 +26,14 @@ async def query_status(client: RpcClient) -> Status | None:
 
 async def show_conductors(urls: Sequence[str], *, as_json: bool) -> bool:
     """Print each conductor's status and problems. Return whether all respond and the chain advances."""
-    clients = [RpcClient(url, timeout_s=RESPONSE_S_MAX) for url in urls]
+    clients = [RpcClient(url, timeout_s=RESPONSE_S_MAX, is_internal=False) for url in urls]
     try:
         statuses = await asyncio.gather(*map(query_status, clients))
         responding = [client for client, status in zip(clients, statuses, strict=True) if status is not None]
         advancing = bool(responding) and await _is_advancing(responding, _position(statuses))
     finally:
         await asyncio.gather(*(client.close() for client in clients))
-    by_url = dict(zip(urls, statuses, strict=True))
+    by_url = dict(zip(map(redact_secrets, urls), statuses, strict=True))
     if as_json:
         print_json({"advancing": advancing, "conductors": {url: each and each.raw for url, each in by_url.items()}})
     for url, status in by_url.items():

@@ -6,7 +6,6 @@ import argparse
 import asyncio
 import json
 import math
-import re
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -21,21 +20,20 @@ from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.aliases import parse_duration_s
 from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts.start import find_clusters
-from flashblocks.cli.discovery import add_name_option, find_cluster
+from flashblocks.cli.discovery import add_name_option, find_cluster, is_url
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.cli.trace.last_failover import wait_for_last_failover
 from flashblocks.tracing.cluster_variables import EXPORT_S
 from flashblocks.tracing.pause import PAUSE_MEANING, format_pause
+from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.pasted import HASH_BYTES, parse_block_number, parse_hex
 
 if TYPE_CHECKING:
     from flashblocks.cli.trace.source import Source
 
 LAST_FAILOVER = "last-failover"
 SUMMARY = "summary"
-HASH = r"0x[0-9a-fA-F]{64}"
-TRACE_ID = r"[0-9a-fA-F]{32}"
-NUMBER = r"\d+|0x[0-9a-fA-F]{1,16}"
-SUBJECT = re.compile("|".join((LAST_FAILOVER, SUMMARY, HASH, TRACE_ID, NUMBER)))
+TRACE_ID_BYTES = 16
 SUBJECTS = f"a transaction hash, a block number or hash, a trace id, {LAST_FAILOVER}, or {SUMMARY}"
 LAST_S = 60.0
 POLL_S = 0.2
@@ -86,7 +84,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         "--jaeger",
         nargs="?",
         const="",
-        type=lambda text: text if SUBJECT.fullmatch(text) else url_argument(text),
+        type=lambda text: text if _is_subject(text) else _parse_jaeger_url(text),
         metavar="URL",
         help=f"query Jaeger at this URL; without one, the cluster's own Jaeger or else {STANDARD_JAEGER} "
         "(default: read the trace files)",
@@ -107,6 +105,13 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         "is for Jaeger 1.x (default: do not save)",
     )
     parser.add_argument("--json", action="store_true", help="print the full trace or the summary as JSON")
+
+
+def _parse_jaeger_url(text: str) -> str:
+    url = url_argument(text)
+    if url and not is_url(url, ("http", "https")):
+        raise argparse.ArgumentTypeError(f"expected a URL such as {STANDARD_JAEGER}")
+    return url
 
 
 def _parse_window(text: str) -> float:
@@ -132,7 +137,8 @@ def run(options: argparse.Namespace) -> int:
     if options.what != SUMMARY and "last" in options:
         raise CommandError(f"--last applies only to: flashblocks trace {SUMMARY}", status=2)
     names_no_source = options.name is None and options.data_dir is None and options.jaeger is None
-    if names_no_source and re.fullmatch(TRACE_ID, options.what) and (cached := open_cached_trace(options.what)):
+    trace_id = parse_hex(options.what, [TRACE_ID_BYTES])
+    if names_no_source and trace_id and (cached := open_cached_trace(trace_id.hex())):
         _show_trace(cached, None, options)
         return 0
     with open_source(options.name, options.data_dir, options.jaeger) as source:
@@ -141,10 +147,15 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
+def _is_subject(text: str) -> bool:
+    is_id = parse_hex(text, [HASH_BYTES, TRACE_ID_BYTES]) is not None
+    return is_id or parse_block_number(text) is not None or text in (LAST_FAILOVER, SUMMARY)
+
+
 def _take_subject_from_option(options: argparse.Namespace) -> None:
     """Undo that an option whose value may be left out took the subject for that, as in ``--open last-failover``."""
     for name, without_value in (("open", JAEGER), ("jaeger", "")):
-        if SUBJECT.fullmatch(value := getattr(options, name) or ""):
+        if _is_subject(value := getattr(options, name) or ""):
             options.what = value
             setattr(options, name, without_value)
             return
@@ -170,8 +181,8 @@ def _show_trace(source: Source, cluster: RunDirectory | None, options: argparse.
     if options.what == LAST_FAILOVER:
         spans, hint = _find_last_failover(source, cluster)
     else:
-        if cluster is not None and re.fullmatch(HASH, options.what):
-            _refuse_if_waiting(cluster, options.what)
+        if cluster is not None and (tx_hash := parse_hex(options.what, [HASH_BYTES])):
+            _refuse_if_waiting(cluster, data(tx_hash))
         spans = _find_finished_trace(source, options.what, cluster)
         hint = INCOMPLETE_HINT
     if not spans:
@@ -315,19 +326,19 @@ def find_trace(source: Source, subject: str) -> list[Any]:
             if span.attributes.get(names.CAUSE) != names.CAUSE_START
         ]
         found = reader.newest_root(candidates, names.FAILOVER)
-    elif re.fullmatch(HASH, subject):
-        trace_id = f"{transaction_root(bytes.fromhex(subject[2:])).trace_id:032x}"
+    elif raw := parse_hex(subject, [HASH_BYTES]):
+        trace_id = f"{transaction_root(raw).trace_id:032x}"
         spans = reader.select_trace(source.by_id(trace_id), trace_id)
         if spans:
             return spans
-        found = source.find_send_span(subject.lower()) or _find_block_span(source, names.BLOCK_HASH, subject.lower())
-    elif re.fullmatch(TRACE_ID, subject):
-        spans = reader.select_trace(source.by_id(subject.lower()), subject.lower())
+        found = source.find_send_span(data(raw)) or _find_block_span(source, names.BLOCK_HASH, data(raw))
+    elif raw := parse_hex(subject, [TRACE_ID_BYTES]):
+        spans = reader.select_trace(source.by_id(raw.hex()), raw.hex())
         if (sent := reader.newest_send_of_app(spans)) is None:
             return spans
         return reader.select_trace(source.by_id(sent), sent)
-    elif re.fullmatch(NUMBER, subject):
-        found = _find_block_span(source, names.BLOCK_NUMBER, str(int(subject, 0)))
+    elif (number := parse_block_number(subject)) is not None:
+        found = _find_block_span(source, names.BLOCK_NUMBER, str(number))
     else:
         raise CommandError(
             f"{subject!r} is not a transaction hash, a block number or hash, a trace id, {LAST_FAILOVER} or {SUMMARY}",

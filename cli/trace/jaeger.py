@@ -10,14 +10,15 @@ import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
+from http import HTTPStatus
 from typing import Any, NamedTuple
 
 from flashblocks.cli.output import CommandError
-from flashblocks.http_proxy import open_url
 from flashblocks.tracing import names
 from flashblocks.tracing.context import run_name
 from flashblocks.tracing.reader import Span, newest_root, spans_from_jaeger, spans_from_otlp
 from flashblocks.tracing.window import LEAD_S, Window, roots_and_hops
+from flashblocks.wire.urls import split_credentials
 
 RESPONSE_S_MAX = 15.0
 TRACES_MAX = 20  # Jaeger rejects a search for more traces than it keeps in memory
@@ -57,8 +58,8 @@ class Jaeger:
 
     def __init__(self, url: str, cluster: str | None = None) -> None:
         self._cluster = cluster
-        self.url = url.rstrip("/")
-        self.location = f"at {url}"
+        self.url, self._credentials = split_credentials(url.rstrip("/"))
+        self.location = f"at {self.url}"
 
     def by_id(self, trace_id: str) -> Sequence[Span]:
         """Return all spans of a trace."""
@@ -165,22 +166,35 @@ class Jaeger:
         )
 
     def _get_spans(self, path: str, read: Callable[[Any], Iterator[Span]]) -> Sequence[Span]:
+        from flashblocks.http_session import create_session
+
         try:
-            with open_url(urllib.request.Request(self.url + path), RESPONSE_S_MAX) as response:
-                body = response.read()
-            if not body.lstrip().startswith(b"{"):
-                raise _NoSuchPath
-            return list(read(json.loads(body)))
-        except urllib.error.HTTPError as error:
-            with error:
-                body = error.read()
-            if error.code == 404 and body.lstrip().startswith(b"{"):
-                return []  # a JSON 404 comes from the query service and means that there is no such trace
-            if error.code in (404, 405):
-                raise _NoSuchPath from None
-            raise _Rejected(f"Jaeger at {self.url}: {error}: {body[:200].decode(errors='replace')}") from None
+            with create_session() as session:
+                response = session.get(self.url + path, headers=self._credentials, timeout=RESPONSE_S_MAX)
+            status = response.status_code
+            is_json = response.content.lstrip().startswith(b"{")
+            if response.ok and is_json:
+                return list(read(json.loads(response.content)))
         except (OSError, ValueError, KeyError, TypeError) as error:
-            raise CommandError(f"Jaeger at {self.url} did not respond: {error}") from None
+            raise CommandError(f"Jaeger at {self.url} did not respond: {_root_cause(error)}") from None
+        if status == HTTPStatus.NOT_FOUND and is_json:
+            return []  # a JSON 404 comes from the query service and means that there is no such trace
+        if response.ok or status in (HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED):
+            raise _NoSuchPath
+        detail = response.content[:200].decode(errors="replace")
+        if status == HTTPStatus.UNAUTHORIZED:
+            detail = "give the right user and password in the URL, before an @ and the host"
+        raise _Rejected(f"Jaeger at {self.url}: HTTP Error {status}: {response.reason}: {detail}")
+
+
+def _root_cause(error: BaseException) -> str:
+    """Describe the first exception of a chain. `requests` wraps it in texts about its connection pool."""
+    from requests.exceptions import ProxyError
+
+    cause = error
+    while (earlier := cause.__cause__ or cause.__context__) is not None:
+        cause = earlier
+    return f"proxy: {cause}" if isinstance(error, ProxyError) else str(cause)
 
 
 def _run_tags() -> dict[str, str]:

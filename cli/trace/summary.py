@@ -16,6 +16,7 @@ from flashblocks.tracing.hops import STAGES
 from flashblocks.tracing.pause import PAUSE, format_pause
 from flashblocks.tracing.summary import Row, Section, Summary, summarize
 from flashblocks.tracing.window import last_span_time
+from flashblocks.wire.urls import redact_secrets
 
 WIDTH = 80
 HOP_CELLS = 22
@@ -64,7 +65,7 @@ def format_transactions(summary: Summary, **source_options: object) -> list[str]
 def format_options(**options: object) -> str:
     """Return the options that are not None as they are typed, each preceded by a space."""
     return "".join(
-        f" --{name.replace('_', '-')} {shlex.quote(str(value)) if value else ''}".rstrip()
+        f" --{name.replace('_', '-')} {shlex.quote(redact_secrets(str(value))) if value else ''}".rstrip()
         for name, value in options.items()
         if value is not None
     )

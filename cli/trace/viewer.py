@@ -7,7 +7,6 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from http.client import HTTPException
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -122,7 +121,7 @@ def _send(addresses: KeeperSpec, spans: Sequence[Span]) -> None:
         for start in range(0, len(spans), SPANS_PER_REQUEST_MAX):
             for batch in spans_to_otlp(spans[start : start + SPANS_PER_REQUEST_MAX])["resourceSpans"]:
                 send_traces(addresses, {"resourceSpans": [batch]})
-    except (OSError, HTTPException) as error:
+    except OSError as error:
         raise CommandError(f"--open: Jaeger did not accept the spans ({error}); repeat the command") from None
 
 

@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.fork.failures import url_origin
+from flashblocks.wire.urls import url_origin
 
 BATCH_SIZES: Final = (100, 10, 3, 1)
 """The sizes to try, which are the limits that providers commonly have."""

@@ -8,17 +8,14 @@ from __future__ import annotations
 
 import enum
 import re
-from base64 import b64encode
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
-from urllib.parse import parse_qsl, unquote, urlsplit
 
 import orjson
 
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+from flashblocks.wire.urls import redact_secrets
 
-SECRET_LENGTH_MIN: Final = 6
-"""Shorter parts of a URL's path or query, such as `v2`, are not taken for keys."""
 QUOTE_LENGTH_MAX: Final = 300
 LIMIT_EXCEEDED: Final = -32005
 
@@ -200,31 +197,6 @@ def _quote(text: str, response: HttpResponse) -> str:
     status = "" if response.status == 200 else f"HTTP {response.status} "
     wait = f"; Retry-After: {response.retry_after_s:.0f} s" if response.retry_after_s else ""
     return f"{status}{words}".strip() + wait
-
-
-def url_origin(url: str) -> str:
-    """Return `scheme://host:port` of a URL, omitting the path, query and credentials, which may contain a key."""
-    parts = urlsplit(url)
-    host = parts.hostname or "?"
-    host = f"[{host}]" if ":" in host else host
-    return f"{parts.scheme}://{host}" + (f":{parts.port}" if parts.port else "")
-
-
-def redact_secrets(text: str, urls: Sequence[str]) -> str:
-    """Remove these URLs' secret parts from a third party's text, such as an error message."""
-    for url in urls:
-        text = text.replace(url, url_origin(url))
-        parts = urlsplit(url)
-        secrets = [*parts.path.split("/"), parts.query, parts.username or "", parts.password or ""]
-        secrets += [pair.rpartition("=")[2] for pair in parts.query.split("&")]
-        secrets += [*map(unquote, secrets), *(value for _, value in parse_qsl(parts.query))]
-        if parts.username or parts.password:
-            login = unquote(f"{parts.username or ''}:{parts.password or ''}")
-            text = text.replace(b64encode(login.encode()).decode(), "…").replace(login, "…")
-        for secret in sorted(secrets, key=len, reverse=True):
-            if len(secret) >= SECRET_LENGTH_MIN:
-                text = re.sub(re.escape(secret), "…", text, flags=re.IGNORECASE)
-    return text
 
 
 def _redact_json(value: Any, urls: Sequence[str]) -> Any:

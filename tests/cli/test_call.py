@@ -97,6 +97,12 @@ def test_parameters_are_json_or_else_strings(cluster, capsys):
     assert json.loads(capsys.readouterr().out)[0]["result"] == [True, 7, "0x7", "enabled", "8"]
 
 
+def test_a_hash_or_address_needs_no_prefix_unless_it_is_quoted(cluster, capsys):
+    params = ["1" * 64, "AB" * 20, f'"{"ab" * 20}"']
+    assert main(["call", "admin_echo", *params, "--on", "leader/op-node", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)[0]["result"] == ["0x" + "1" * 64, "0x" + "ab" * 20, "ab" * 20]
+
+
 def test_a_failure_stops_no_other_call_and_fails_the_command(cluster, capsys):
     cluster.refusing.add("sequencer-0")
     cluster.groups[1]["actors"]["conductor"]["rpc"] = f"http://{CLOSED_ADDRESS}"

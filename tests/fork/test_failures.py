@@ -2,14 +2,8 @@
 
 import pytest
 
-from flashblocks.fork.failures import (
-    FailureKind,
-    HttpResponse,
-    classify_failure,
-    redact_secrets,
-    split_response,
-    url_origin,
-)
+from flashblocks.fork.failures import FailureKind, HttpResponse, classify_failure, split_response
+from flashblocks.wire.urls import redact_secrets, url_origin
 
 
 @pytest.mark.parametrize(

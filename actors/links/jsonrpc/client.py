@@ -17,10 +17,12 @@ from flashblocks.actors.links.http.client import IDLE_S_MAX, ConnectionPool, Res
 from flashblocks.actors.links.memory_budget import strip_exception
 from flashblocks.actors.links.other_chain import OtherChainLog
 from flashblocks.actors.links.progress import ProgressMeter
+from flashblocks.proxy_choice import proxy_for_async
 from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.jwt import bearer_header
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.sizes import BLOCK_JSON_BYTES_MAX, MIB
+from flashblocks.wire.urls import redact_secrets, split_credentials
 
 CONNECTIONS_MAX = 32
 RESPONSE_SIZE_BYTES_MAX = max(256 * MIB, BLOCK_JSON_BYTES_MAX)
@@ -40,6 +42,9 @@ class RpcRejected(Exception):
 class RpcNoResponse(Exception):
     """No usable response: timeout, or connection refused or lost. The call may or may not have been carried out."""
 
+    def __init__(self, message: str = "") -> None:
+        super().__init__(redact_secrets(message))  # it names the URL, and reaches statuses, spans and other clients
+
 
 class RpcResponseTooLarge(RpcNoResponse):
     """The response exceeded `RESPONSE_SIZE_BYTES_MAX` and was discarded."""
@@ -58,6 +63,8 @@ class RpcClient:
 
     Each request names `chain`. A server of another chain refuses it, and counts as not responding. A timeout starts
     again whenever the response makes progress, so it does not limit the response's size.
+
+    A URL's credentials are sent in place of the token. `is_internal` is as for `proxy_for`, and a token implies it.
     """
 
     def __init__(
@@ -68,15 +75,20 @@ class RpcClient:
         timeout_s: float = 10.0,
         connections_max: int = CONNECTIONS_MAX,
         chain: ChainIdentity = UNKNOWN_CHAIN,
+        is_internal: bool = True,
     ) -> None:
         self.url = url
         self.timeout_s = timeout_s
         self.connections_max = connections_max
-        self._secret = jwt_secret
+        bare_url, self._credentials = split_credentials(url)
+        self._secret = None if self._credentials else jwt_secret
+        self._is_internal = is_internal or self._secret is not None
+        self._proxy: str | None = None
+        self._has_route = False
         self._chain_headers = chain.headers
         self._other_chain = OtherChainLog(url)
         self._ids = itertools.count(1)
-        address = direct_address(url)
+        address = direct_address(bare_url)
         self._pool = None if address is None else ConnectionPool(*address, connections_max)
         self._session: aiohttp.ClientSession | None = None
 
@@ -136,7 +148,9 @@ class RpcClient:
     async def _send(
         self, method: str, url: str, body: bytes | None, timeout_s: float | None, headers: dict[str, str]
     ) -> tuple[int, bytes]:
-        headers = {**headers, **self._chain_headers, **bearer_header(self._secret, time.time())}
+        headers = {**headers, **self._chain_headers, **self._credentials, **bearer_header(self._secret, time.time())}
+        if self._credentials:
+            url = split_credentials(url)[0]
         status, raw = await self._request(method, url, body, timeout_s, headers)
         if status == HTTPStatus.MISDIRECTED_REQUEST and self._chain_headers:
             other = ChainIdentity.decode(raw[:200].decode(errors="replace"))
@@ -149,13 +163,16 @@ class RpcClient:
         limit_s = self.timeout_s if timeout_s is None else timeout_s
         size_bytes_max = RESPONSE_SIZE_BYTES_MAX
         try:
-            if self._pool is not None:
+            if not self._has_route:
+                self._proxy = await proxy_for_async(url, is_internal=self._is_internal)
+                self._has_route = True
+            if self._pool is not None and self._proxy is None:
                 return await self._pool.request(
                     method, _request_target(url), headers, body or b"", limit_s, size_bytes_max
                 )
             async with (
                 asyncio.timeout(limit_s) as limit,
-                self._get_session().request(method, url, data=body, headers=headers) as response,
+                self._get_session().request(method, url, data=body, headers=headers, proxy=self._proxy) as response,
             ):
                 progress = ProgressMeter(lambda: limit.reschedule(asyncio.get_running_loop().time() + limit_s))
                 return response.status, await _read_body(response, size_bytes_max, progress)
@@ -163,6 +180,7 @@ class RpcClient:
             raise RpcResponseTooLarge(f"{url}: response has more than {size_bytes_max} bytes") from None
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             strip_exception(error)
+            self._has_route = self._has_route and self._proxy is None  # the name may turn out to be private
             raise RpcNoResponse(f"{url}: {_describe_error(error)}") from None
 
     def _get_session(self) -> aiohttp.ClientSession:
@@ -202,4 +220,6 @@ def _status_phrase(status: int) -> str:
 def _describe_error(error: BaseException) -> str:
     if isinstance(error, asyncio.TimeoutError):
         return "timed out"
+    if isinstance(error, aiohttp.ClientHttpProxyError):
+        return f"the proxy answered HTTP {error.status}"
     return str(error) or type(error).__name__

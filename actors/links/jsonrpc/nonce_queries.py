@@ -12,6 +12,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, Rp
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes, to_int
 from flashblocks.wire.payload_id import is_earlier_era
+from flashblocks.wire.urls import redact_secrets
 
 POOL_QUERY_S_MAX = 1.0
 
@@ -70,7 +71,7 @@ async def _query_nonce(client: RpcClient, sender: bytes, position: DevChainPosit
     if position is not None and isinstance(status, dict):  # a third party's client has no status
         is_committed = position.is_committed(status.get("number", -1), to_bytes(status.get("hash")))
         if not is_committed or is_earlier_era(status.get("era", -1), position.era):
-            raise WireError(f"{client.url} is not known to have followed the last rewind")
+            raise WireError(f"{redact_secrets(client.url)} is not known to have followed the last rewind")
     return to_int(results["eth_getTransactionCount"])
 
 

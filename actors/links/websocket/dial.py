@@ -1,13 +1,18 @@
-"""Open a plain WebSocket connection, through the environment's HTTP proxy only if the server is public."""
+"""Open a WebSocket connection with its URL's credentials, and through the HTTP proxy that applies to it."""
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from http import HTTPStatus
 from typing import Any
 
 from websockets.asyncio.client import ClientConnection, connect
+from websockets.exceptions import InvalidProxy, InvalidStatus, InvalidURI
+from websockets.uri import parse_uri
 
 from flashblocks.actors.links.websocket.connections import LinkClientConnection
-from flashblocks.http_proxy import bypasses_proxy_async
+from flashblocks.actors.links.websocket.stream_check import ADVICE, NotAStream
+from flashblocks.proxy_choice import UnusableProxy, proxy_for_async
+from flashblocks.wire.urls import split_credentials
 
 # The library's defaults notice a silent server after 50 s, and a proxy retains 32 s of the stream.
 OPEN_TIMEOUT_S = 5.0
@@ -28,7 +33,40 @@ async def connect_websocket(url: str, **options: Any) -> AsyncIterator[ClientCon
         "close_timeout": CLOSE_TIMEOUT_S,
         **options,
     }
-    if await bypasses_proxy_async(url):
-        options["proxy"] = None
-    async with connect(url, compression=None, create_connection=LinkClientConnection, **options) as connection:
+    connection = await open_websocket(url, **options)
+    try:
         yield connection
+    finally:
+        await connection.close()
+
+
+async def open_websocket(url: str, token: Mapping[str, str] | None = None, **options: Any) -> LinkClientConnection:
+    """Open an uncompressed connection. The URL's credentials are sent in place of the headers of the cluster's `token`.
+
+    Raises:
+        ValueError: If the URL is malformed. The message omits it.
+        NotAStream: If the server answers as a plain HTTP server.
+    """
+    url, credentials = split_credentials(url)
+    try:
+        parse_uri(url)
+    except (InvalidURI, ValueError):
+        raise ValueError(f"expected a WebSocket URL, not an HTTP or a malformed one; {ADVICE}") from None
+    proxy = await proxy_for_async(url, is_internal=bool(token) and not credentials)
+    try:
+        connection = await connect(
+            url,
+            additional_headers=credentials or token,
+            proxy=proxy,
+            compression=None,
+            create_connection=LinkClientConnection,
+            **options,
+        )
+    except (InvalidProxy, ImportError) as error:  # the text of the first has the proxy's password
+        raise UnusableProxy(f"cannot use the proxy: {error.msg}") from None
+    except InvalidStatus as error:
+        if (status := error.response.status_code) < HTTPStatus.MULTIPLE_CHOICES:
+            raise NotAStream(f"this is an HTTP endpoint (status {status}), not a flashblock stream", status) from None
+        raise
+    assert isinstance(connection, LinkClientConnection)
+    return connection

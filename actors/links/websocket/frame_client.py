@@ -5,10 +5,11 @@ import logging
 import time
 from collections.abc import Callable
 from functools import partial
+from http import HTTPStatus
 from urllib.parse import quote, urlencode, urlsplit
 
-from websockets.asyncio.client import ClientConnection, connect
-from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidStatus
+from websockets.asyncio.client import ClientConnection
+from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidProxyStatus, InvalidStatus
 from websockets.frames import CloseCode
 from websockets.protocol import State
 
@@ -16,6 +17,7 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.other_chain import OtherChainLog
 from flashblocks.actors.links.websocket.connections import LinkClientConnection
+from flashblocks.actors.links.websocket.dial import open_websocket
 from flashblocks.actors.links.websocket.frame_server import (
     OFFERED_SUBPROTOCOLS,
     PING_INTERVAL_S,
@@ -23,18 +25,23 @@ from flashblocks.actors.links.websocket.frame_server import (
     LinkCounters,
 )
 from flashblocks.actors.links.websocket.pings import CLIENT_HEADER
+from flashblocks.actors.links.websocket.stream_check import NotAStream, StreamCheck
 from flashblocks.actors.links.websocket.stream_server import CLOSE_TIMEOUT_S, HANDSHAKE_TIMEOUT_S
 from flashblocks.actors.links.websocket.versions import SUBPROTOCOL_HEADER, RejectionLog
+from flashblocks.proxy_choice import UnusableProxy
 from flashblocks.wire.chain_identity import CHAIN_HEADER, UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.frames import FRAME_SUBPROTOCOLS, Frame, decode_frame, encode_frame
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jwt import TokenRenewal, bearer_header
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.sizes import FRAME_SIZE_BYTES_MAX, JSON_BYTES_MAX
+from flashblocks.wire.urls import url_origin
 
 CLIENT_WRITE_BYTES_MAX = 64 * 1024 * 1024
 
 TOO_LARGE_MESSAGE = "closed the stream of %s at a message that is too large (%s); limit its builder's flashblock size"
+
+WRONG_URL_STATUSES = (HTTPStatus.UNAUTHORIZED, HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED)
 
 RETRY_FIRST_S = 0.010
 RETRY_MAX_S = 0.500
@@ -96,6 +103,7 @@ class FrameClient:
         self._connection: ClientConnection | None = None
         self._task: asyncio.Task[None] | None = None
         self._tasks = tasks or Tasks()
+        self._logged_refusal = ""
 
     @property
     def connected(self) -> bool:
@@ -152,31 +160,37 @@ class FrameClient:
             except InvalidStatus as error:
                 response = error.response
                 rejections.on_response(response.status_code, ",".join(response.headers.get_all(SUBPROTOCOL_HEADER)))
+                if response.status_code in WRONG_URL_STATUSES:
+                    self._log_refusal(f"it answers HTTP {response.status_code}; check the URL and its key")
+            except (NotAStream, UnusableProxy, InvalidProxyStatus) as error:
+                self._log_refusal(str(error))
             except ConnectionClosed as closed:
                 if closed.sent is not None and closed.sent.code == CloseCode.MESSAGE_TOO_BIG:
-                    server = urlsplit(self.url).netloc.rpartition("@")[2]  # the rest may have a key
-                    logging.getLogger(__name__).error(TOO_LARGE_MESSAGE, server, closed.sent.reason)
+                    logging.getLogger(__name__).error(TOO_LARGE_MESSAGE, url_origin(self.url), closed.sent.reason)
             except (OSError, TimeoutError, InvalidHandshake, EOFError):
                 pass
             await asyncio.sleep(self._backoff.next_delay_s(loop.time() - started_at))
 
+    def _log_refusal(self, reason: str) -> None:
+        """Log why the URL cannot work: once, although the client keeps retrying."""
+        if reason != self._logged_refusal:
+            self._logged_refusal = reason
+            logging.getLogger(__name__).error("cannot subscribe to %s: %s", url_origin(self.url), reason)
+
     async def _run_connection(self) -> None:
         self.counters.attempts += 1
         renewal = TokenRenewal(self._secret)
-        connection = await connect(
+        connection = await open_websocket(
             self._resume_url(),
+            bearer_header(self._secret, time.time()) | self._name_header,
             subprotocols=OFFERED_SUBPROTOCOLS,
-            additional_headers=bearer_header(self._secret, time.time()) | self._name_header,
-            compression=None,
-            proxy=None,
             open_timeout=self._connect_timeout_s,
             ping_interval=self._ping_interval_s,
             ping_timeout=self._pong_timeout_s,
             close_timeout=CLOSE_TIMEOUT_S,
             max_size=FRAME_SIZE_BYTES_MAX if self._on_foreign is None else JSON_BYTES_MAX,
-            create_connection=LinkClientConnection,
         )
-        assert isinstance(connection, LinkClientConnection) and connection.response is not None
+        assert connection.response is not None
         named = ChainIdentity.decode(",".join(connection.response.headers.get_all(CHAIN_HEADER)))
         if named.conflicts_with(self._chain):
             self._other_chain.report(named)
@@ -184,17 +198,25 @@ class FrameClient:
             connection.transport.abort()
             return
         connection.renewal = renewal
+        check = StreamCheck(connection)
         try:
             self._connection = connection
             self.counters.connects += 1
             if self._on_change is not None:
                 self._on_change(True)
             speaks_frames = connection.subprotocol in OFFERED_SUBPROTOCOLS
-            connection.on_message = partial(self._call_back, self._receive, speaks_frames)
+            receive_at_once = partial(self._call_back, self._receive, speaks_frames)
+            if speaks_frames:  # otherwise `check` must see the first message
+                self._logged_refusal = ""
+                connection.on_message = receive_at_once
             connection.on_progress = partial(self._call_back, self._report_progress, connection)
             async for message in connection:
+                check.on_message(message)
+                self._logged_refusal = ""
+                connection.on_message = receive_at_once
                 self._receive(speaks_frames, message)
         finally:
+            check.close()
             self._connection = connection.on_message = connection.on_progress = None
             self.counters.losses += 1
             try:

@@ -14,6 +14,7 @@ import aiohttp
 from yarl import URL
 
 from flashblocks.actors.links.backoff import Backoff
+from flashblocks.wire.urls import split_credentials
 
 RETRY_S_FIRST = 0.05
 RETRY_S_MAX = 0.5
@@ -58,7 +59,8 @@ class Lifeline:
         """Hold a connection open; return or raise when the peer goes down."""
         try:
             limit = asyncio.timeout(CONNECT_S_MAX)
-            async with limit, session.ws_connect(self._url, autoping=True) as websocket:
+            url, credentials = split_credentials(self._url)
+            async with limit, session.ws_connect(url, headers=credentials, autoping=True) as websocket:
                 limit.reschedule(None)  # the timeout applies only to connecting
                 self._set_up(True)
                 async for _ in websocket:

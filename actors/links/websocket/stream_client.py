@@ -19,13 +19,15 @@ from urllib.parse import urlencode, urlsplit
 
 import msgspec
 from websockets.asyncio.client import ClientConnection
-from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidStatus
+from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidProxyStatus, InvalidStatus
 
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.websocket.dial import connect_websocket
 from flashblocks.actors.links.websocket.frame_client import RETRY_FIRST_S
 from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS
+from flashblocks.actors.links.websocket.stream_check import NotAStream
 from flashblocks.actors.links.websocket.stream_sources import Progress, StreamSources
+from flashblocks.proxy_choice import UnusableProxy
 from flashblocks.websocket_proxy.actions import Action, AnnounceGapAction, DeliverAction, RestartAction, RewindAction
 from flashblocks.websocket_proxy.conversion import event_from_foreign, event_from_frame
 from flashblocks.websocket_proxy.events import FlashblockEvent
@@ -36,6 +38,7 @@ from flashblocks.wire.flashblock import Flashblock, FlashblockReceipt, decode_bo
 from flashblocks.wire.frames import AnnounceGapFrame, FlashblockFrame, RewindFrame, decode_frame
 from flashblocks.wire.hexadecimal import WireError, to_bytes
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.pasted import normalize_hex
 from flashblocks.wire.sizes import JSON_BYTES_MAX
 
 RETRY_MAX_S = 0.5
@@ -87,7 +90,9 @@ async def stream(
             replaces an override's blocks. All later blocks are discarded, and their heights are streamed again.
 
     Raises:
-        StreamRefused: If the server rejects the client permanently, for example for an invalid key or path.
+        StreamRefused: If the server rejects the client permanently, for example for an invalid key or path, or serves
+            JSON-RPC instead of a stream.
+        ValueError: If a URL is not a WebSocket URL.
     """
     loop = asyncio.get_running_loop()
     ordering = StreamMerger(start=from_)
@@ -109,10 +114,15 @@ async def stream(
                         yield flashblock
                     if reader.must_resume:
                         break
-        except InvalidStatus as error:
+        except NotAStream as error:
+            if not ordering.counters.delivered:  # later, it may be a load balancer's maintenance page
+                raise StreamRefused(error.status, str(error)) from None
+        except UnusableProxy:
+            raise
+        except (InvalidStatus, InvalidProxyStatus) as error:
             status = error.response.status_code
             if 400 <= status < 500 and status != 429:
-                raise StreamRefused(status, error.response.body.decode(errors="replace")) from None
+                raise StreamRefused(status, error.response.body.decode(errors="replace") or str(error)) from None
         except (OSError, TimeoutError, InvalidHandshake, ConnectionClosed, EOFError):
             pass
         await asyncio.sleep(backoff.next_delay_s(loop.time() - started_at))
@@ -129,7 +139,7 @@ async def preconfirmed(
     Raises:
         TimeoutError: If the transaction does not appear within `timeout_s`.
     """
-    wanted = to_bytes("0x" + tx_hash.removeprefix("0x"), 32, "tx_hash") if isinstance(tx_hash, str) else tx_hash
+    wanted = to_bytes(normalize_hex(tx_hash), 32, "tx_hash") if isinstance(tx_hash, str) else tx_hash
     async with asyncio.timeout(timeout_s):
         start = OLDEST_POSITION
         if not has_filter(url):  # a filtered stream is short, and may have nothing of the open block

@@ -16,6 +16,7 @@ from websockets.exceptions import ConnectionClosedOK, WebSocketException
 
 from flashblocks.actors.links.websocket.dial import Dial
 from flashblocks.actors.links.websocket.frame_server import OFFERED_SUBPROTOCOLS
+from flashblocks.actors.links.websocket.stream_check import StreamCheck
 from flashblocks.wire.external_stream import ExternalFlashblock, ExternalStreamDecoder
 from flashblocks.wire.frames import FlashblockFrame, Frame, RewindFrame, decode_frame
 from flashblocks.wire.hexadecimal import WireError
@@ -59,14 +60,21 @@ class StreamSources:
             yield self._urls[self._current]
 
     async def read(self, connection: ClientConnection) -> AsyncGenerator[str | bytes, None]:
-        """Yield the messages of the current URL's connection, which is aborted if it stalls while another is ahead."""
+        """Yield the messages of the current URL's connection, which is aborted if it stalls while another is ahead.
+
+        Raises:
+            NotAStream: If the server turns out to serve JSON-RPC.
+        """
+        check = StreamCheck(connection)
         try:
             while True:
                 progress = self._progress()
                 timer = connection.loop.call_later(STALL_S, self._start_probes, connection, progress)
                 try:
                     while self._progress() == progress:
-                        yield await connection.recv()
+                        message = await connection.recv()
+                        check.on_message(message)
+                        yield message
                 finally:
                     timer.cancel()
                     for probe in self._probes:
@@ -74,6 +82,7 @@ class StreamSources:
         except ConnectionClosedOK:
             pass
         finally:
+            check.close()
             await asyncio.gather(*self._probes, return_exceptions=True)
 
     def _start_probes(self, stalled: ClientConnection, progress: Progress) -> None:

@@ -44,6 +44,7 @@ from flashblocks.wire.transactions import (
     encode,
     next_batch_size,
 )
+from flashblocks.wire.urls import split_credentials
 
 CONNECT_S_MAX = 5.0
 CLOSE_S_MAX = 0.5
@@ -214,12 +215,13 @@ class ForwardingClient:
 
     async def _run_connection(self, session: aiohttp.ClientSession) -> None:
         self._renewal = TokenRenewal(self._secret)
-        headers = bearer_header(self._secret, time.time()) | self._chain.headers
+        url, credentials = split_credentials(self.url)
+        headers = bearer_header(self._secret, time.time()) | credentials | self._chain.headers
         limit = asyncio.timeout(CONNECT_S_MAX)
         async with (
             limit,
             session.ws_connect(
-                self.url.rstrip("/") + PATH,
+                url.rstrip("/") + PATH,
                 headers=headers,
                 protocols=TRANSACTION_SUBPROTOCOLS.names,
                 max_msg_size=MESSAGE_BYTES_MAX,

@@ -25,6 +25,7 @@ from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.transactions import UNKNOWN_ERA
+from flashblocks.wire.urls import redact_secrets
 
 RESPONSE_S_MAX = 3.0
 NEW_ERA_S_MAX = 10.0
@@ -171,7 +172,7 @@ async def _drop_at_ingress(ingress: RpcClient, method: str, params: Sequence[Any
                         await ingress.call(method, *params, timeout_s=DROP_S_MAX)
                     return
                 await asyncio.sleep(POLL_INTERVAL_S)
-    raise RpcError(SERVER_ERROR, f"not dropped from {ingress.url}, which does not respond; try again")
+    raise RpcError(SERVER_ERROR, f"not dropped from {redact_secrets(ingress.url)}, which does not respond; try again")
 
 
 async def _drop_at_pool(pool: RpcClient, method: str, params: Sequence[Any]) -> None:
@@ -181,7 +182,9 @@ async def _drop_at_pool(pool: RpcClient, method: str, params: Sequence[Any]) -> 
             async with asyncio.timeout(RESPONSE_S_MAX):
                 await pool.call(method, *params, timeout_s=DROP_S_MAX)
     except (TimeoutError, RpcRejected) as error:
-        raise RpcError(SERVER_ERROR, f"not dropped from {pool.url}: {str(error) or 'no response'}") from None
+        raise RpcError(
+            SERVER_ERROR, f"not dropped from {redact_secrets(pool.url)}: {str(error) or 'no response'}"
+        ) from None
 
 
 async def _send_bundles(builder: RpcClient, bundles: Sequence[Any], old_era: int) -> None:

@@ -74,6 +74,10 @@ def data_dir(tmp_path: Path) -> Path:
     ("what", "trace_id", "name"),
     [
         ("22", block_root(901, PAYLOAD).trace_id, names.BLOCK),
+        (" 022", block_root(901, PAYLOAD).trace_id, names.BLOCK),
+        (BLOCK_HASH.hex(), block_root(901, PAYLOAD).trace_id, names.BLOCK),  # it has only decimal digits
+        (f"0X{TX.hex()}\n", transaction_root(TX).trace_id, names.SEND),
+        (f"0x{transaction_root(TX).trace_id:032X}", transaction_root(TX).trace_id, names.SEND),
         ("0x16", block_root(901, PAYLOAD).trace_id, names.BLOCK),
         ("0x" + BLOCK_HASH.hex(), block_root(901, PAYLOAD).trace_id, names.BLOCK),
         ("0x" + TX.hex(), transaction_root(TX).trace_id, names.SEND),
@@ -86,6 +90,12 @@ def test_each_kind_of_trace_is_found(data_dir, capsys, what, trace_id, name):
     assert (found["trace_id"], found["name"], found["complete"]) == (f"{trace_id:032x}", name, True)
     assert found["spans"][0]["parent_id"] is None
     assert found["stages"]
+
+
+@pytest.mark.parametrize("what", ["9" * 5000, "9" * 20, "0x", "1_0", "²", "ab" * 20])
+def test_odd_subject_is_refused(data_dir, capsys, what):
+    assert main(["trace", what, "--data-dir", str(data_dir)]) == 2
+    assert "is not a transaction hash" in capsys.readouterr().err
 
 
 def test_a_saved_trace_is_otlp_json_of_the_same_spans(data_dir, tmp_path, capsys):
