@@ -23,7 +23,7 @@ CONTRACT = "0x" + "c0" * 20
 BROKEN_PRECOMPILE = """
 import sys
 
-if "flashblocks.actors.cluster.fork_server" in sys.orig_argv:
+if "flashblocks.actors.local.fast_start.worker_server" in sys.orig_argv:
     import ctypes, resource
     from flashblocks.execution.evm import precompiles
 
@@ -33,7 +33,7 @@ if "flashblocks.actors.cluster.fork_server" in sys.orig_argv:
 SMALL_WASM_MEMORY = """
 import sys
 
-if "flashblocks.actors.cluster.fork_server" in sys.orig_argv:
+if "flashblocks.actors.local.fast_start.worker_server" in sys.orig_argv:
     import wasmtime
 
     class SmallStore(wasmtime.Store):
