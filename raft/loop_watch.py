@@ -7,7 +7,7 @@ leadership runs on the event loop.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from flashblocks.raft.leader_loss import LOOP_BLOCKED, LeaderLoss
 
@@ -25,13 +25,15 @@ class LoopWatch:
         self._announce = announce
         self._transfer = transfer
         self._timeout_s = math.inf
+        self._last_resorts: Collection[str] = ()
         self._has_run = False
         self._silent_s = 0.0
         self._asked_at: dict[str, float] = {}  # by successor, during this blockage
 
-    def keep_alive(self, timeout_s: float) -> None:
+    def keep_alive(self, timeout_s: float, last_resorts: Collection[str] = ()) -> None:
         """Record that the event loop runs, and will call again within `timeout_s`. Thread-safe."""
         self._timeout_s = timeout_s
+        self._last_resorts = last_resorts
         self._has_run = True
 
     def observe(self, running_s: float) -> None:
@@ -47,9 +49,9 @@ class LoopWatch:
         self.is_blocked = self._silent_s > self._timeout_s
 
     def hand_over(self, now: float, successors: Sequence[str], election_s: float) -> None:
-        """Ask the successors in turn, best first, and give each the time for an election."""
+        """Ask the successors in turn, best first and the last resorts last, and give each the time for an election."""
         if successors and now - max(self._asked_at.values(), default=-math.inf) >= election_s:
-            target = min(successors, key=lambda name: self._asked_at.get(name, -math.inf))
+            target = min(successors, key=lambda name: (self._asked_at.get(name, -math.inf), name in self._last_resorts))
             self._asked_at[target] = now
             self._announce(LOOP_BLOCKED)
             self._transfer(target)

@@ -11,7 +11,7 @@ import asyncio
 import logging
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, Final
 
@@ -189,10 +189,10 @@ class RaftNode:
         if self._consensus is not None:
             self._consensus.elections.low_priority = low_priority
 
-    def keep_alive(self, timeout_s: float) -> None:
-        """Make this member give way to others, unless this is called again within `timeout_s`."""
+    def keep_alive(self, timeout_s: float, last_resorts: Collection[str]) -> None:
+        """Make this member give way, unless this is called again within `timeout_s`. It asks `last_resorts` last."""
         if self._consensus is not None:
-            self._consensus.loop_watch.keep_alive(timeout_s)
+            self._consensus.loop_watch.keep_alive(timeout_s, last_resorts)
 
     def set_group_head(self, head: GroupHead) -> None:
         """Set the head that this member reports to the leader."""

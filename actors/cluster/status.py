@@ -74,6 +74,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     active: bool = False
     healthy: bool | None = None  # op-conductor gives no reason
     readiness: str = ""
+    link_was_slow: bool = False
     leader: str | None = None
     owner: str = ""
     publishing: bool = False

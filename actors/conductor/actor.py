@@ -450,6 +450,7 @@ class Conductor:
             "leader": self.raft.leader(),
             "health": control.health.unhealthy_reason.name.lower() if not control.health.healthy else "healthy",
             "readiness": control.readiness.name.lower(),
+            "link_was_slow": core.link_was_slow,
             "active": control.active,
             "paused": control.paused,
             "switches": {name: True for name, is_set in switches.items() if is_set},

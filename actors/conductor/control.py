@@ -169,7 +169,7 @@ class ControlLoop:
         self._record_state()
         if self._ticker is not None:
             self._set_ticker()
-            self._raft.keep_alive(self.core.step_timeout_s)
+            self._raft.keep_alive(self.core.step_timeout_s, self.core.context.peers.slow_links)
         return decided
 
     @property

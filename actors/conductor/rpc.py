@@ -277,7 +277,7 @@ class ConductorRpc:
             "taken": self._trace.last_imported,
             "gap": self._trace.encode_gap(),
             "edge": self._edge.counts,
-            "linkWasSlow": core.slow_links.was_slow(core.context.now),
+            "linkWasSlow": core.link_was_slow,
         }
 
     async def story(self) -> list[str]:

@@ -279,14 +279,14 @@ class Rollout:
         await wait_until(self._cluster, "the cluster", risk, LEADER_S_MAX)
 
     async def _successors(self, names: Collection[str]) -> list[str]:
-        """Return the healthy groups other than *names* that can lead."""
-        found = []
+        """Return the healthy groups other than *names* that can lead. Groups whose link was slow come last."""
+        link_was_slow = {}
         for group in self._cluster.groups():
             status = await self._cluster.conductor_status(group) or NO_STATUS
             can_lead = group.name not in names and (status.active or status.readiness != "unable")
             if can_lead and not await group_problem(self._cluster, group.name):
-                found.append(group.name)
-        return found
+                link_was_slow[group.name] = status.link_was_slow
+        return sorted(link_was_slow, key=link_was_slow.__getitem__)
 
     async def _transfer_leadership(self, leader: Group, status: Status, to: str | None = None) -> str:
         self._cluster.progress(f"{leader.name}: transferring leadership")

@@ -248,16 +248,13 @@ class _Scaler:
         return f"{name} has just been removed"
 
     async def _transfer_to_staying_group(self, leader: Leader) -> str:
-        for name in self._staying:
-            if await self._can_lead(name):
+        statuses = {name: status for name in self._staying if (status := await self._conductor_status(name))}
+        for name in sorted(statuses, key=lambda name: statuses[name].link_was_slow):
+            if not statuses[name].switches and not await group_problem(self._cluster, name):
                 await self._cluster.transfer_leadership(leader.group, name)
                 self._cluster.progress(f"{leader.group.name}: transferred leadership to {name}")
                 return "leadership has just moved"
         return f"{leader.group.name} leads, and none of the remaining groups is healthy, in sync and not paused"
-
-    async def _can_lead(self, name: str) -> bool:
-        status = await self._conductor_status(name)
-        return status is not None and not status.switches and not await group_problem(self._cluster, name)
 
     async def _configuration_problem(self) -> str:
         """Return which conductor still expects its op-node to have the peers that are about to stop."""

@@ -18,6 +18,7 @@ Every command for the Raft log is built in this package, and leaves it as a `Pro
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
@@ -45,9 +46,16 @@ from flashblocks.conductor.override import LeaderOverride
 from flashblocks.conductor.reorgs import ReorgRecovery
 from flashblocks.conductor.sealing import Sealer
 from flashblocks.conductor.sealing_strategies import UpstreamStrategy
-from flashblocks.conductor.slow_links import SlowLinks
 from flashblocks.conductor.successors import PeerReports
-from flashblocks.conductor.transfers import STALLS_MAX, Stay, StayReason, Transfer, TransferPlan, plan_transfer
+from flashblocks.conductor.transfers import (
+    SLOW_LINK_REMEMBERED_S,
+    STALLS_MAX,
+    Stay,
+    StayReason,
+    Transfer,
+    TransferPlan,
+    plan_transfer,
+)
 from flashblocks.conductor.upstream_health import UpstreamHealth
 from flashblocks.conductor.watchdog import ProgressWatchdog
 from flashblocks.replicated_state import commands
@@ -85,7 +93,7 @@ class ConductorCore:
         self._upstream_health = UpstreamHealth(self.context)
         self.watchdog = ProgressWatchdog(*cadence_s)
         self.history = self.watchdog.history
-        self.slow_links = SlowLinks()
+        self._link_was_slow_until = -math.inf
         self.transfer_plan: TransferPlan = Stay(StayReason.NOT_LEADER)
         """The latest decision on leadership. It does not change while the transfer that it began is in progress."""
         self.override = LeaderOverride(self.context)
@@ -147,6 +155,11 @@ class ConductorCore:
             if deadline is not None and deadline >= evaluated_at:
                 due_at = min(due_at, deadline + TICK_DELAY_S)
         return due_at
+
+    @property
+    def link_was_slow(self) -> bool:
+        """Whether this group's link was slow when it recently led."""
+        return self.context.now < self._link_was_slow_until
 
     @property
     def step_timeout_s(self) -> float:
@@ -352,7 +365,6 @@ class ConductorCore:
             self.context.peers.on_elected(self.context.now, after_outage=after_outage)
             self.history.on_elected(self.context.now, self.context.node)
             self.watchdog.on_elected(self.context.now)
-            self.slow_links.on_elected()
         if self.context.raft_status.overridden:
             # The override takes precedence; an epoch is still claimed, so that a quorum commits the standalone blocks.
             return
@@ -550,7 +562,7 @@ class ConductorCore:
         ranked = ranked_successors(context) if control.faults and raft_status.is_raft_leader else []
         stall_s = max(raft_status.shared_stall_s, raft_status.onset_stall_s)
         if context.now >= control.faults.get(Fault.LINK_SLOW, NEVER) + STALLS_MAX * stall_s:
-            self.slow_links.on_slow(context.now)
+            self._link_was_slow_until = context.now + SLOW_LINK_REMEMBERED_S
         is_upstream = self._has_upstream_boost or self._sync.pushes_are_queued
         return plan_transfer(
             context.now,
@@ -560,7 +572,7 @@ class ConductorCore:
             stall_s,
             is_pinned=control.is_left_to_operator or raft_status.overridden or self.override.holds_control_loop,
             block_bytes=self.sealer.block_bytes if ranked and is_upstream else 0,
-            slow_links=self.slow_links.shared_with(context, ranked),
+            link_was_fast=raft_status.link_was_fast,
         )
 
     @property
@@ -616,7 +628,7 @@ class ConductorCore:
         unfit = (
             self.control.readiness in (Readiness.UNABLE, Readiness.BEHIND)
             or self.context.peers.standalone_node is not None
-            or self.slow_links.was_slow(self.context.now)
+            or self.link_was_slow
         )
         low_priority = unfit and not self.context.raft_status.standalone
         if low_priority != self._low_priority:

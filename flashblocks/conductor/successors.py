@@ -39,12 +39,18 @@ class Voter(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Successor(msgspec.Struct, frozen=True):
-    """A voter that could become leader, with its last known readiness."""
+    """A voter that could become leader, with what was last known of its group."""
 
     node: str
-    readiness: Readiness
+    reported: Readiness
     head_number: int
     lag_entries: int
+    link_was_slow: bool = False
+
+    @property
+    def readiness(self) -> Readiness:
+        """Its readiness to lead. A follower sends too little to show that a slow link has recovered."""
+        return Readiness(min(self.reported.value, Readiness.UNKNOWN.value)) if self.link_was_slow else self.reported
 
 
 def format_fork_schedule(rollup: Mapping[str, Any]) -> str:
@@ -58,21 +64,28 @@ def rank_successors(
     reports: Iterable[PeerReport],
     discarded_above: float = math.inf,
     edge_cuts: Collection[EdgeCut] = (),
+    slow_links: Collection[str] = (),
 ) -> list[Successor]:
     """Rank the connected voters, best first. A voter without a report is UNKNOWN, a paused one UNABLE.
 
     One whose head is above `discarded_above` has yet to follow a rewind, which may take a reset, so it is BEHIND.
-    One that is not known to be free of this group's `edge_cuts` has their readiness at best.
+    One that is not known to be free of this group's `edge_cuts` has their readiness at best, and one in `slow_links`
+    is UNKNOWN at best.
     """
     by_node = {report.node: report for report in reports}
     ranked = [_to_successor(voter, by_node.get(voter.node), discarded_above) for voter in voters if voter.connected]
     ranked = [_with_shared_cuts(each, edge_cuts) for each in ranked] if edge_cuts else ranked
-    return sorted(ranked, key=lambda one: (-one.readiness.value, -one.head_number, one.lag_entries, one.node))
+    ranked = [msgspec.structs.replace(peer, link_was_slow=peer.node in slow_links) for peer in ranked]
+    return sorted(ranked, key=_rank)
+
+
+def _rank(peer: Successor) -> tuple[int, int, int, int, str]:
+    return -peer.readiness.value, -peer.reported.value, -peer.head_number, peer.lag_entries, peer.node
 
 
 def _with_shared_cuts(peer: Successor, cuts: Iterable[EdgeCut]) -> Successor:
     limit = readiness_of(cut.fault for cut in cuts if peer.node not in cut.better_peers)
-    return msgspec.structs.replace(peer, readiness=Readiness(min(peer.readiness.value, limit.value)))
+    return msgspec.structs.replace(peer, reported=Readiness(min(peer.reported.value, limit.value)))
 
 
 def _to_successor(voter: Voter, report: PeerReport | None, discarded_above: float) -> Successor:
@@ -162,4 +175,4 @@ class PeerReports:
 
     def ranked_successors(self, voters: Iterable[Voter], discarded_above: float) -> list[Successor]:
         """Return all other connected voters, best successor first."""
-        return rank_successors(voters, self._reports.values(), discarded_above, self.edge_cuts)
+        return rank_successors(voters, self._reports.values(), discarded_above, self.edge_cuts, self.slow_links)

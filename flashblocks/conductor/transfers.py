@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from enum import Enum
 from typing import Final
 
@@ -11,7 +11,7 @@ import msgspec
 
 from flashblocks.conductor.faults import CONDUCTOR, FAULT_TABLE, Evidence, Fault, Faults
 from flashblocks.conductor.health import Readiness
-from flashblocks.conductor.history import TRIAL_S, LeadershipHistory, Outcome
+from flashblocks.conductor.history import FAILURES_TOLERATED, TRIAL_S, LeadershipHistory, Outcome
 from flashblocks.conductor.successors import Successor
 
 STALLS_MAX: Final = 30
@@ -22,6 +22,8 @@ LARGE_BLOCK_S_PER_BYTE: Final = 2e-6
 """Upstream's programs pass a block on as JSON several times, and report no progress. This suffices on two cores."""
 TRANSFER_RETRY_S: Final = 1.0
 """The pause after a failed transfer to a peer. A leader cannot commit during a transfer, and so could not recover."""
+SLOW_LINK_REMEMBERED_S: Final = 300.0
+"""Only a leader sends enough to find out that its link is slow. It reports that for this long, also as a follower."""
 
 
 class StayReason(Enum):
@@ -62,7 +64,7 @@ def plan_transfer(
     *,
     is_pinned: bool = False,
     block_bytes: int = 0,
-    slow_links: Collection[str] = (),
+    link_was_fast: bool = False,
 ) -> TransferPlan:
     """Return what a leader with these faults does.
 
@@ -73,7 +75,7 @@ def plan_transfer(
         stall_s: How long both this conductor and its peers have recently had to wait for a CPU.
         is_pinned: Whether an operator has taken control of this leader.
         block_bytes: The size of the block that upstream's programs are sealing or importing.
-        slow_links: The peers whose links are probably no faster than a slow one of this leader.
+        link_was_fast: Whether this leader's link has carried such entries on time before.
     """
     serious = [fault for fault in sorted(faults) if FAULT_TABLE[fault].evidence is not Evidence.NONE]
     if not serious:
@@ -82,9 +84,10 @@ def plan_transfer(
         return Stay(StayReason.OPERATOR)
     stay = Stay(StayReason.NO_BETTER_PEER)
     block_s = block_bytes * LARGE_BLOCK_S_PER_BYTE if block_bytes > LARGE_BLOCK_BYTES else 0.0
+    no_faster = _no_faster_peers(peers, link_was_fast=link_was_fast)
     for peer in sorted(peers, key=lambda each: _rank(now, each, history)):
         for fault in serious:
-            if not _is_better(peer.readiness, fault) or (fault is Fault.LINK_SLOW and peer.node in slow_links):
+            if not _is_better(peer.readiness, fault) or (fault is Fault.LINK_SLOW and peer in no_faster):
                 continue
             waits = [
                 *_waits_for_proof(fault, faults[fault], stall_s, block_s),
@@ -112,6 +115,17 @@ def _is_better(readiness: Readiness, fault: Fault) -> bool:
     return readiness.value > FAULT_TABLE[fault].readiness.value
 
 
+def _no_faster_peers(peers: Sequence[Successor], *, link_was_fast: bool) -> Sequence[Successor]:
+    """Return the peers whose links are probably no faster than a slow one of this leader.
+
+    After several slow leaders those are all, unless this leader's link has shown that links can be fast.
+    """
+    slow = [peer for peer in peers if peer.link_was_slow]
+    if link_was_fast:
+        return slow if len(slow) < len(peers) else ()
+    return peers if len(slow) >= FAILURES_TOLERATED else slow
+
+
 def _rank(now: float, peer: Successor, history: LeadershipHistory) -> tuple[int, float]:
     """Rank a suspected peer like one whose readiness is unknown, and the most recent failure last."""
     suspected_until = history.suspected_until(peer.node)
@@ -126,6 +140,6 @@ def _eligible_at(peer: Successor, fault: Fault, history: LeadershipHistory) -> f
     last = history.last_attempt(peer.node)
     if last is None or last.outcome is Outcome.SERVED:
         return -math.inf
-    if peer.readiness is Readiness.UNKNOWN:  # nothing shows that it has recovered
+    if peer.reported is Readiness.UNKNOWN:  # nothing shows that it has recovered
         return last.ended_at + TRIAL_S
     return last.ended_at + (TRANSFER_RETRY_S if last.outcome is Outcome.NOT_ELECTED else 0.0)

@@ -35,6 +35,18 @@ def test_ranks_by_readiness_then_head_then_lag() -> None:
     assert [one.node for one in rank_successors(voters, reports)] == ["d", "f", "e", "c", "b", "a"]
 
 
+def test_peer_whose_link_was_slow_ranks_below_the_peers_that_can_build() -> None:
+    reports = [
+        report("a", Readiness.BEHIND),
+        report("c", Readiness.WITHOUT_BUILDER, head=11),
+        report("d", Readiness.READY, head=11),
+        report("e", Readiness.WITHOUT_BUILDER),
+    ]
+    ranked = rank_successors(map(voter, "abcde"), reports, slow_links={"a", "c", "d"})
+    assert [peer.node for peer in ranked] == ["e", "d", "c", "b", "a"]
+    assert [peer.readiness for peer in ranked[1:]] == [*[Readiness.UNKNOWN] * 3, Readiness.BEHIND]
+
+
 def test_disconnected_voter_is_not_a_successor() -> None:
     assert rank_successors([voter("a", connected=False)], [report("a", Readiness.READY)]) == []
 

@@ -79,6 +79,41 @@ def test_transfers_only_to_a_readier_voter(fault, worst_successor):
     assert plan(fault, b=Readiness(worst_successor.value - 1)) == Stay(StayReason.NO_BETTER_PEER)
 
 
+def slow_peer(node):
+    return Successor(node, Readiness.READY, 10, 0, link_was_slow=True)
+
+
+@pytest.mark.parametrize("fault", Fault)
+def test_peer_whose_link_was_slow_is_no_better_than_an_unknown_one(fault):
+    def plan_with(others):
+        return plan_transfer(NOW, {fault: NOW}, history_of(), others, 0.0)
+
+    assert plan_with([slow_peer("b"), *peers(c=Readiness.READY)]) == plan(fault, c=Readiness.READY)
+    if fault is not Fault.LINK_SLOW:
+        assert plan_with([slow_peer("b")]) == plan(fault, b=Readiness.UNKNOWN)
+
+
+def test_peer_whose_link_was_slow_is_not_skipped_like_one_that_does_not_report():
+    faults = {Fault.OP_NODE_DOWN: NOW}
+    assert plan_transfer(NOW, faults, history_of(("b", STALLED)), [slow_peer("b")], 0.0).target == "b"
+
+
+@pytest.mark.parametrize(
+    ("slow", "others", "link_was_fast", "target"),
+    [
+        ("b", "c", False, "c"),
+        ("b", "", False, None),
+        ("bc", "d", False, None),
+        ("bc", "d", True, "d"),
+        ("bc", "", True, "b"),
+    ],
+)
+def test_leader_with_a_slow_link_skips_the_peers_that_are_probably_no_faster(slow, others, link_was_fast, target):
+    voters = [*map(slow_peer, slow), *peers(**dict.fromkeys(others, Readiness.UNKNOWN))]
+    result = plan_transfer(NOW, {Fault.LINK_SLOW: NOW}, history_of(), voters, 0.0, link_was_fast=link_was_fast)
+    assert result == (Transfer(target, Fault.LINK_SLOW) if target else Stay(StayReason.NO_BETTER_PEER))
+
+
 def test_leader_that_an_operator_controls_stays():
     faults = {Fault.OP_NODE_DOWN: NOW}
     stay = plan_transfer(NOW, faults, history_of(), peers(b=Readiness.READY), 0.0, is_pinned=True)

@@ -32,6 +32,12 @@ def test_leader_asks_its_peers_in_turn_until_the_loop_runs_again(member):
     assert member.losses[-1] == (3, None)
 
 
+def test_last_resort_is_asked_after_the_other_peers(member):
+    member.lead()
+    member.consensus.loop_watch.keep_alive(1.0, {"a"})
+    assert asked_in(member, 1.85) == "cac"
+
+
 def test_time_in_which_the_whole_process_stood_still_does_not_count(member):
     member.lead()
     member.consensus.loop_watch.keep_alive(1.0)

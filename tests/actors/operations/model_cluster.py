@@ -46,6 +46,7 @@ class ModelCluster(ManagedCluster):
         self.epoch = 1
         self.size = ClusterSize.of(options)
         self.paused: set[str] = set()
+        self.slow_links: set[str] = set()
         self.steps: list[str] = []
         self.on_restart = lambda instance: None
 
@@ -67,7 +68,8 @@ class ModelCluster(ManagedCluster):
         leads = each.instance == self.leader
         readiness = "unable" if each.instance in self.paused else "ready"
         role = "leader" if leads else "follower"
-        return Status(version=version, role=role, active=leads, epoch=self.epoch, readiness=readiness)
+        status = Status(version=version, role=role, active=leads, epoch=self.epoch, readiness=readiness)
+        return msgspec.structs.replace(status, link_was_slow=each.instance in self.slow_links)
 
     async def is_in_sync(self, group):
         return self.is_up(group.name, SYNC_S)
@@ -85,6 +87,7 @@ class ModelCluster(ManagedCluster):
     async def transfer_leadership(self, leader, successor=None):
         self.steps.append("transfer")
         self.elect()
+        self.leader = successor or self.leader
 
     async def ask_host(self, host, request, /, timeout_s=0, **arguments):
         return msgspec.to_builtins(VERSIONS[arguments["python"]]) if request == "inspect-installation" else "a bug"

@@ -41,6 +41,14 @@ async def test_leadership_that_moves_to_a_waiting_group_changes_the_order():
 
 
 @on_virtual_clock
+async def test_groups_that_must_stop_pass_leadership_to_one_whose_link_was_not_slow():
+    cluster = ModelCluster()
+    cluster.slow_links = {"sequencer-0"}
+    await Rollout(cluster, "").prepare_to_stop(sequencers(1, 2))
+    assert cluster.leader == "sequencer-3"
+
+
+@on_virtual_clock
 async def test_second_run_continues_an_interrupted_upgrade():
     cluster = ModelCluster(3)
     first = asyncio.create_task(Rollout(cluster, "/new").run())

@@ -26,12 +26,14 @@ class Interrupted(Exception):
 
 
 class ModelCluster(ManagedCluster):
-    """Groups that are always in sync, led by the first. The command is interrupted after `steps_left` changes."""
+    """Groups that are always in sync, led by `leader`. The command is interrupted after `steps_left` changes."""
 
     def __init__(self, groups: int) -> None:
         super().__init__(RunDirectory("model"), None, lambda line: None)
         self.size = ClusterSize(groups=groups, proxies=0, rpc_nodes=0)
         self.members = dict.fromkeys(group_names(groups), VOTER)
+        self.leader = group_names(groups)[0]
+        self.slow_links: set[str] = set()
         self.steps_left = -1
         self.rejections: list[str] = []
         self.switches: dict[str, bool] = {}
@@ -47,12 +49,14 @@ class ModelCluster(ManagedCluster):
 
     async def status(self, url, component="", engine_url=""):
         names = group_names(self.size.groups)
-        role = "leader" if url == names[0] else "follower"
+        role = "leader" if url == self.leader else "follower"
         peers = {"raft_peers": names[: self.size.voters], "raft_joining_peers": names[self.size.voters :]}
         raft = {"role": role, "connected": names}
-        return parse_status(
-            {"role": role, "active": not self.switches, "switches": self.switches, "raft": raft, **peers}
-        )
+        status = {"role": role, "active": not self.switches, "switches": self.switches, "raft": raft, **peers}
+        return parse_status(status | {"link_was_slow": url in self.slow_links})
+
+    async def transfer_leadership(self, leader, successor=None):
+        self.leader = successor
 
     async def is_in_sync(self, group):
         return True
@@ -101,6 +105,15 @@ async def test_interrupted_scale_down_is_reported_and_finished_in_either_directi
     result = await scale(cluster, {"groups": later}, TIMEOUT_S)
     assert (result["voters"], result["joining_groups"], result["unfinished"]) == (later, 0, False)
     assert cluster.members == dict.fromkeys(group_names(later), VOTER)
+
+
+@on_virtual_clock
+async def test_leaving_leader_passes_leadership_to_a_group_whose_link_was_not_slow():
+    cluster = ModelCluster(3)
+    slow, healthy, cluster.leader = group_names(3)
+    cluster.slow_links = {slow}
+    await scale(cluster, {"groups": 2}, TIMEOUT_S)
+    assert cluster.leader == healthy
 
 
 @on_virtual_clock

@@ -9,7 +9,6 @@ from flashblocks.conductor import faults as fault_table
 from flashblocks.conductor import history, transfers, watchdog
 from flashblocks.conductor.faults import FAULT_TABLE, Fault
 from flashblocks.conductor.history import LeadershipHistory
-from flashblocks.conductor.slow_links import SlowLinks
 from flashblocks.conductor.successors import PeerReports
 from flashblocks.raft.syncobj import SUCCESS
 from tests.chaos.simulation.scenario import DefaultScenario
@@ -135,7 +134,7 @@ RULES = {
     "backoff: deadlines": (no_group_can_start, 2, (history, "BACKOFF_MAX", 1)),
     "backoff: failed starts": (no_group_can_start, 2, (LeadershipHistory, "is_halted", False)),
     "shared stall": (all_hosts_are_starved, 0, (transfers, "STALLS_MAX", 0)),
-    "slow peers": (all_links_are_slow, 3, (SlowLinks, "shared_with", lambda *_: ())),
+    "slow peers": (all_links_are_slow, 3, (transfers, "_no_faster_peers", lambda *_, **__: ())),
     "trial": (chain_resumes_after_an_outage, 1, (watchdog, "TRIAL_S", 0.0)),
 }
 LIMITS = {scenario: limit for scenario, limit, _ in RULES.values()}

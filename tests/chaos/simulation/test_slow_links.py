@@ -5,7 +5,8 @@ from itertools import count
 
 import pytest
 
-from flashblocks.conductor import slow_links
+from flashblocks.chaos.simulation.schedule import BLOCKED_LOOP, CRASH
+from flashblocks.conductor import core
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from tests.chaos.simulation.scenario import DefaultScenario, Scenario, among_upstreams_programs, require
 
@@ -160,7 +161,7 @@ def test_leadership_does_not_circle_if_all_links_are_slow(groups, mbit):
 
 @release
 def test_leader_that_stayed_tries_again_once_the_slow_links_are_forgotten(monkeypatch):
-    monkeypatch.setattr(slow_links, "REMEMBERED_S", 10.0)
+    monkeypatch.setattr(core, "SLOW_LINK_REMEMBERED_S", 10.0)
     with Chain(3) as s:
         s.limit(4, *s.groups)
         s.load(8.0)
@@ -185,6 +186,118 @@ def test_each_leader_gives_way_when_its_link_becomes_slow_although_earlier_ones_
             s.load(3.0, size)
             assert s.time_to_give_way(mbit, s.leader, size=size) < 2
             s.limit(FAST_MBIT, *s.groups)
+
+
+def lose_leadership_to_a_slow_link(s):
+    """Return the group that has done so, once the new leader has its report. Its link stays slow."""
+    slow = s.leader
+    require(s.time_to_give_way(1, slow) < 2, "the slow group gives way")
+    s.wait(1.5)
+    return slow
+
+
+def transfer(s, target):
+    s.call(s.leader, "conductor_transferLeaderToServer", target, "")
+    require(s.until(lambda: s.newest_state.owner == target, 2.0), f"{target} leads")
+
+
+ENDS_OF_LEADERSHIP = {
+    "builder dies": lambda s: s.inject(CRASH, s.leader, "builder"),
+    "op-node dies": lambda s: s.inject(CRASH, s.leader, "op-node"),
+    "conductor dies": lambda s: s.inject(CRASH, s.leader, "conductor"),
+    "blocked loop": lambda s: s.inject(BLOCKED_LOOP, s.leader),
+    "operator's transfer": lambda s: s.call(s.leader, "conductor_transferLeader"),
+    "conductor stops": lambda s: s.call(s.leader, "conductor_stop"),
+}
+
+
+@pytest.mark.parametrize(
+    "end", [pytest.param(end, marks=() if end == "builder dies" else extended) for end in ENDS_OF_LEADERSHIP]
+)
+def test_group_whose_link_was_slow_is_not_the_successor(end):
+    with Chain(3) as s:
+        if s.leader != (first := s.groups[-1 if end == "blocked loop" else 0]):  # which would win a tie
+            transfer(s, first)
+        slow = lose_leadership_to_a_slow_link(s)
+        assert [group for group in s.groups if s.status(group)["link_was_slow"]] == [slow]
+        s.limit(FAST_MBIT, slow)  # so that its reports and votes are as early as the other follower's
+        s.wait(5.0)  # until it is no longer a failed peer
+        s.next_flashblock()
+        epoch = s.newest_state.epoch
+        (healthy,) = set(s.followers) - {slow}
+        ENDS_OF_LEADERSHIP[end](s)
+        assert s.until(lambda: s.newest_state.epoch > epoch, 2.0)
+        assert s.newest_state.owner == healthy
+
+
+@extended
+def test_group_whose_link_was_slow_replaces_only_a_leader_that_serves_nobody():
+    with Chain(2) as s:
+        slow = lose_leadership_to_a_slow_link(s)
+        s.wait(5.0)
+        s.act("kill", leader := s.leader, component="builder")
+        sent = s.log(100)
+        s.wait(3.0)
+        assert s.leader == leader
+        assert s.is_streamed(sent)
+        s.act("kill", leader, component="op-node")
+        assert s.until(lambda: s.newest_state.owner == slow, 0.5)
+
+
+@pytest.mark.parametrize("groups", [pytest.param(3, marks=extended), pytest.param(5, marks=release)])
+def test_slow_group_gives_way_however_often_it_regains_leadership(groups):
+    with Chain(groups) as s:
+        slow = lose_leadership_to_a_slow_link(s)
+        for _ in range(3):
+            transfer(s, slow)
+            assert s.time_to_give_way(1, slow) < 2
+            assert s.until(s.has_streamed_all, 3.0)
+            s.wait(1.5)
+
+
+@release
+def test_slow_group_that_wins_an_election_gives_way_again():
+    with Chain(3) as s:
+        slow = lose_leadership_to_a_slow_link(s)
+        for _ in range(3):
+            leader, (other,) = s.leader, set(s.followers) - {slow}
+            s.network.cut_path(leader, other)  # so that only the slow group has the whole log
+            s.next_flashblock()
+            s.act("kill", leader)
+            s.reconnect()
+            require(s.until(lambda: s.newest_state.owner == slow, 3.0), "the slow group wins")
+            s.act("start", leader)
+            assert s.time_to_give_way(1, slow) < 3
+            assert s.until(s.has_streamed_all, 3.0)
+            s.wait(3.0)
+
+
+def slow_down_the_only_follower(s):
+    """Kill one follower of three, and return that follower and the other one."""
+    slow, lost = s.followers
+    s.act("kill", lost)
+    s.load(1.0)
+    s.network.limit_rate(s.leader, [slow], 2.5)
+    s.limit(0.5, slow)
+    s.load(6.0)
+    return slow, lost
+
+
+@release
+@pytest.mark.xfail(strict=True, reason="with one follower, a leader cannot tell which end of the link is slow")
+def test_leader_does_not_give_way_to_its_only_follower_if_that_has_the_slow_link():
+    with Chain(3) as s:
+        slow, _ = slow_down_the_only_follower(s)
+        assert s.leader != slow
+
+
+@release
+def test_slow_follower_that_has_taken_over_gives_way_once_the_third_group_returns():
+    with Chain(3) as s:
+        slow, lost = slow_down_the_only_follower(s)
+        s.act("start", lost)
+        assert s.load_until(lambda: s.newest_state.owner != slow, 30.0) < 30.0
+        assert s.until(s.has_streamed_all, 10.0)
 
 
 @extended
