@@ -118,6 +118,7 @@ class Chain:
         """Canonical hashes by number, up to the head. Storage removes the older ones once it has written them."""
         self.restored_states = 0
         self._state_bytes: dict[bytes, int] = {}  # by block hash
+        self._discarded: dict[bytes, None] = {}  # hashes of the blocks in memory that were canonical, oldest first
         # Block hashes and sizes, newest last. The list is replaced, never changed, because any thread may reload.
         self._reloaded: list[tuple[bytes, int]] = []
         self._growth = 0.0  # since the last eviction, as a fraction of the memory limits
@@ -368,6 +369,7 @@ class Chain:
         self.safe_hash = self.finalized_hash = ZERO_HASH
         self._state_bytes = {}
         self._numbers.clear()
+        self._discarded.clear()
 
     def _head_change_to(self, new: ChainBlock) -> HeadChange:
         added: list[ChainBlock] = []
@@ -392,6 +394,7 @@ class Chain:
         for block in change.removed:
             if block.number > head.number:
                 self.recent_hashes.pop(block.number, None)
+        self._prune_discarded_blocks(change)
         if self.storage is None:
             self._index_transactions(change)
         else:
@@ -443,10 +446,25 @@ class Chain:
             for block_hash in self._by_number[number]:
                 self._blocks[block_hash].state = None
 
+    def _prune_discarded_blocks(self, change: HeadChange) -> None:
+        """Keep only the last blocks that left the canonical chain. Under repeated rewinds, none becomes old."""
+        for block in change.added:
+            self._discarded.pop(block.hash, None)
+        self._discarded.update((block.hash, None) for block in change.removed if block.hash in self._blocks)
+        for block_hash in list(self._discarded)[:-STATES_IN_MEMORY_MAX]:
+            self._remove_block(self._blocks[block_hash])
+
     def _remove_blocks(self, number: int) -> None:
-        for block_hash in self._by_number.pop(number):
-            del self._blocks[block_hash]
-            self._state_bytes.pop(block_hash, None)
+        for block_hash in list(self._by_number[number]):
+            self._remove_block(self._blocks[block_hash])
+
+    def _remove_block(self, block: ChainBlock) -> None:
+        del self._blocks[block.hash]
+        self._state_bytes.pop(block.hash, None)
+        self._discarded.pop(block.hash, None)
+        self._by_number[block.number].remove(block.hash)
+        if not self._by_number[block.number]:
+            del self._by_number[block.number]
 
     def _evict_stored(self) -> None:
         """Release the bodies, states and blocks that exceed their memory limits, from the head down."""
@@ -462,7 +480,7 @@ class Chain:
                 is_over = transactions > self.decoded_transactions_max or gas > GAS_PER_DECODED_BYTE * DECODED_BYTES_MAX
                 if is_over and block is not head:
                     block.evict_body(self._reload_body)
-                if state_bytes > STATE_BYTES_MAX and not is_near:
+                if state_bytes > STATE_BYTES_MAX and (not is_near or block_hash in self._discarded):
                     block.state = None
             if transactions > TRANSACTIONS_IN_MEMORY_MAX and not is_near:
                 self._remove_blocks(number)
