@@ -146,7 +146,7 @@ def pytest_collection() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
-        # Every execution client and simulation asks whether anything is frozen, and counting visits all those objects.
+        # Every simulation asks whether anything is frozen, and counting visits all those objects.
         gc.get_freeze_count = cache(gc.get_freeze_count)
 
 

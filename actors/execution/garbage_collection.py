@@ -21,19 +21,15 @@ YOUNG_OBJECTS_MAX = 4_000
 """A collection visits each new trie node once. This many take about 3 ms; a large state can add 40,000 in a block."""
 NEVER = 1 << 30
 YOUNG_GENERATION = 1
+INITIAL_THRESHOLDS = gc.get_threshold()
+"""Read once, because the collectors of several clients in one process may end in any order."""
 
 
 class ManualCollector:
     """A context manager that limits automatic garbage collection to the newest objects. Call `collect` for more."""
 
-    def __init__(self) -> None:
-        self._thresholds = gc.get_threshold()
-        self._was_frozen = False
-
     def __enter__(self) -> ManualCollector:
-        self._was_frozen = gc.get_freeze_count() > 0
         gc.collect()
-        gc.freeze()  # modules and the opened chain never become garbage
         gc.set_threshold(YOUNG_OBJECTS_MAX, NEVER, NEVER)
         return self
 
@@ -42,9 +38,7 @@ class ManualCollector:
         return gc.collect(YOUNG_GENERATION)
 
     def __exit__(self, *_: object) -> None:
-        if not self._was_frozen:  # unfreezing is all or nothing, and would also expose objects frozen by others
-            gc.unfreeze()
-        gc.set_threshold(*self._thresholds)
+        gc.set_threshold(*INITIAL_THRESHOLDS)
 
 
 async def collect_between_blocks(head: Callable[[], int], platform: Platform = REAL_PLATFORM) -> None:

@@ -19,11 +19,13 @@ COPY_CHUNK_BYTES = 1 << 20
 class ImportedState(WorldState):
     """A state that is read from a file of `write_imported_state`."""
 
-    __slots__ = ("path",)
+    __slots__ = ("_store", "path")
 
-    def __init__(self, state: WorldState, path: Path) -> None:
+    def __init__(self, store: StateStore, root: bytes) -> None:
+        state = store.state(root)
         super().__init__(state.node, is_forked=state.is_forked)
-        self.path = path
+        self._store = store  # its nodes do not keep it alive
+        self.path = store.database.path
 
     def copy_to(self, target: Path, progress: Progress) -> None:
         """Copy the file, atomically. Raises StoreError."""
@@ -79,7 +81,7 @@ def open_imported_state(path: Path) -> ImportedState:
         if root is None:
             raise database.corrupt("the state root is missing")
         try:
-            return ImportedState(StateStore(database).state(root), path)
+            return ImportedState(StateStore(database), root)
         except MissingState as error:
             raise database.corrupt(str(error)) from error
     except StoreError:

@@ -162,7 +162,6 @@ class ChainPersistence:
             self._background.executor.shutdown()
         if was_open:
             self.files.database.close()
-            self.files.states.close()
             self.historical_states.expire(everything=True)
         self.store.close()
 

@@ -6,6 +6,7 @@ database moves on, and it cannot read a wrong node: it works until its nodes are
 """
 
 import struct
+import weakref
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
@@ -64,13 +65,17 @@ def node_key(table: bytes, path: str, reference: bytes) -> bytes:
 
 
 class StateStore:
-    """Reads and writes the states in a database. Any thread may read; one thread at a time writes."""
+    """Reads and writes the states in a database. Any thread may read; one thread at a time writes.
+
+    A state does not keep its store alive. The store holds nodes, so a reference from a node back to the store would
+    form a cycle, which the garbage collector cannot see.
+    """
 
     def __init__(self, database: Database) -> None:
         self.database = database
         self.newest = WorldState()
         """The state of the newest version."""
-        self._accounts: trie.NodeSource = partial(self._read_node, ACCOUNT_NODES)
+        self._accounts: trie.NodeSource = partial(_read_node, weakref.ref(self), ACCOUNT_NODES)
         # When the young generation is full, it replaces the old one.
         self._young: dict[bytes, tuple[LoadedNode, int]] = {}
         self._old: dict[bytes, tuple[LoadedNode, int]] = {}
@@ -80,12 +85,6 @@ class StateStore:
         """Return the stored state with this root. Raises MissingState or StoreError."""
         return WorldState(_stored_root(root, self._accounts)).detect_fork()
 
-    def close(self) -> None:
-        """Free the nodes in memory. They refer back to this object, in a cycle that no garbage collector sees."""
-        self.newest = WorldState()
-        self._young = {}
-        self._old = {}
-
     # Reading
 
     def read_encoded(self, key: bytes) -> tuple[int, bytes] | None:
@@ -93,7 +92,8 @@ class StateStore:
         row = self.database.get(key)
         return None if row is None else (_VERSIONS.unpack_from(row)[1], row[_VERSIONS.size :])
 
-    def _read_node(self, table: bytes, path: str, reference: bytes) -> LoadedNode:
+    def read_node(self, table: bytes, path: str, reference: bytes) -> LoadedNode:
+        """Return a node from the cache or the database. Raises MissingState or StoreError."""
         key = node_key(table, path, reference)
         entry = self._young.get(key)
         if entry is None:
@@ -125,7 +125,7 @@ class StateStore:
         return node, size
 
     def _source(self, table: bytes) -> trie.NodeSource:
-        return self._accounts if table == ACCOUNT_NODES else partial(self._read_node, table)
+        return self._accounts if table == ACCOUNT_NODES else partial(_read_node, weakref.ref(self), table)
 
     def _decode_account(self, key: str, encoded: bytes) -> Account:
         nonce, balance, storage_root, code_hash = map(string_payload, split_list(encoded))
@@ -261,6 +261,13 @@ class StateStore:
                     [(HELD_NODES + number_key(chunk.retained) + key[1:], rest)] if held else [], deleted
                 )
                 pause()
+
+
+def _read_node(owner: weakref.ref[StateStore], table: bytes, path: str, reference: bytes) -> LoadedNode:
+    store = owner()
+    if store is None:
+        raise MissingState(f"missing trie node {reference[1:].hex()} (path {path}): its store has been closed")
+    return store.read_node(table, path, reference)
 
 
 def _stored_root(root: bytes, source: trie.NodeSource) -> Stored | None:

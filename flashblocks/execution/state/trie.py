@@ -97,7 +97,7 @@ NodeSource = Callable[[str, bytes], LoadedNode]
 
 
 class Stored(msgspec.Struct, eq=False, gc=False):
-    """A node that is on disk."""
+    """A node that is on disk. `source` must refer to no node, or only weakly: such a cycle would never be freed."""
 
     ref: bytes
     source: NodeSource

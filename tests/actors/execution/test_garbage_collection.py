@@ -3,8 +3,6 @@
 import gc
 import weakref
 
-import pytest
-
 from flashblocks.actors.execution.garbage_collection import (
     YOUNG_OBJECTS_MAX,
     ManualCollector,
@@ -18,17 +16,20 @@ class ReferenceCycle:
         self.itself = self
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("frozen", [True, False])
-def test_objects_frozen_before_stay_frozen(frozen: bool, monkeypatch) -> None:
-    monkeypatch.setattr(gc, "get_freeze_count", gc.get_freeze_count.__wrapped__)  # tests/conftest.py caches it
-    (gc.freeze if frozen else gc.unfreeze)()
-    try:
-        with ManualCollector():
-            assert gc.get_freeze_count() > 0
-        assert (gc.get_freeze_count() > 0) == frozen
-    finally:
-        gc.freeze()  # restore the test session's initial state
+def test_cycle_that_was_in_use_at_the_start_is_freed_afterwards() -> None:
+    client = ReferenceCycle()
+    cycle = weakref.ref(client)
+    with ManualCollector():
+        del client
+    gc.collect()
+    assert cycle() is None
+
+
+def test_collectors_may_end_in_the_order_in_which_they_began() -> None:
+    thresholds = gc.get_threshold()
+    for collector in [ManualCollector().__enter__() for _ in range(2)]:
+        collector.__exit__()
+    assert gc.get_threshold() == thresholds
 
 
 def test_cycles_are_freed_between_blocks_and_not_before() -> None:

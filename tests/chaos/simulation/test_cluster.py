@@ -1,9 +1,11 @@
 """Run the product through seeded random fault schedules."""
 
+import gc
 import os
 import subprocess
 import sys
 import tempfile
+import weakref
 from collections import Counter
 from pathlib import Path
 
@@ -25,6 +27,17 @@ NEVER = 1 << 40
 
 def failures(outcomes):
     return {outcome.seed: outcome.crash or outcome.rules for outcome in outcomes if not outcome.passed}
+
+
+def test_finished_simulation_is_freed():
+    def run_scenario():
+        with DefaultScenario(1) as s:
+            return weakref.ref(s.network)
+
+    network = run_scenario()
+    run_scenario()
+    gc.collect()
+    assert network() is None
 
 
 def test_guarantees_hold_among_upstreams_programs():

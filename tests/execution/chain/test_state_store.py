@@ -1,13 +1,16 @@
 """A stored chain behaves like the in-memory trie, through random writes, deletions, reorgs, restarts and failures."""
 
+import gc
 import subprocess
 import sys
+import weakref
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
 import pytest
 
+from flashblocks.execution.chain import chain as chain_module
 from flashblocks.execution.chain import checkpoints, pruning, state_store
 from flashblocks.execution.chain.database import ACCOUNT_NODES, DATABASE_FILE, STORAGE_NODES, Database
 from flashblocks.execution.chain.store import StoreFull
@@ -124,6 +127,41 @@ def test_state_that_outlives_its_checkpoint_is_missing_but_not_damage(tmp_path: 
     with pytest.raises(MissingState, match="has been pruned"):
         content(old)
     model.extend()
+    model.storage.close()
+
+
+def test_store_that_is_dropped_without_closing_is_freed_although_its_states_remain(tmp_path: Path, monkeypatch):
+    monkeypatch.setattr(state_store, "NODE_CACHE_BYTES_MAX", 1 << 20)
+    model = Model(tmp_path)
+    model.extend(6)
+    model.reopen()
+    state = model.storage.files.states.newest
+    content(state)  # which fills the cache
+    store = weakref.ref(model.storage.files.states)
+    model.storage.store.close()
+    del model
+    gc.collect()
+    assert store() is None
+    with pytest.raises(MissingState, match="its store has been closed"):
+        content(state)
+
+
+@pytest.mark.parametrize(("state_bytes_max", "states"), [(1 << 20, REACH_BLOCKS), (0, 1)])
+def test_blocks_that_rewinds_discard_leave_memory_and_can_return(tmp_path: Path, monkeypatch, state_bytes_max, states):
+    monkeypatch.setattr(chain_module, "STATE_BYTES_MAX", state_bytes_max)
+    model = Model(tmp_path)
+    model.storage.is_suspended = True  # a checkpoint would release the states too
+    discarded = []
+    for _ in range(3 * REACH_BLOCKS):
+        model.extend()
+        discarded.append(model.expected[-1])
+        model.rewind(0)
+    in_memory = [block for block_hash, *_ in discarded if (block := model.chain.block_in_memory(block_hash))]
+    assert len(in_memory) == REACH_BLOCKS
+    assert sum(block.state is not None for block in in_memory) == states
+    block_hash, state, _ = discarded[0]
+    model.chain.set_head(block_hash)
+    assert content(model.chain.head.state) == content(state)
     model.storage.close()
 
 
