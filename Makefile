@@ -64,6 +64,11 @@ mutants: tools  ## list the mutants of the high-availability code that no quick 
 		--only-binary :all: --no-binary pysyncobj pyproject.toml > $@/lowest.txt
 	@$(UV_INSTALL) --no-build-isolation -e . -r $@/lowest.txt 'web3<8'
 
+# What the README's `pip install . pytest` gives a user today: the newest version of everything, without the lock.
+.venvs/newest: tools
+	@$(BIN)/uv venv --quiet --clear --python $(BIN)/python $@
+	@$(UV_INSTALL) --refresh --compile-bytecode . pytest
+
 .venvs/aws: tools
 	@$(BIN)/uv venv --quiet --allow-existing --python $(BIN)/python $@
 	@$(UV_INSTALL) --require-hashes -r requirements-test.lock

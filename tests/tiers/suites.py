@@ -107,6 +107,7 @@ SUITES = (
         repeats=True,
         environment=".venvs/lowest",
     ),
+    Suite("newest", "release", CLUSTER, "test_newest_dependencies.py", code="pyproject.toml"),
     Suite("upstream", "release", CLUSTER, "upstream system/test_external_binaries.py"),
     Suite("soak", "release", CLUSTER, "soak", code="chaos/soak.py chaos/soak_resources.py"),
     Suite("soak-simulator", "release", IN_PROCESS, "soak"),
@@ -114,7 +115,7 @@ SUITES = (
 BY_NAME = {each.name: each for each in SUITES}
 
 GATE = (
-    *(BY_NAME[name] for name in ("simulator", "components", *OTHER_PYTHONS, "lowest", "lowest-cluster")),
+    *(BY_NAME[name] for name in ("simulator", "components", *OTHER_PYTHONS, "lowest", "lowest-cluster", "newest")),
     Suite("pages", "release", CLUSTER, "docs"),
     Suite("rollouts", "release", CLUSTER, "system/test_rollout.py"),
     BY_NAME["installation"],
