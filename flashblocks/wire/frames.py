@@ -17,7 +17,6 @@ from flashblocks.wire.protocol import PROTOCOL, Subprotocols
 from flashblocks.wire.sizes import FRAME_SIZE_BYTES_MAX
 
 FRAME_SUBPROTOCOLS = Subprotocols("flashblocks.frame")
-SUBPROTOCOL = FRAME_SUBPROTOCOLS.names[0]  # the newest
 REWINDS_KEPT_MAX = 32
 OUTVOTED_REASON = "a quorum has replaced the blocks of a leader override"
 """The reason of the one rewind that a reader of the stream derives, and that no Raft log has."""

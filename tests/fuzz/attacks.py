@@ -23,7 +23,6 @@ from flashblocks.wire.frames import (
     CANDIDATE_PATH,
     FALLBACK_BUILD_PATH,
     PAYLOAD_PATH,
-    SUBPROTOCOL,
     AnnounceGapFrame,
     CommittedFrame,
     FlashblockFrame,
@@ -36,6 +35,7 @@ from flashblocks.wire.jsonrpc import INTERNAL_ERROR
 from flashblocks.wire.jwt import bearer_header
 from flashblocks.wire.keys import keys_of
 from flashblocks.wire.transactions import PATH, ForwardedTransaction, encode
+from tests.actors.links.websocket.helpers import SUBPROTOCOL
 from tests.fuzz import generators
 from tests.fuzz.whole_group import Arity, RpcPort
 

@@ -19,8 +19,9 @@ from flashblocks.actors.component.version import VERSION, Version
 from flashblocks.chaos.chain import Chain
 from flashblocks.chaos.drill_cluster import open_chain
 from flashblocks.client import stream
-from flashblocks.wire.frames import SUBPROTOCOL, FlashblockFrame, decode_frame
+from flashblocks.wire.frames import FlashblockFrame, decode_frame
 from flashblocks.wire.protocol import PROTOCOL, VersionRange
+from tests.actors.links.websocket.helpers import SUBPROTOCOL
 from tests.promises.survey import missing_keys
 from tests.support.endpoints import make_snapshot
 from tests.support.installations import (

@@ -18,7 +18,6 @@ from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.links.websocket.lifeline import Lifeline
 from flashblocks.actors.links.websocket.stream_client import stream
 from flashblocks.actors.links.websocket.transaction_link import ForwardingClient, ForwardingEndpoint
-from flashblocks.wire.frames import SUBPROTOCOL
 from flashblocks.wire.transactions import PATH
 from tests.actors.links.partial_requests import (
     BINARY,
@@ -32,6 +31,7 @@ from tests.actors.links.partial_requests import (
     send_partial_message,
     send_post,
 )
+from tests.actors.links.websocket.helpers import SUBPROTOCOL
 
 pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("idle_clock")]
 

@@ -5,8 +5,8 @@ from contextlib import aclosing
 from websockets.asyncio.server import serve
 
 from flashblocks.actors.links.stream_reader import stream_messages
-from flashblocks.wire.frames import SUBPROTOCOL, RewindFrame, encode_frame
-from tests.actors.links.websocket.helpers import flashblock_frame
+from flashblocks.wire.frames import RewindFrame, encode_frame
+from tests.actors.links.websocket.helpers import SUBPROTOCOL, flashblock_frame
 
 
 async def test_new_connection_resumes_after_the_last_flashblock_or_rewind():

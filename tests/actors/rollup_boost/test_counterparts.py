@@ -20,11 +20,11 @@ from flashblocks.wire.engine import Envelope
 from flashblocks.wire.flashblock import Flashblock, body_digest, decode_body
 from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.frames import (
-    SUBPROTOCOL,
     FlashblockFrame,
     Frame,
     HealthFrame,
 )
+from tests.actors.links.websocket.helpers import SUBPROTOCOL
 from tests.actors.rollup_boost.boost_harness import FLASHBLOCKS_PER_BLOCK, ChainFiles, rebuild_frame, running_harness
 from tests.support.idle_clock import IdleClock
 from tests.support.virtual_clock import World, on_virtual_clock

@@ -9,8 +9,9 @@ from flashblocks.wire.flashblock import (
     FlashblockMetadata,
     encode_body,
 )
-from flashblocks.wire.frames import FlashblockFrame, build_frame
+from flashblocks.wire.frames import FRAME_SUBPROTOCOLS, FlashblockFrame, build_frame
 
+SUBPROTOCOL = FRAME_SUBPROTOCOLS.names[0]  # the newest
 hash_a = b"\xaa" * 32
 hash_b = b"\xbb" * 32
 

@@ -15,8 +15,8 @@ from flashblocks.cli.stream import follow_stream
 from flashblocks.client import stream
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
-from flashblocks.wire.frames import SUBPROTOCOL, RewindFrame, SealedFrame, encode_frame
-from tests.actors.links.websocket.helpers import flashblock_frame
+from flashblocks.wire.frames import RewindFrame, SealedFrame, encode_frame
+from tests.actors.links.websocket.helpers import SUBPROTOCOL, flashblock_frame
 
 every_reader = pytest.mark.parametrize("reader", [stream, follow_stream])
 
