@@ -27,6 +27,13 @@ window.setTimeout = (callback, ms) => (ms > 5000 ? void (window.expire = callbac
 """
 
 
+@pytest.fixture
+async def page(tmp_path: Path) -> Page:
+    path = tmp_path / "endpoints.json"
+    path.write_bytes(orjson.dumps(ENDPOINTS | {"stream": []}))
+    return Page(Settings(name="page-0", port=0, endpoints_path=str(path)), structlog.get_logger())
+
+
 async def check_connecting(tab: Tab) -> None:
     await tab.wait_for("window.attempts > 2")
     assert await tab.evaluate(f"[{BADGE}.textContent, {BADGE}.className]") == ["connecting …", "badge"]
@@ -43,13 +50,10 @@ async def check_load_without_effect(tab: Tab) -> None:
 
 
 @pytest.mark.extended
-async def test_connecting_then_load_without_effect_then_disconnected(tmp_path: Path) -> None:
+async def test_connecting_then_load_without_effect_then_disconnected(page: Page) -> None:
     async def start_no_load() -> bool:
         return True
 
-    path = tmp_path / "endpoints.json"
-    path.write_bytes(orjson.dumps(ENDPOINTS | {"stream": []}))
-    page = Page(Settings(name="page-0", port=0, endpoints_path=str(path)), structlog.get_logger())
     page.server.methods["page_load"] = start_no_load
     await page.start()
     try:
@@ -68,10 +72,7 @@ async def test_connecting_then_load_without_effect_then_disconnected(tmp_path: P
 
 
 @pytest.mark.extended
-async def test_search_and_routes_accept_a_pasted_hash(tmp_path: Path) -> None:
-    path = tmp_path / "endpoints.json"
-    path.write_bytes(orjson.dumps(ENDPOINTS | {"stream": []}))
-    page = Page(Settings(name="page-0", port=0, endpoints_path=str(path)), structlog.get_logger())
+async def test_search_and_routes_accept_a_pasted_hash(page: Page) -> None:
     await page.start()
     try:
         async with browser() as tab:
@@ -99,10 +100,7 @@ window.WebSocket = class extends WebSocket {
 
 
 @pytest.mark.release
-async def test_page_notices_a_silent_server_and_reconnects(tmp_path: Path) -> None:
-    path = tmp_path / "endpoints.json"
-    path.write_bytes(orjson.dumps(ENDPOINTS | {"stream": []}))
-    page = Page(Settings(name="page-0", port=0, endpoints_path=str(path)), structlog.get_logger())
+async def test_page_notices_a_silent_server_and_reconnects(page: Page) -> None:
     await page.start()
     try:
         async with browser() as tab:
