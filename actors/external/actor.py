@@ -224,8 +224,10 @@ def _with_absolute_paths(command: list[str]) -> list[str]:
     for index, word in enumerate(command):
         if index == 0 and os.sep in word:
             found.append(str(absolute_path(word, start_directory())))
-        elif match := PARENT_PATH_PATTERN.fullmatch(word):
-            found.append(f"{match[1] or ''}{absolute_path(match[2], start_directory())}")
+        elif (match := PARENT_PATH_PATTERN.fullmatch(word)) and os.path.exists(
+            path := absolute_path(match[2], start_directory())  # otherwise it may be other text, such as a script
+        ):
+            found.append(f"{match[1] or ''}{path}")
         else:
             found.append(word)
     return found

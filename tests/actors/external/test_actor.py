@@ -181,3 +181,19 @@ async def test_program_keeps_its_relative_paths_and_outlasts_the_start_directory
     assert await output("first.log") == "outside\ninside\n"
     checkout.rename(tmp_path / "renamed")
     assert (await output("second.log")).startswith("outside\ncat: ")
+
+
+async def test_argument_that_only_starts_like_a_path_is_passed_unchanged(tmp_path: Path, monkeypatch) -> None:
+    (checkout := tmp_path / "checkout").mkdir()
+    (tmp_path / "program").write_text('#!/bin/sh\necho "$@"; exit 1\n')
+    (tmp_path / "program").chmod(0o700)
+    monkeypatch.setenv(START_VARIABLE, str(checkout))
+    hosted = {"seat": "op-node", "prepare": [], "url": "http://127.0.0.1:1", "log_path": str(tmp_path / "log")}
+    hosted["command"] = ["sh", "-c", "../program --l1=http://127.0.0.1:2/"]
+    values = {"name": "sequencer-0", "data_dir": str(tmp_path / "op-node"), "program": hosted}
+    external = create_component("op-node", values, structlog.get_logger())
+    with pytest.raises(CannotStart, match="exited with status 1"):
+        await external.start()
+    await external.close()
+    flush_logs(60)
+    assert (tmp_path / "log").read_text() == "--l1=http://127.0.0.1:2/\n"
