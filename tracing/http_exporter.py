@@ -17,6 +17,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export import SpanExportResult
 from requests import PreparedRequest, Response, Session
+from requests.utils import get_netrc_auth
 
 from flashblocks.http_proxy import bypasses_proxy
 from flashblocks.http_session import create_session
@@ -65,6 +66,8 @@ class HttpExporter(OTLPSpanExporter):
     def _send(self, request: PreparedRequest, **options: Any) -> Response:
         if bypasses_proxy(request.url or ""):  # a plugin's session reads the proxy variables itself
             options["proxies"] = {}
+        if "Authorization" not in request.headers and (login := get_netrc_auth(request.url or "")):
+            request.prepare_auth(login)  # as the SDK's own session does
         self._last_response = self._session_send(request, **options)
         return self._last_response
 

@@ -182,6 +182,13 @@ def test_collector_gets_credentials(gateway, monkeypatch):
     assert gateway.header("proxy-authorization") == {"v1": PROXY_AUTHORIZATION}
 
 
+def test_collector_gets_the_login_of_netrc_if_it_has_no_other(gateway):
+    exporter = create_otlp_exporter({"OTEL_EXPORTER_OTLP_ENDPOINT": f"http://{gateway.address}"})
+    exporter.export([])
+    exporter.shutdown()
+    assert gateway.header("authorization") == {"v1": "Basic " + b64encode(b"other:other").decode()}
+
+
 @pytest.mark.extended
 async def test_component_sends_credentials_and_shows_none(gateway, monkeypatch, tmp_path):
     port, metrics_port = free_ports(2)
