@@ -121,7 +121,8 @@ async def stream(
             raise
         except (InvalidStatus, InvalidProxyStatus) as error:
             status = error.response.status_code
-            if 400 <= status < 500 and status != 429:
+            has_worked = isinstance(error, InvalidProxyStatus) and ordering.counters.delivered
+            if 400 <= status < 500 and status not in (408, 429) and not has_worked:
                 raise StreamRefused(status, error.response.body.decode(errors="replace") or str(error)) from None
         except (OSError, TimeoutError, InvalidHandshake, ConnectionClosed, EOFError):
             pass

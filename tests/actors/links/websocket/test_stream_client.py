@@ -1,5 +1,5 @@
 import asyncio
-from contextlib import aclosing
+from contextlib import aclosing, closing, suppress
 
 import pytest
 from websockets.asyncio.server import serve
@@ -20,6 +20,7 @@ from flashblocks.wire.flashblock import (
 from flashblocks.wire.flashblock_json import encode_json
 from flashblocks.wire.frames import AnnounceGapFrame, build_frame
 from flashblocks.wire.keccak import keccak256
+from tests.support.names import PUBLIC_NAME
 
 root = b"\x05" * 32
 
@@ -146,7 +147,7 @@ async def test_reads_subblocks_and_reports_missing_end_of_block():
 
 
 async def test_raises_on_permanent_rejection_and_retries_when_busy():
-    answers = [429, 503]
+    answers = [408, 429, 503]
 
     def reject(connection, request):
         if request.path.startswith("/ws/guess"):
@@ -164,6 +165,36 @@ async def test_raises_on_permanent_rejection_and_retries_when_busy():
         async with aclosing(stream(url)) as it:
             assert await read_positions(it, 1) == [(7, 0)]
         assert answers == []
+
+
+@pytest.mark.usefixtures("own_names")
+async def test_refusal_of_an_http_proxy_ends_only_a_stream_that_has_never_worked(monkeypatch):
+    statuses = [403, 200, 403, 200]
+    frames = [frame(7, 0), frame(7, 1)]
+
+    async def send_one(connection):
+        await connection.send(encode_json(decode_body(frames.pop(0).body)).decode())
+
+    async def copy(reader, writer):
+        with closing(writer), suppress(OSError):
+            while chunk := await reader.read(65536):
+                writer.write(chunk)
+
+    async def tunnel(reader, writer):
+        with closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            status = statuses.pop(0) if statuses else 503
+            writer.write(b"HTTP/1.1 %d Status\r\nContent-Length: 0\r\n\r\n" % status)
+            if status == 200:
+                server_reader, server_writer = await asyncio.open_connection(*server.sockets[0].getsockname())
+                await asyncio.gather(copy(reader, server_writer), copy(server_reader, writer))
+
+    async with serve(send_one, "127.0.0.1", 0) as server, await asyncio.start_server(tunnel, "127.0.0.1", 0) as proxy:
+        monkeypatch.setenv("HTTP_PROXY", f"http://127.0.0.1:{proxy.sockets[0].getsockname()[1]}")
+        with pytest.raises(StreamRefused, match="proxy rejected"):
+            await anext(stream(f"ws://{PUBLIC_NAME}/ws"))
+        async with aclosing(stream(f"ws://{PUBLIC_NAME}/ws")) as it:
+            assert await read_positions(it, 2) == [(7, 0), (7, 1)]
 
 
 @pytest.mark.parametrize("receipts", [True, False])
