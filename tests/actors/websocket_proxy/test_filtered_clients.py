@@ -10,30 +10,13 @@ from websockets.exceptions import InvalidStatus
 
 from flashblocks.cli.stream import SeenFlashblock, follow_stream
 from flashblocks.client import preconfirmed, stream
-from flashblocks.wire.flashblock import FlashblockLog
 from flashblocks.wire.frames import RewindFrame
-from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keccak import keccak256
+from tests.actors.websocket_proxy.filtered_frames import BY_ADDRESS, BY_TOPIC, frames, publish
 from tests.actors.websocket_proxy.upstreams import ProxyHarness, block_hash, flashblock_frame, last_index, text_of
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("idle_clock")
-
-EMITTER = b"\x77" * 20
-TOPIC = b"\x88" * 32
-BY_ADDRESS = f"addresses={data(EMITTER)}"
-BY_TOPIC = f"topics={data(TOPIC)}"
-LOGS = (FlashblockLog(EMITTER, (TOPIC,), b""),)
-
-
-def frames(numbers, matching=(), epoch=1):
-    keys = [(number, index) for number in numbers for index in range(last_index + 1)]
-    return [flashblock_frame(*key, epoch=epoch, logs=LOGS if key in matching else ()) for key in keys]
-
-
-async def publish(cluster, published):
-    cluster.conductors[0].publish(*published)
-    await until(lambda: cluster.proxy.core.ordering.next_position == (published[-1].number, last_index + 1))
 
 
 async def read_with_client(url, seen):

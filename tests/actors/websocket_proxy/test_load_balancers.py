@@ -11,7 +11,7 @@ import pytest
 from websockets.asyncio.client import connect
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 
-from tests.actors.websocket_proxy.test_filtered_clients import BY_ADDRESS, frames, publish
+from tests.actors.websocket_proxy.filtered_frames import BY_ADDRESS, frames, publish
 from tests.actors.websocket_proxy.upstreams import ProxyHarness, position_of
 from tests.support.ports import CLOSED_ADDRESS, free_ports
 from tests.system.reverse_proxies import documented, running
