@@ -29,15 +29,22 @@ def add_cluster_hosts(addresses: Iterable[str]) -> None:
     _direct_hosts.update(map(_host_of, addresses))
 
 
-def bypasses_proxy(url: str) -> bool:
-    """Return whether the host of *url* is this machine, a cluster's host or private. May wait for a name lookup."""
+def add_host_if_private(url: str) -> None:
+    """Make this process reach *url* directly if its name resolves only to private addresses. May wait for a lookup.
+
+    This is for the cluster's own traffic. A command's URL counts as it is written, as it does for curl and web3.py.
+    """
     host = _host_of(url)
-    if not _needs_lookup(host):
-        return _is_direct(host)
-    with suppress(OSError, UnicodeError):  # a name that only the proxy can resolve is public
-        if all(_is_direct(str(found[4][0])) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)):
-            _direct_hosts.add(host)  # so that a later failure of the lookup sends nothing to the proxy
-    return host in _direct_hosts
+    has_proxy = any(scheme != "no" for scheme in urllib.request.getproxies())
+    if has_proxy and _parse_address(host) is None and not _is_direct(host):
+        with suppress(OSError, UnicodeError):  # a name that only the proxy can resolve is public
+            if all(_is_direct(str(found[4][0])) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)):
+                _direct_hosts.add(host)
+
+
+def bypasses_proxy(url: str) -> bool:
+    """Return whether the host of *url* is this machine, a cluster's host or private."""
+    return _is_direct(_host_of(url))
 
 
 def no_proxy_variables(variables: Mapping[str, str], names: Sequence[str] = NO_PROXY_NAMES) -> dict[str, str]:
@@ -66,11 +73,6 @@ def _host_of(url: str) -> str:
     with suppress(ValueError):  # the client reports a malformed URL
         return (urlsplit(f"//{authority}").hostname or "").rstrip(".")
     return ""
-
-
-def _needs_lookup(host: str) -> bool:
-    is_unknown_name = _parse_address(host) is None and not _is_direct(host)
-    return is_unknown_name and any(scheme != "no" for scheme in urllib.request.getproxies())
 
 
 def _is_direct(host: str) -> bool:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from urllib.parse import urlsplit
 
-from flashblocks.http_proxy import bypasses_proxy
+from flashblocks.http_proxy import add_host_if_private, bypasses_proxy
 
 VARIABLES_BY_SCHEME = {
     "http": ("http",),
@@ -27,31 +27,29 @@ class UnusableProxy(OSError):
     """A proxy variable cannot be used. The message omits its value, which may contain a password."""
 
 
-def proxy_for(url: str, *, is_internal: bool = False) -> str | None:
-    """Return the URL of the proxy through which to reach *url*, or None. May wait for a name lookup.
-
-    Args:
-        is_internal: Whether this is a call between components, or has a JWT. A proxy must not read those, so they use
-            one only under TLS, which no component serves itself.
+def proxy_for(url: str) -> str | None:
+    """Return the URL of the proxy through which to reach *url*, or None.
 
     Raises:
         UnusableProxy: If the variable that applies is malformed.
     """
-    variable = _variable_for(url, is_internal)
+    variable = _variable_for(url)
     return None if variable is None or bypasses_proxy(url) else _parse_proxy(variable)
 
 
-async def proxy_for_async(url: str, *, is_internal: bool = False) -> str | None:
-    """Return `proxy_for` without blocking the event loop."""
-    if _variable_for(url, is_internal) is None:
+async def internal_proxy_for(url: str) -> str | None:
+    """Return `proxy_for` for a component's connection, or one with a JWT.
+
+    A proxy must not read those, so they use one only under TLS, which no component serves itself.
+    """
+    if url.partition(":")[0].lower() not in TLS_SCHEMES or _variable_for(url) is None:
         return None
-    return await asyncio.to_thread(proxy_for, url, is_internal=is_internal)
+    await asyncio.to_thread(add_host_if_private, url)
+    return proxy_for(url)
 
 
-def _variable_for(url: str, is_internal: bool) -> str | None:
+def _variable_for(url: str) -> str | None:
     scheme = url.partition(":")[0].lower()
-    if is_internal and scheme not in TLS_SCHEMES:
-        return None
     proxies = urllib.request.getproxies_environment()
     names = [name for name in VARIABLES_BY_SCHEME.get(scheme, ()) if name in proxies]
     if "all" in proxies and not proxies["all"].startswith(SOCKS_SCHEMES):  # SOCKS needs packages that we do not install

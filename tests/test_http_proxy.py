@@ -15,7 +15,7 @@ from flashblocks.actors.links.websocket.dial import connect_websocket
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.trace.jaeger import Jaeger
 from flashblocks.http_proxy import bypasses_proxy
-from flashblocks.proxy_choice import proxy_for
+from flashblocks.proxy_choice import internal_proxy_for, proxy_for
 from flashblocks.tracing.exporter_config import create_otlp_exporter
 from flashblocks.tracing.jaeger_thrift import send_request
 from tests.support.endpoints import make_endpoints
@@ -40,13 +40,13 @@ def test_private_destinations_bypass_the_proxy(url):
     assert bypasses_proxy(url)
 
 
-def test_a_name_is_private_from_its_first_private_lookup_on(own_names, monkeypatch):
+async def test_a_name_is_private_from_its_first_private_lookup_on(own_names, monkeypatch):
     monkeypatch.setenv("HTTPS_PROXY", "http://proxy.example")
-    assert not bypasses_proxy("https://otel.example")
+    assert await internal_proxy_for("https://otel.example") == "http://proxy.example"
     own_names["otel.example"] = "10.1.2.3"
-    assert bypasses_proxy("https://otel.example")
+    assert await internal_proxy_for("https://otel.example") is None
     own_names.clear()
-    assert bypasses_proxy("https://otel.example")
+    assert await internal_proxy_for("https://otel.example") is None
 
 
 def test_the_hosts_in_endpoints_json_bypass_the_proxy():
@@ -145,11 +145,18 @@ def first_receiver(client, url, monkeypatch, spell=str.lower):
 
 @pytest.mark.parametrize(("scheme", "spell"), [("http", str.lower), ("https", str.upper)])
 @pytest.mark.parametrize("client", CLIENTS)
-@pytest.mark.parametrize("host", ["127.0.0.1", "private.example", PUBLIC_NAME])
-def test_clients_use_the_proxy_only_for_a_public_host(client, host, scheme, spell, own_names, monkeypatch):
-    own_names["private.example"] = "127.0.0.1"
+@pytest.mark.parametrize("host", ["127.0.0.1", PUBLIC_NAME])
+def test_clients_use_the_proxy_only_for_a_public_host(client, host, scheme, spell, monkeypatch):
     expected = "proxy" if host == PUBLIC_NAME else "server"
     assert first_receiver(client, f"{scheme}://{host}:{{}}", monkeypatch, spell) == expected
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_a_name_with_a_private_address_is_exempt_only_for_spans(client, own_names, monkeypatch):
+    """An office may resolve a chain's name to an address that only its proxy can reach."""
+    own_names["private.example"] = "127.0.0.1"
+    expected = "server" if client in (export, post_to_jaeger) else "proxy"
+    assert first_receiver(client, "http://private.example:{}", monkeypatch) == expected
 
 
 @pytest.mark.parametrize("spell", [str.lower, str.upper])
@@ -171,7 +178,7 @@ def test_grpc_uses_the_proxy_only_for_a_public_host(host, expected, spell, monke
         ("http://public.example", False, {"HTTP_PROXY": "a:1", "NO_PROXY": "*"}, None),
     ],
 )
-def test_the_proxy_for_a_url(url, is_internal, variables, expected, monkeypatch):
+async def test_the_proxy_for_a_url(url, is_internal, variables, expected, monkeypatch):
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
-    assert proxy_for(url, is_internal=is_internal) == expected
+    assert (await internal_proxy_for(url) if is_internal else proxy_for(url)) == expected

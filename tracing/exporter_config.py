@@ -17,6 +17,7 @@ from urllib.parse import quote
 import msgspec
 from opentelemetry.sdk.trace.export import SpanExporter
 
+from flashblocks.http_proxy import add_host_if_private
 from flashblocks.proxy_choice import UnusableProxy, proxy_for
 from flashblocks.tracing.collector_variables import JAEGER_V1_VARIABLE, TRACES_PATH
 from flashblocks.tracing.jaeger_thrift import JaegerThriftExporter
@@ -141,6 +142,7 @@ def _grpc_headers(variables: Mapping[str, str], credentials: Mapping[str, str]) 
 
 
 def _grpc_proxy_option(endpoint: str) -> tuple[str, str | int]:
+    add_host_if_private(endpoint)
     try:
         proxy = proxy_for(f"grpc://{endpoint.split('//', 1)[-1].lstrip('/')}")
     except UnusableProxy as error:  # tracing never stops a component

@@ -19,7 +19,7 @@ from opentelemetry.sdk.trace.export import SpanExportResult
 from requests import PreparedRequest, Response, Session
 from requests.utils import get_netrc_auth
 
-from flashblocks.http_proxy import bypasses_proxy
+from flashblocks.http_proxy import add_host_if_private, bypasses_proxy
 from flashblocks.http_session import create_session
 from flashblocks.tracing.sink_queue import Sink, dropped
 from flashblocks.wire.urls import redact_secrets
@@ -64,6 +64,7 @@ class HttpExporter(OTLPSpanExporter):
         return result
 
     def _send(self, request: PreparedRequest, **options: Any) -> Response:
+        add_host_if_private(request.url or "")
         if bypasses_proxy(request.url or ""):  # a plugin's session reads the proxy variables itself
             options["proxies"] = {}
         if "Authorization" not in request.headers and (login := get_netrc_auth(request.url or "")):

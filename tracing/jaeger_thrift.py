@@ -12,6 +12,7 @@ from typing import Any
 from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace.export import SpanExportResult
 
+from flashblocks.http_proxy import add_host_if_private
 from flashblocks.tracing.otlp_json import attributes_json, spans_to_json
 from flashblocks.tracing.span_record import SpanRecord
 
@@ -48,6 +49,7 @@ def send_request(url: str, body: bytes, content_type: str) -> None:
     """POST `body` to `url`. Raises OSError on failure."""
     from flashblocks.http_session import create_session
 
+    add_host_if_private(url)
     with create_session() as session:
         session.post(url, body, headers={"Content-Type": content_type}, timeout=RESPONSE_S_MAX).raise_for_status()
 

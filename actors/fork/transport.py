@@ -10,7 +10,7 @@ from typing import Final
 import aiohttp
 
 from flashblocks.fork.failures import Failure, FailureKind, HttpResponse
-from flashblocks.proxy_choice import UnusableProxy, proxy_for_async
+from flashblocks.proxy_choice import UnusableProxy, proxy_for
 from flashblocks.wire.urls import split_credentials
 
 RESPONSE_S_MAX: Final = 20.0
@@ -22,7 +22,6 @@ class HttpTransport:
 
     def __init__(self) -> None:
         self._session: aiohttp.ClientSession | None = None
-        self._proxies: dict[str, str | None] = {}
 
     async def close(self) -> None:
         """Close the connections. A later request opens new ones."""
@@ -38,10 +37,8 @@ class HttpTransport:
         session = self._session
         url, credentials = split_credentials(url)
         try:
-            if url not in self._proxies:
-                self._proxies[url] = await proxy_for_async(url)
             async with session.post(
-                url, data=body, headers=credentials, proxy=self._proxies[url], allow_redirects=False
+                url, data=body, headers=credentials, proxy=proxy_for(url), allow_redirects=False
             ) as response:
                 raw = bytearray()
                 async for chunk in response.content.iter_any():

@@ -17,7 +17,7 @@ from flashblocks.actors.links.http.client import IDLE_S_MAX, ConnectionPool, Res
 from flashblocks.actors.links.memory_budget import strip_exception
 from flashblocks.actors.links.other_chain import OtherChainLog
 from flashblocks.actors.links.progress import ProgressMeter
-from flashblocks.proxy_choice import proxy_for_async
+from flashblocks.proxy_choice import internal_proxy_for, proxy_for
 from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.jwt import bearer_header
 from flashblocks.wire.keys import Secret
@@ -64,7 +64,7 @@ class RpcClient:
     Each request names `chain`. A server of another chain refuses it, and counts as not responding. A timeout starts
     again whenever the response makes progress, so it does not limit the response's size.
 
-    A URL's credentials are sent in place of the token. `is_internal` is as for `proxy_for`, and a token implies it.
+    A URL's credentials are sent in place of the token. `is_internal` selects `internal_proxy_for`; a token implies it.
     """
 
     def __init__(
@@ -164,7 +164,7 @@ class RpcClient:
         size_bytes_max = RESPONSE_SIZE_BYTES_MAX
         try:
             if not self._has_route:
-                self._proxy = await proxy_for_async(url, is_internal=self._is_internal)
+                self._proxy = await internal_proxy_for(url) if self._is_internal else proxy_for(url)
                 self._has_route = True
             if self._pool is not None and self._proxy is None:
                 return await self._pool.request(

@@ -11,7 +11,7 @@ from websockets.uri import parse_uri
 
 from flashblocks.actors.links.websocket.connections import LinkClientConnection
 from flashblocks.actors.links.websocket.stream_check import ADVICE, NotAStream
-from flashblocks.proxy_choice import UnusableProxy, proxy_for_async
+from flashblocks.proxy_choice import UnusableProxy, internal_proxy_for, proxy_for
 from flashblocks.wire.urls import split_credentials
 
 # The library's defaults notice a silent server after 50 s, and a proxy retains 32 s of the stream.
@@ -41,7 +41,7 @@ async def connect_websocket(url: str, **options: Any) -> AsyncIterator[ClientCon
 
 
 async def open_websocket(url: str, token: Mapping[str, str] | None = None, **options: Any) -> LinkClientConnection:
-    """Open an uncompressed connection. The URL's credentials are sent in place of the headers of the cluster's `token`.
+    """Open an uncompressed connection. The URL's credentials are sent in place of the headers of a component's `token`.
 
     Raises:
         ValueError: If the URL is malformed. The message omits it.
@@ -52,7 +52,7 @@ async def open_websocket(url: str, token: Mapping[str, str] | None = None, **opt
         parse_uri(url)
     except (InvalidURI, ValueError):
         raise ValueError(f"expected a WebSocket URL, not an HTTP or a malformed one; {ADVICE}") from None
-    proxy = await proxy_for_async(url, is_internal=bool(token) and not credentials)
+    proxy = await internal_proxy_for(url) if token is not None else proxy_for(url)
     try:
         connection = await connect(
             url,
