@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.conductor.faults import CONDUCTOR, FAULT_TABLE, Evidence, Fault, Faults
+from flashblocks.conductor.faults import BUILDER, CONDUCTOR, FAULT_TABLE, Evidence, Fault, Faults
 from flashblocks.conductor.health import Readiness
 from flashblocks.conductor.history import FAILURES_TOLERATED, TRIAL_S, LeadershipHistory, Outcome
 from flashblocks.conductor.successors import Successor
@@ -87,7 +87,8 @@ def plan_transfer(
     no_faster = _no_faster_peers(peers, link_was_fast=link_was_fast)
     for peer in sorted(peers, key=lambda each: _rank(now, each, history)):
         for fault in serious:
-            if not _is_better(peer.readiness, fault) or (fault is Fault.LINK_SLOW and peer in no_faster):
+            readiness = _readiness_against(peer, fault)
+            if not _is_better(readiness, fault) or (fault is Fault.LINK_SLOW and peer in no_faster):
                 continue
             waits = [
                 *_waits_for_proof(fault, faults[fault], stall_s, block_s),
@@ -108,6 +109,11 @@ def _waits_for_proof(fault: Fault, began_at: float, stall_s: float, block_s: flo
         yield Stay(StayReason.STARVED, began_at + STALLS_MAX * stall_s)
         if row.component != CONDUCTOR:
             yield Stay(StayReason.LARGE_BLOCK, began_at + block_s)
+
+
+def _readiness_against(peer: Successor, fault: Fault) -> Readiness:
+    """A link that was slow may have recovered. That is worth a try, unless the leader lacks only its builder."""
+    return peer.readiness if FAULT_TABLE[fault].component == BUILDER else peer.reported
 
 
 def _is_better(readiness: Readiness, fault: Fault) -> bool:

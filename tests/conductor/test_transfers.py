@@ -84,13 +84,15 @@ def slow_peer(node):
 
 
 @pytest.mark.parametrize("fault", Fault)
-def test_peer_whose_link_was_slow_is_no_better_than_an_unknown_one(fault):
+def test_peer_whose_link_was_slow_is_the_last_resort_but_not_for_a_lost_builder(fault):
     def plan_with(others):
         return plan_transfer(NOW, {fault: NOW}, history_of(), others, 0.0)
 
     assert plan_with([slow_peer("b"), *peers(c=Readiness.READY)]) == plan(fault, c=Readiness.READY)
-    if fault is not Fault.LINK_SLOW:
-        assert plan_with([slow_peer("b")]) == plan(fault, b=Readiness.UNKNOWN)
+    if fault in (Fault.LINK_SLOW, Fault.BUILDER_DOWN, Fault.BUILDER_BEHIND, Fault.BUILDER_UNHEALTHY):
+        assert plan_with([slow_peer("b")]) == Stay(StayReason.NO_BETTER_PEER)
+    else:
+        assert plan_with([slow_peer("b")]) == plan(fault, b=Readiness.READY)
 
 
 def test_peer_whose_link_was_slow_is_not_skipped_like_one_that_does_not_report():

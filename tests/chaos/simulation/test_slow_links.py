@@ -231,7 +231,17 @@ def test_group_whose_link_was_slow_is_not_the_successor(end):
 
 
 @extended
-def test_group_whose_link_was_slow_replaces_only_a_leader_that_serves_nobody():
+def test_leader_with_a_slow_disk_gives_way_to_a_group_whose_link_has_recovered():
+    with Chain(2) as s:
+        recovered = lose_leadership_to_a_slow_link(s)
+        s.limit(FAST_MBIT, recovered)
+        s.wait(5.0)
+        s.slot(s.leader).disk.sync_s = 0.15
+        assert s.until(lambda: s.newest_state.owner == recovered, 4.0)
+
+
+@extended
+def test_group_whose_link_was_slow_replaces_a_leader_without_an_op_node_but_not_one_without_a_builder():
     with Chain(2) as s:
         slow = lose_leadership_to_a_slow_link(s)
         s.wait(5.0)
