@@ -213,6 +213,8 @@ def _relayed_program(component: str, spec: str, values: Mapping[str, Any]) -> di
         urls = [URL(each) for each in spec.split(",")]
     except ValueError as error:
         raise ExternalBinaryError(f"--{component} {spec}: {error}") from None
+    if any(url.user or url.password for url in urls):
+        raise ExternalBinaryError(f"--{component}: the TCP relay to a binary cannot send a URL's user and password")
     places = LISTEN_ADDRESS_SETTINGS.get(component, [])
     if len(urls) != len(places) or not all(url.host and " " not in url.host for url in urls):
         raise ExternalBinaryError(

@@ -74,6 +74,11 @@ def test_rejects_wrong_number_of_remote_addresses(component: str, spec: str) -> 
         plan_with(**{component: spec})
 
 
+def test_rejects_credentials_that_the_relay_would_drop() -> None:
+    with pytest.raises(OptionsError, match="cannot send a URL's user and password"):
+        plan_with(op_node="http://team:secret@a:1")
+
+
 def test_unknown_placeholder_error_lists_known_ones() -> None:
     with pytest.raises(OptionsError, match=r"unknown placeholder 'no_such'; known: .*rpc_port"):
         plan_with(op_node="x --port {no_such}")
