@@ -27,11 +27,11 @@ from flashblocks.cli.discovery import (
     load_endpoints,
     read_cluster_secret,
 )
-from flashblocks.cli.output import CommandError, print_json, print_line
+from flashblocks.cli.output import CommandError
 from flashblocks.wire.jwt import TokenError
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.pasted import normalize_hex
-from flashblocks.wire.urls import split_credentials, url_origin
+from flashblocks.wire.urls import redact_secrets, split_credentials, url_origin
 
 RESPONSE_S_MAX = 25.0
 LEADER = "leader"
@@ -103,10 +103,9 @@ def run(options: argparse.Namespace) -> int:
             f"an override takes exactly one target, because two would fork the chain; got {', '.join(urls)}", status=2
         )
     outcomes = asyncio.run(_call_all(urls, secret, options.method, options.params))
-    if options.json:
-        print_json(msgspec.to_builtins(outcomes))
-    else:
-        print_line("\n".join(map(str, outcomes)))
+    # Not through `print_json` or `print_line`, which would alter a result that resembles a URL with a password.
+    text = json.dumps(msgspec.to_builtins(outcomes), indent=2) if options.json else "\n".join(map(str, outcomes))
+    print(text, flush=True)
     if failed := [each for each in outcomes if each.outcome != "succeeded"]:
         needs_secret = any(FOR_OPERATORS in each.error for each in failed)
         hint = "; pass the file of their JWT secret with --jwt-secret" if needs_secret else ""
@@ -174,9 +173,9 @@ async def _call_all(urls: dict[str, str], secret: Secret | None, method: str, pa
         try:
             return Outcome(target, "succeeded", await client.call(method, *params))
         except RpcRejected as error:
-            return Outcome(target, "rejected", error=str(error))
+            return Outcome(target, "rejected", error=redact_secrets(str(error)))
         except RpcNoResponse as error:
-            return Outcome(target, "unknown", error=str(error))
+            return Outcome(target, "unknown", error=redact_secrets(str(error)))
         finally:
             await client.close()
 

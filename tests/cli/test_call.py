@@ -143,3 +143,11 @@ def test_a_url_gets_only_the_secret_that_is_named(cluster, capsys):
     assert main(command) == 1
     assert "--jwt-secret" in capsys.readouterr().err and not cluster.called
     assert main([*command, "--jwt-secret", str(cluster.secret_file)]) == 0
+
+
+@pytest.mark.parametrize("form", [[], ["--json"]])
+def test_a_result_is_printed_unchanged(form, cluster, capsys):
+    texts = ["op-node:v1@sha256:ab", "http://host:8080/@team/x"]
+    assert main(["call", "admin_echo", *texts, "--on", "sequencer-0/conductor", *form]) == 0
+    printed = capsys.readouterr().out
+    assert all(text in printed for text in texts)
