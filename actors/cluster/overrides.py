@@ -13,7 +13,7 @@ from flashblocks.actors.component.command_line import suggest
 from flashblocks.actors.component.given_values import GivenValues
 from flashblocks.actors.component.process import settings_type
 from flashblocks.actors.component.registry import COMPONENTS, PROGRAM_KEY
-from flashblocks.actors.component.settings import SettingsError, field_types, load
+from flashblocks.actors.component.settings import SettingsError, field_types, is_list, load
 
 OVERRIDABLE = frozenset(
     {
@@ -34,7 +34,11 @@ SOMETIMES_PLANNED = frozenset(
 
 
 def parse_overrides(assignments: Iterable[str]) -> dict[str, dict[str, str]]:
-    """Return *assignments* by component and key. Raise `OptionsError` if one is malformed or repeated."""
+    """Return *assignments* by component and key. A later one wins, as with any option.
+
+    Raises:
+        OptionsError: If one is malformed, or would replace an earlier list instead of extending it.
+    """
     found: dict[str, dict[str, str]] = {}
     for assignment in assignments:
         target, equals, value = assignment.partition("=")
@@ -47,8 +51,11 @@ def parse_overrides(assignments: Iterable[str]) -> dict[str, dict[str, str]]:
                 f"--set {target}: unknown component{suggest(component, COMPONENTS)} "
                 f"The components are {', '.join(COMPONENTS)}"
             )
-        if found.setdefault(component, {}).setdefault(key.replace("-", "_"), value) != value:
-            raise OptionsError(f"--set {target} is repeated; give it once, and separate a list's values with commas")
+        key = key.replace("-", "_")
+        values = found.setdefault(component, {})
+        if values.get(key, value) != value and is_list(field_types(settings_type(component)).get(key)):
+            raise OptionsError(f"--set {target} is repeated; give it once, with all values separated by commas")
+        values[key] = value
     return found
 
 

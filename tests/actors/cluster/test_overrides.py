@@ -74,3 +74,9 @@ def test_no_setting_that_another_option_adds_can_be_overridden():
     changes = ({"rewindable": True, "host": "127.0.0.1"}, {"keep_blocks": 9, "skip_gap_before": 1, "size_revision": 1})
     added = keys(plain, placement).union(*(keys(msgspec.structs.replace(plain, **each)) for each in changes))
     assert {key for _, key in added - keys(plain)} <= SOMETIMES_PLANNED | OVERRIDABLE
+
+
+def test_a_later_value_wins_unless_the_setting_is_a_list():
+    assert parse_overrides(["builder.log_level=info", "builder.log-level=debug"]) == {"builder": {"log_level": "debug"}}
+    with pytest.raises(OptionsError, match="api_keys is repeated"):
+        parse_overrides(["websocket-proxy.api_keys=a:1", "websocket-proxy.api_keys=b:2"])
