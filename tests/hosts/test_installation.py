@@ -210,11 +210,12 @@ def test_upgrade_with_a_stop_goes_back_to_a_release_and_forward_again(site: Depl
         ("forward", REPOSITORY, VERSION.release.partition("+")[0]),
     ):
         sealed = eth.get_block("latest")
-        site.down()
+        site.run_as_operator("ray", "exec", "cluster.yaml", "flashblocks down --stop-ray")
+        if tree == released:  # as the runbook says
+            for host in (HEAD, *site.workers):
+                site.machines[host].run("rm", "-r", f"{HOME}/.flashblocks/tls")
         site.copy_sources(tree=tree)
         steps.update_hosts(site, name, 1)
-        for worker in site.workers:
-            site.machines[worker].run("flashblocks", "ray", "restart")
         site.up("--wait", "300", "--groups", "1")
         statuses = make_snapshot(steps.wait_until_whole(site)).statuses.values()
         assert {each.version.release for each in statuses} == {release}
