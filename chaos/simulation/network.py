@@ -233,11 +233,12 @@ class Network:
         """
         target = self.slots[slot]
         future = self.clock.create_future()
-        self.clock.after(timeout_s, caller, _time_out, future)
+        unanswered = [future]  # the response empties it, or the timer would keep the result in memory
+        self.clock.after(timeout_s, caller, _time_out, unanswered)
         path = (caller.host, target.host)
         if self.is_cut(*path, f"{slot}:{port}") or not caller.alive or self.is_lost(path):
             return future
-        call = _Call(self, caller, target, port, arguments, future)
+        call = _Call(self, caller, target, port, arguments, future, unanswered)
         self.clock.after(self.delay_s(*path), None, call.arrive)
         return future
 
@@ -250,7 +251,7 @@ class Network:
         """Deliver a response to the caller, unless the return path is cut or drops it."""
         path = (call.target.host, call.caller.host)
         if not self.is_cut(*path, f"{call.target.name}:{call.port}") and not self.is_lost(path):
-            self.clock.after(self.delay_s(*path), call.caller, function, call.future, outcome)
+            self.clock.after(self.delay_s(*path), call.caller, call.complete, function, outcome)
 
     def serving(self, process: Process) -> dict[_Call, None]:
         """Return the calls that a process is currently handling."""
@@ -315,9 +316,9 @@ class Network:
                 connection.break_now()
 
 
-def _time_out(future: asyncio.Future[Any]) -> None:
-    if not future.done():
-        future.set_exception(RpcNoResponse("timeout"))
+def _time_out(unanswered: list[asyncio.Future[Any]]) -> None:
+    if unanswered:
+        fail_future(unanswered[0], RpcNoResponse("timeout"))
 
 
 @dataclass(eq=False, slots=True)
@@ -328,6 +329,11 @@ class _Call:
     port: str
     arguments: tuple[Any, ...]
     future: asyncio.Future[Any]
+    unanswered: list[asyncio.Future[Any]]
+
+    def complete(self, function: Callable[..., Any], outcome: Any) -> None:
+        self.unanswered.clear()
+        function(self.future, outcome)
 
     def arrive(self) -> None:
         process = self.target.process

@@ -1,4 +1,5 @@
 import asyncio
+import weakref
 
 import pytest
 
@@ -215,3 +216,12 @@ def test_paused_process_handles_queued_messages_on_wake(harness):
     harness.slot.wake()
     harness.clock.run(2.0)
     assert harness.outcomes == [(1.0, 6)]
+
+
+def test_result_is_freed_before_the_calls_timeout():
+    harness = NetworkHarness()
+    harness.echo.process.ports["large"] = set
+    harness.call("large")
+    harness.clock.run(1.0)
+    result = weakref.ref(harness.outcomes.pop()[1])
+    assert result() is None
