@@ -208,6 +208,7 @@ def test_variables_of_a_kubernetes_service_are_no_settings(
         ("conductor", "--peer-urls", "http://user:hunter2@a"),
         ("conductor", "--peer-urls", "http://user:hunter2@a?b=1,http://user:hunter2@a?b=2"),
     ],
+    ids=lambda text: text.split()[0],  # a command has a port that differs between processes
 )
 def test_error_names_the_variable_or_flag_that_caused_it_and_no_secret(
     command: str, source: str, value: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
