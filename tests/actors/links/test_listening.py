@@ -83,11 +83,11 @@ async def check_commands(directory):
         --metrics.enabled --metrics.addr 0.0.0.0 --metrics.port 7300"""
     proxy = f"run websocket-proxy --upstream-ws ws://{CLOSED_ADDRESS} --host 0.0.0.0 --metrics-addr [::]:9000"
     async with AsyncExitStack() as stack:
-        for line in (conductor, proxy, "metrics --serve [::]:9100"):
+        for line in (conductor, proxy):
             process = await asyncio.create_subprocess_exec(FLASHBLOCKS, *line.split(), cwd=directory)
             stack.push_async_callback(process.wait)
             stack.callback(process.kill)
-        ports = (8547, 8546, 5050, 7300, 9000, 9100, 8550)
+        ports = (8547, 8546, 5050, 7300, 9000, 8550)
         await until(lambda: all(accepts(OTHER_IPV4, port) for port in ports), "IPv4", wait_s_max=100)
         assert [port for port in ports if not accepts(OTHER_IPV6, port)] == [8550]
 

@@ -83,7 +83,7 @@ async def test_foreign_json_may_exceed_a_frame_and_the_log_names_a_message_that_
         server = f"127.0.0.1:{foreign.sockets[0].getsockname()[1]}"
         client = FrameClient(f"ws://{server}/ws/key", Inbox(), on_foreign=(raw := Inbox()))
         await client.start()
-        await until(lambda: f"closed the stream of {server} at a message that is too large" in caplog.text)
+        await until(lambda: f"closed the stream of ws://{server} at a message that is too large" in caplog.text)
         await client.close()
     assert set(map(len, raw.items)) == {JSON_BYTES_MAX}
 
