@@ -43,8 +43,9 @@ def configure(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
 def _add_flags(parser: argparse.ArgumentParser, component: str) -> None:
     import msgspec
 
+    from flashblocks.actors.component.given_values import is_list
     from flashblocks.actors.component.process import settings_type
-    from flashblocks.actors.component.settings import field_types, flag_name, is_list
+    from flashblocks.actors.component.settings import field_types, flag_name
 
     types = field_types(settings_type(component))
     upstream: dict[str, list[str]] = {}

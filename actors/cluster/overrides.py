@@ -10,10 +10,10 @@ import msgspec
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError, build_plan
 from flashblocks.actors.cluster.ports import cluster_ports
 from flashblocks.actors.component.command_line import suggest
-from flashblocks.actors.component.given_values import GivenValues
+from flashblocks.actors.component.given_values import GivenValues, is_list
 from flashblocks.actors.component.process import settings_type
 from flashblocks.actors.component.registry import COMPONENTS, PROGRAM_KEY
-from flashblocks.actors.component.settings import SettingsError, field_types, is_list, load
+from flashblocks.actors.component.settings import SettingsError, field_types, load
 
 OVERRIDABLE = frozenset(
     {

@@ -1,10 +1,15 @@
-"""Where each setting comes from, so that an error names the flag or the variable that the user gave."""
+"""How each setting was given, so that an error names the flag or the variable that the user gave."""
 
 import re
 from pathlib import Path
-from typing import Any
+from typing import Any, get_origin
 
 _FLAG = re.compile(r"(?<![\w'-])--([a-z][a-z0-9-]*)")
+
+
+def is_list(wanted: Any) -> bool:
+    """Return whether a setting of this type is written as a comma-separated list."""
+    return get_origin(wanted) in (dict, list, tuple)
 
 
 class GivenValues(dict[str, Any]):

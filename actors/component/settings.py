@@ -99,11 +99,6 @@ def flag_name(field: str) -> str:
     return "--" + field.replace("_", "-")
 
 
-def is_list(wanted: Any) -> bool:
-    """Return whether a setting of this type is written as a comma-separated list."""
-    return get_origin(wanted) in (dict, list, tuple)
-
-
 def parse_text(key: str, text: str, wanted: Any) -> Any:
     """Convert `text` to the type `wanted`. Lists are comma-separated; dictionaries are ``key=value`` pairs."""
     kinds = get_args(wanted) if get_origin(wanted) in (Union, UnionType) else (wanted,)
