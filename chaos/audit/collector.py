@@ -6,7 +6,6 @@ import asyncio
 import time
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
-from flashblocks.actors.links.websocket.stream_check import NotAStream
 from flashblocks.chaos.audit.auditor import Audit
 from flashblocks.chaos.clients.node import NodeClient
 from flashblocks.chaos.clients.receipts import with_receipts
@@ -35,7 +34,7 @@ async def collect(stream_url: str, rpc_url: str, audit: Audit) -> None:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(subscriber.run())
             tasks.create_task(_poll_sealed_blocks(rpc_url, audit))
-    except* NotAStream as errors:
+    except ExceptionGroup as errors:  # before Python 3.11.4, `except*` wraps what its clause raises in another group
         raise errors.exceptions[0] from None
 
 
