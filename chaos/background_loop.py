@@ -1,4 +1,4 @@
-"""An event loop in its own thread, on which load, observers and faults run while the caller's code blocks."""
+"""An event loop in its own thread, on which faults and waits run while the caller's code blocks."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import contextlib
 import threading
 from collections.abc import Coroutine, Iterator
 from typing import Any, TypeVar
+
+from flashblocks.actors.component.real_time import RealTimeLoop
 
 STOP_S_MAX = 60.0
 
@@ -17,10 +19,14 @@ class BackgroundLoop:
     """Runs coroutines for synchronous callers. The thread starts on construction and ends with `close`."""
 
     def __init__(self) -> None:
-        self._loop = asyncio.new_event_loop()
+        self._loop = RealTimeLoop()
         self._closing = asyncio.Event()
         self._thread = threading.Thread(target=self._serve, name="flashblocks-chaos", daemon=True)
         self._thread.start()
+
+    def time(self) -> float:
+        """Return what `real_time.monotonic` returns to a coroutine on this loop."""
+        return self._loop.time()
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine and return its result. Ctrl-C in the calling thread cancels the coroutine."""

@@ -7,7 +7,6 @@ import itertools
 import math
 import random
 import secrets
-import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -19,6 +18,7 @@ from urllib.parse import urlencode
 from flashblocks.actors.cluster.endpoints import AccountEntry
 from flashblocks.actors.cluster.endpoints import Group as GroupEntry
 from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.component import real_time as time
 from flashblocks.actors.component.chain_files import read_cluster_run_id
 from flashblocks.actors.local import ray_access
 from flashblocks.chaos.background_loop import BackgroundLoop
@@ -175,7 +175,7 @@ class Chain:
 
     @cached_property
     def loop(self) -> BackgroundLoop:
-        """The event loop on which faults, load and observers run. It starts on first use."""
+        """The event loop on which faults and waits run. It starts on first use."""
         loop = self._on_close.enter_context(contextlib.closing(BackgroundLoop()))
         self._on_close.callback(delattr, self, "loop")
         self._on_close.callback(lambda: loop.run(self.target.close()))
@@ -409,7 +409,7 @@ class Chain:
                 yield
                 self._finish_recording(recorder)
         except BaseException as error:
-            recorder.history.append(DrillAborted(time.time(), _abort_reason(error)))
+            recorder.record(DrillAborted(time.time(), _abort_reason(error)))
             raise
         finally:
             self._recorder = None
@@ -418,6 +418,7 @@ class Chain:
             self._notify(lambda observer: observer.on_report(self, report))
 
     def _start_recording(self, recorder: Recorder, senders: Sequence[Account]) -> None:
+        recorder.prepare()
         if recorder.header.count:  # a built-in drill also runs where an operator has degraded a group
             self.leader(START_S_MAX)
             self.loop.run(self.target.wait_for_groups(HEALTHY_S_MAX))
@@ -430,15 +431,15 @@ class Chain:
         self.loop.run(recorder.wait_for_load())
         if not recorder.header.count:
             self.wait_for_stake()
-            recorder.history.append(WindowOpened(time.time()))
+            recorder.record(WindowOpened(time.time()))
 
     def _finish_recording(self, recorder: Recorder) -> None:
         if not recorder.header.count:
             self.recover()
-        recorder.history.append(RecordingEnded(time.time()))
+        recorder.record(RecordingEnded(time.time()))
         self.wait_until_steady()
         if not recorder.header.count:
-            recorder.history.append(WindowClosed(time.time()))
+            recorder.record(WindowClosed(time.time()))
         self.loop.run(recorder.finish())
 
     def _notify(self, tell: Callable[[ChainObserver], None]) -> None:
@@ -475,7 +476,7 @@ class Chain:
 
     def _replace_leader(self, depose: Callable[[GroupEntry], object]) -> dict[str, Any]:
         leader, status = self.loop.run(self.target.wait_for_leader(LEADER_S_MAX))
-        started = time.monotonic()
+        started = self.loop.time()
         depose(leader)
         return self.loop.run(self.target.wait_for_successor(leader, status, started, LEADER_S_MAX))
 

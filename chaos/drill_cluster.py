@@ -6,7 +6,6 @@ import contextlib
 import os
 import signal
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import FrameType
@@ -17,6 +16,7 @@ from flashblocks.actors.cluster.ownership import ATTACHED_VARIABLE, become_owner
 from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.run_directory import AlreadyRunning, RunDirectory, running_clusters
 from flashblocks.actors.cluster.storage.data_directory import prepare_data_directory
+from flashblocks.actors.component import real_time as time
 from flashblocks.actors.component.fault_points import FAULT_POINTS_VARIABLE
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.hosts.signalling import connect_to_hosts

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections.abc import Callable
 
+from flashblocks.actors.component import real_time as time
 from flashblocks.chaos.checking.fault_durations import warn_of_brief_faults
 from flashblocks.chaos.expectation import MAY_PAUSE, StreamExpectation
 from flashblocks.chaos.fault_span import FaultSpan
@@ -16,6 +16,7 @@ from flashblocks.chaos.recorder import STEADY_S_MAX, Recorder
 from flashblocks.chaos.target import DrillTarget
 
 OBSERVE_S = 2.0
+LIFT_POLL_S = 0.05
 
 
 class FaultLifecycle:
@@ -36,7 +37,6 @@ class FaultLifecycle:
         self._injections: list[HistoryEvent] = []
         self._in_effect_since = 0.0
         self._is_lifted_early = False
-        self._history: list[HistoryEvent] = [] if recorder is None else recorder.history
         self._lift_due = asyncio.Event()
         self._lift_timer: asyncio.TimerHandle | None = None
         self._lift_time = math.inf
@@ -56,7 +56,7 @@ class FaultLifecycle:
             await self.fault.prepare()
             injected_at = time.time()
             self._injections = fault_events(self.fault, self._number, injected_at)
-            self._history.extend(self._injections)
+            self._record(*self._injections)
             await span.inject()
         except BaseException:
             self.fault.abandon()
@@ -77,10 +77,17 @@ class FaultLifecycle:
     def lift_at(self, at: float) -> None:
         """Lift the fault at this Unix time, unless it is due earlier."""
         if at < self._lift_time:
-            if self._lift_timer is not None:
-                self._lift_timer.cancel()
             self._lift_time = at
-            self._lift_timer = asyncio.get_running_loop().call_later(at - time.time(), self._lift_due.set)
+            self._set_lift_timer()
+
+    def _set_lift_timer(self) -> None:
+        """Wait in short steps, because the loop's clock does not count a stall of this process."""
+        if self._lift_timer is not None:
+            self._lift_timer.cancel()
+        if (left_s := self._lift_time - time.time()) <= 0:
+            self._lift_due.set()
+        elif self.is_in_effect():
+            self._lift_timer = asyncio.get_running_loop().call_later(min(left_s, LIFT_POLL_S), self._set_lift_timer)
 
     async def lift(self) -> None:
         """Lift the fault now, unless it has already ended."""
@@ -114,7 +121,7 @@ class FaultLifecycle:
                 await self._observe(self._recorder, injected_at, epoch_before)
             self.lift_at(injected_at + self.fault.hold_s)
             await self._lifting
-            self._history.extend(await self.fault.recovered(self._number))
+            self._record(*await self.fault.recovered(self._number))
         finally:
             self._lifting.cancel()
             self.fault.abandon()
@@ -131,13 +138,13 @@ class FaultLifecycle:
             else:
                 await asyncio.sleep(lifted_at + OBSERVE_S - time.time())
         await self._record_leader(after=True)
-        self._history.append(ObservationEnded(time.time(), self._number))
+        self._record(ObservationEnded(time.time(), self._number))
 
     async def _record_leader(self, *, after: bool) -> None:
         found = await (self._target.wait_for_leader(STEADY_S_MAX) if after else self._target.active_leader())
         if found is not None:
             group, status = found
-            self._history.append(LeaderObserved(time.time(), self._number, group.name, status.epoch, after))
+            self._record(LeaderObserved(time.time(), self._number, group.name, status.epoch, after))
 
     async def _lift_when_due(self) -> float:
         """Undo the fault and return the Unix time at which that started."""
@@ -147,9 +154,13 @@ class FaultLifecycle:
         self._record_lifted(at)
         return at
 
+    def _record(self, *events: HistoryEvent) -> None:
+        if self._recorder is not None:
+            self._recorder.record(*events)
+
     def _record_lifted(self, at: float) -> None:
         held_ms = round(1000 * (at - self._in_effect_since), 1) if self.fault.hold_s else None
         lifted = FaultLifted(at, self._number, held_ms, self._is_lifted_early)
-        self._history.append(lifted)
+        self._record(lifted)
         for text in warn_of_brief_faults([*self._injections, lifted]):
             self._warn(text)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -14,6 +13,7 @@ import msgspec
 from flashblocks.actors.cluster.client import ClusterClient, ClusterError
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE
 from flashblocks.actors.cluster.undo import Undo
+from flashblocks.actors.component import real_time as time
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.tracing.fault_spans import RECORD_FAULT_METHOD, FaultRecord
 

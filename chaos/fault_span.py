@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import time
 from collections import defaultdict
 from typing import Any
 
+from flashblocks.actors.component import real_time as time
 from flashblocks.chaos.faults.network import NetworkPartition
 from flashblocks.chaos.faults.process import ACTORS, Fault
 from flashblocks.chaos.target import DrillTarget

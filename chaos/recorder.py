@@ -1,4 +1,4 @@
-"""Records a history: the load generator, the observers, and the waits that depend on what they see.
+"""Records a history: what the observers and the load report from their process, and the waits that depend on that.
 
 `flashblocks.chaos.checking.evaluation` derives the result from that history alone.
 """
@@ -7,22 +7,20 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
-from collections.abc import Coroutine, Sequence
+import threading
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import AccountEntry, Group
+from flashblocks.actors.component import real_time as time
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.checking.evaluation import INCLUSION_DEADLINE_S, check_load_observed
 from flashblocks.chaos.checking.failover_causes import TRACE_S_MAX, to_traced_event
-from flashblocks.chaos.clients.load import LoadError, drill_load
 from flashblocks.chaos.clients.node import find_public_url
 from flashblocks.chaos.clients.receipts import with_receipts
-from flashblocks.chaos.clients.rpc_observer import RpcObserver
-from flashblocks.chaos.clients.subscribers import Subscriber
 from flashblocks.chaos.history import (
     ConnectionChanged,
     DrillStarted,
@@ -37,6 +35,7 @@ from flashblocks.chaos.history import (
     TransactionIncluded,
     TransactionSuperseded,
 )
+from flashblocks.chaos.observer_process import ObserverProcess, Plan
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.wire.hexadecimal import WireError
 
@@ -62,8 +61,9 @@ BACKLOG_POLL_S = 0.5
 class StreamProgress:
     """Tracks the newest flashblock and epoch seen at any proxy by reading a growing history incrementally."""
 
-    def __init__(self, history: list[HistoryEvent]) -> None:
+    def __init__(self, history: list[HistoryEvent], refresh: Callable[[], None] = lambda: None) -> None:
         self._history = history
+        self._refresh = refresh
         self._position = 0
         self._newest = (-1, -1)
         self.epoch = 0
@@ -82,8 +82,9 @@ class StreamProgress:
 
     def update(self) -> None:
         """Process the events appended to the history since the last update."""
+        self._refresh()
         events = self._history[self._position :]
-        self._position = len(self._history)
+        self._position += len(events)
         for event in events:
             if isinstance(event, SealAnnounced):
                 self._sealed = max(self._sealed, event.number)
@@ -128,47 +129,67 @@ class Recorder:
         self.header = header
         self.history: list[HistoryEvent] = [header]
         self._target = target
-        self._stream = StreamProgress(self.history)
+        self._stream = StreamProgress(self.history, self.record)
         self._background: list[asyncio.Task[Any]] = []
+        self._observers: ObserverProcess | None = None
+        self._lock = threading.Lock()
         self._sources: list[str] = []
         self._observed: list[str] = []  # the conductors and rpc-nodes
         self._public_urls: dict[str, str] = {}  # by each rpc-node's own URL
 
+    def record(self, *events: HistoryEvent) -> None:
+        """Append to the history what the observers have seen until now, and then `events`. Any thread may call it."""
+        with self._lock:
+            if self._observers is not None:
+                self.history.extend(self._observers.read())
+            self.history.extend(events)
+
+    def prepare(self) -> None:
+        """Launch the observers' process, which takes a moment. `start` or `stop` must follow."""
+        self._observers = ObserverProcess()
+
     async def start(self, accounts: Sequence[AccountEntry]) -> None:
         """Start the observers, and the load from `accounts`."""
+        assert self._observers is not None
         if self.header.tps and not accounts:
             raise DrillError("there is no funded account to send the load from; pass `accounts`, or set tps to 0")
         endpoints = msgspec.structs.replace(self._target.endpoints(), accounts=list(accounts))
         urls = [node.http for node in endpoints.rpc_nodes]
         self._public_urls = dict(zip(urls, await asyncio.gather(*map(find_public_url, urls)), strict=True))
-        self._background = [asyncio.create_task(observer) for observer in self._create_observers()]
-        self._background.append(asyncio.create_task(drill_load(endpoints, self.header.tps, self.history.append)))
+        plan = Plan(endpoints, self._public_urls, self.header.tps)
+        self._sources = list(plan.proxy_sources())
+        self._observed = [*plan.conductor_sources(), *(node.name for node in endpoints.rpc_nodes)]
+        self._observers.begin(plan)
+        self._background = [asyncio.create_task(self._follow_observers())]
         if not self.header.count:
             self._background.append(asyncio.create_task(self._record_replaced_processes()))
             self._background.append(asyncio.create_task(self._record_failovers()))
 
     async def stop(self) -> None:
         """Stop the load and the observers. One that is still making its first attempt is recorded as disconnected."""
-        for task in self._background:
+        if self._observers is not None:
+            self._observers.stop()
+        background, self._background = self._background, []
+        for task in background:
             task.cancel()
-        await asyncio.gather(*self._background, return_exceptions=True)
+        await asyncio.gather(*background, return_exceptions=True)
+        self.record()
         recorded = {event.source for event in self.history if isinstance(event, ConnectionChanged)}
-        self.history.extend(
-            ConnectionChanged(time.time(), each, False) for each in self._observed if each not in recorded
-        )
+        self.record(*(ConnectionChanged(time.time(), each, False) for each in self._observed if each not in recorded))
 
     async def finish(self) -> None:
         """Wait until everything streamed is sealed, stop, and record every node's chain."""
         await wait_for_backlog(self.history)
         first, last = await self._wait_until_sealed()
         await self.stop()
+        self._raise_background_error()
         unread = {event.number for event in self.history if isinstance(event, FlashblockSeen) and event.receipts}
         for source, url in self._nodes():
             blocks = await self._target.read_blocks(source, url, first, last)
             self.history.extend([await self._add_receipts(url, block, unread) for block in blocks])
         if unread := {number for number in unread if first <= number <= last}:
             reason = f"no node served the receipts of block {min(unread)}, so the published ones were not checked"
-            self.history.append(EvidenceMissing(time.time(), reason))
+            self.record(EvidenceMissing(time.time(), reason))
 
     async def _add_receipts(self, url: str, block: ObservedBlock, unread: set[int]) -> ObservedBlock:
         """Read the receipts of a block that is in `unread`, and remove it from there. One node's are enough."""
@@ -183,25 +204,10 @@ class Recorder:
         self._stream.update()
         return self._stream.epoch
 
-    def _create_observers(self) -> list[Coroutine[Any, Any, None]]:
-        """Create observers for every proxy (JSON and binary frames), every conductor's stream and every rpc-node."""
-        endpoints = self._target.endpoints()
-        record = self.history.append
-        observers: list[Coroutine[Any, Any, None]] = []
-        for number, url in enumerate(endpoints.stream):
-            for kind in ("text", "frames"):
-                name = f"proxy-{number} {kind}"
-                self._sources.append(name)
-                subscriber = Subscriber(name, [f"{url}?announce=true"], record, frames=kind == "frames", seals=True)
-                observers.append(subscriber.run())
-        for group in endpoints.groups:
-            name = f"{group.name}/conductor"
-            self._observed.append(name)
-            observers.append(Subscriber(name, [group.conductor.ws], record, frames=True, edge=False, seals=True).run())
-        for node in endpoints.rpc_nodes:
-            self._observed.append(node.name)
-            observers.append(RpcObserver(node.name, self._public_urls.get(node.http, node.http), node.ws, record).run())
-        return observers
+    async def _follow_observers(self) -> None:
+        while True:
+            self.record()
+            await asyncio.sleep(5 * POLL_S)
 
     async def _record_replaced_processes(self) -> None:
         """Record every restart, because a user's code can kill actors by its own means, such as `ray.kill`."""
@@ -209,7 +215,7 @@ class Recorder:
         while True:
             for name, pid in self._target.endpoints().pids().items():
                 if known.get(name, pid) != pid:
-                    self.history.append(ProcessReplaced(time.time(), name, known[name]))
+                    self.record(ProcessReplaced(time.time(), name, known[name]))
                 known[name] = pid
             await asyncio.sleep(5 * POLL_S)
 
@@ -230,7 +236,7 @@ class Recorder:
         deadline = time.monotonic() + TRACE_S_MAX
         while time.monotonic() < deadline and (status := await self._target.conductor_status(group)) is not None:
             if status.last_failover is not None and status.last_failover.epoch in epochs:
-                self.history.append(to_traced_event(0, status.last_failover))
+                self.record(to_traced_event(0, status.last_failover))
                 return
             if status.owner != group.name:  # a leader republishes in its epoch before its own first flashblock
                 return
@@ -241,6 +247,7 @@ class Recorder:
         stream = self._stream
         deadline = time.monotonic() + NEXT_FLASHBLOCK_S_MAX
         while time.monotonic() < deadline:
+            self._raise_background_error()
             stream.update()
             if stream.epoch > epoch_before and stream.epoch_at > since:
                 return
@@ -299,13 +306,12 @@ class Recorder:
             await asyncio.sleep(POLL_S)
 
     def _raise_background_error(self) -> None:
-        """Raise the exception of a crashed observer or load generator, which ends the drill."""
+        """Raise DrillError if the observers or the load have failed, or the exception of a crashed task."""
+        if self._observers is not None and (failure := self._observers.failure()):
+            raise DrillError(failure)
         for task in self._background:
             if task.done():
-                try:
-                    task.result()
-                except LoadError as error:
-                    raise DrillError(str(error)) from None
+                task.result()
 
     async def _wait_until_sealed(self) -> tuple[int, int]:
         """Wait until every node has sealed the last streamed block, and return the range of blocks to read."""

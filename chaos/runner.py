@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Callable
 
 import msgspec
 
+from flashblocks.actors.component import real_time as time
 from flashblocks.chaos.chain import Chain, DrillDescription
 from flashblocks.chaos.checking.evaluation import fault_runs
 from flashblocks.chaos.checking.failover_causes import read_failovers

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Sequence
 from functools import cached_property
 
@@ -13,6 +12,7 @@ from flashblocks.actors.cluster.catch_up import CatchUpDeadline
 from flashblocks.actors.cluster.client import POLL_S, ClusterClient, ClusterError
 from flashblocks.actors.cluster.endpoints import ComponentEntry
 from flashblocks.actors.cluster.status import NO_STATUS
+from flashblocks.actors.component import real_time as time
 from flashblocks.actors.hosts.remote_signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.fault_reporter import FaultReporter

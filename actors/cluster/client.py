@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -16,6 +15,7 @@ from flashblocks.actors.cluster.endpoints import ComponentEntry, Endpoints, Grou
 from flashblocks.actors.cluster.errors import ClusterError as ClusterError  # noqa: PLC0414 – re-exported
 from flashblocks.actors.cluster.plan import JWT_FILE
 from flashblocks.actors.cluster.status import Status, parse_status
+from flashblocks.actors.component import real_time as time
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.conductor.lag import BlockStatus, is_in_sync
@@ -66,7 +66,9 @@ class ClusterClient:
     def client(self, url: str) -> RpcClient:
         """Return the cached RPC client for a URL, creating it on first use."""
         if url not in self._clients:
-            self._clients[url] = self._rpc_client(url, jwt_secret=self.secret(), timeout_s=STATUS_S_MAX)
+            self._clients[url] = self._rpc_client(
+                url, jwt_secret=self.secret(), timeout_s=STATUS_S_MAX, token_time=time.time
+            )
         return self._clients[url]
 
     def secret(self) -> Secret | None:

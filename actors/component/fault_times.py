@@ -6,10 +6,10 @@ monotonic clock, so a multi-host cluster records them on every host.
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from pathlib import Path
 
+from flashblocks.actors.component import real_time
 from flashblocks.wire.durable import write_file
 
 FILE_PREFIX = "faults-"
@@ -37,7 +37,7 @@ def record_own_fault() -> None:
 
 def record_fault(run_dir: Path, group: str) -> None:
     """Record that a fault is being injected into `group` now. A failure to write must not prevent the fault."""
-    times = [*_read(run_dir, group), time.monotonic()][-TIMES_KEPT_MAX:]
+    times = [*_read(run_dir, group), real_time.host_monotonic()][-TIMES_KEPT_MAX:]
     with suppress(OSError):
         write_file(run_dir / f"{FILE_PREFIX}{group}", " ".join(map(repr, times)).encode(), durable=False)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import msgspec
 
 from flashblocks.actors.cluster.ray_environment import HOST_DIRECTORY
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunState
+from flashblocks.actors.component import real_time
 from flashblocks.wire.durable import make_directory, write_file
 
 DIRECTORY = f"{HOST_DIRECTORY}/clusters"
@@ -54,4 +54,4 @@ def fetch_endpoints(state: RunState) -> bytes | None:
     """Return ``endpoints.json`` from the cluster's controller, or None if that does not respond."""
     from flashblocks.actors.hosts.controller_client import fetch_first
 
-    return asyncio.run(fetch_first([f"{url}/{ENDPOINTS_FILE}" for url in state.keeper_urls], CONTROLLER_S_MAX))
+    return real_time.run(fetch_first([f"{url}/{ENDPOINTS_FILE}" for url in state.keeper_urls], CONTROLLER_S_MAX))

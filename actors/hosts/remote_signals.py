@@ -10,7 +10,6 @@ It reads lines of "ADDRESS PID SIGNAL [GROUP]" and prints "1" or "0" for each. E
 
 from __future__ import annotations
 
-import asyncio
 import signal
 import subprocess
 import sys
@@ -23,6 +22,7 @@ from msgspec.structs import replace
 from flashblocks.actors.cluster.endpoints import Endpoints, Group, Process, decode_endpoints, read_endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.undo import Undo, remove_paths
+from flashblocks.actors.component import real_time
 from flashblocks.actors.component.start_directory import ROOT, own_python
 from flashblocks.actors.hosts.controller_client import fetch_first
 from flashblocks.actors.hosts.start import checked_driver_environment
@@ -112,7 +112,7 @@ class RemoteHosts:
             self._fetch_once()
 
     def _fetch_once(self) -> None:
-        content = asyncio.run(fetch_first(self._urls, FETCH_S_MAX))
+        content = real_time.run(fetch_first(self._urls, FETCH_S_MAX))
         if content is not None:
             found = decode_endpoints(content).with_keys_from(self._stored)
             self._hosts = [host.address for host in found.hosts]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Mapping, MutableMapping
 from contextlib import ExitStack
 from pathlib import Path
@@ -27,6 +26,7 @@ from flashblocks.actors.cluster.ray_nodes import (
     without_generated_tls,
 )
 from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.component import real_time as time
 
 ACTOR_WAIT_S = 30.0
 ACTOR_POLL_S = 0.1

@@ -11,7 +11,6 @@ import fcntl
 import os
 import signal
 import subprocess
-import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
@@ -71,6 +70,7 @@ from flashblocks.actors.cluster.storage.stored_cluster import (
     reconcile,
 )
 from flashblocks.actors.cluster.storage.stored_history import announce_override, check_local_history
+from flashblocks.actors.component import real_time as time
 from flashblocks.actors.component.dev_chain import is_dev_genesis
 from flashblocks.actors.component.override_file import StoredOverride
 from flashblocks.actors.component.start_directory import ROOT, absolute_path, detached_environment, own_python

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from typing import Final
 
 from flashblocks.actors.cluster.status import Failover
+from flashblocks.actors.component import real_time as time
 from flashblocks.actors.component.fault_points import FAULT_POINTS
 from flashblocks.chaos.history import DrillStarted, FailoverTraced, HistoryEvent, LeaderObserved
 from flashblocks.chaos.target import DrillTarget

@@ -8,13 +8,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import signal
-import time
 from collections.abc import Iterable, Sequence
 
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.undo import Undo
+from flashblocks.actors.component import real_time as time
 from flashblocks.actors.hosts.signalling import arm_signal, send_signal, signal_process
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget

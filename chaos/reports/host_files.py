@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -11,6 +10,7 @@ from pathlib import Path
 from flashblocks.actors.cluster.endpoints import decode_endpoints, read_endpoints
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.run_directory import RunDirectory
+from flashblocks.actors.component import real_time as time
 from flashblocks.actors.operations.period_files import PeriodFiles
 from flashblocks.chaos.reports.saved_traces import save_trace_files
 from flashblocks.tracing.reader import AROUND_S

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 
+from flashblocks.actors.component import real_time as time
 from flashblocks.chaos.checking.evaluation import DrillResult, evaluate
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.reports.html_report import render_report

@@ -12,7 +12,6 @@ import shlex
 import shutil
 import sys
 import tempfile
-import time
 from collections.abc import Generator
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -21,6 +20,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from flashblocks.actors.component import real_time as time
 from flashblocks.chaos.observers import OBSERVERS, ChainObserver
 
 if TYPE_CHECKING:

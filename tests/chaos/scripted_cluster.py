@@ -1,15 +1,16 @@
 """A scripted cluster, for the tests of the chaos API and of the pytest plugin that need no Ray."""
 
 import asyncio
+import collections
 import contextlib
 import functools
 import itertools
 import math
-import time
 
 import msgspec
 
 from flashblocks.actors.cluster.status import Status
+from flashblocks.actors.component import real_time as time
 from flashblocks.chaos import fault_lifecycle, recorder, runner
 from flashblocks.chaos import target as target_module
 from flashblocks.chaos.api import Chain
@@ -80,6 +81,30 @@ class ScriptedCluster(DrillTarget):
             self.load_is_running = False
 
 
+class ScriptedObservers:
+    """Takes the place of an `ObserverProcess`, with tasks that run a scripted cluster's stream and load."""
+
+    def __init__(self, cluster):
+        self._cluster = cluster
+        self._events = collections.deque()
+        self._tasks = []
+
+    def begin(self, plan):
+        record = self._events.append
+        work = self._cluster.stream(record), self._cluster.load(plan.endpoints, plan.tps, record)
+        self._tasks = list(map(asyncio.create_task, work))
+
+    def read(self):
+        return [self._events.popleft() for _ in range(len(self._events))]
+
+    def failure(self):
+        return ""
+
+    def stop(self):
+        for task in self._tasks:
+            task.cancel()
+
+
 class NotedFault(Fault):
     """A fault without victims that notes whether it is in effect."""
 
@@ -101,12 +126,8 @@ class NotedFault(Fault):
 def scripted_chain(endpoints_path, monkeypatch, chain_observers=()):
     cluster = ScriptedCluster(endpoints_path)
 
-    def observers(self):
-        self._sources.append("proxy")
-        return [cluster.stream(self.history.append)]
-
-    monkeypatch.setattr(recorder.Recorder, "_create_observers", observers)
-    monkeypatch.setattr(recorder, "drill_load", cluster.load)
+    monkeypatch.setattr(recorder, "ObserverProcess", lambda: ScriptedObservers(cluster))
+    monkeypatch.setattr(recorder.Plan, "proxy_sources", lambda plan: ["proxy"])
     for module, names in {
         recorder: ("POLL_S", "LEADER_RETAINED_S"),
         fault_lifecycle: ("OBSERVE_S",),

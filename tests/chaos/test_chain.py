@@ -211,7 +211,7 @@ def test_checked_raises_if_no_flashblock_was_observed(chain, monkeypatch):
     check = chain.checked()
     with pytest.raises(ClusterError, match="not steady"), check:
         pytest.fail("the block ran")
-    assert isinstance(check.report.history[-1], DrillAborted) and not check.report.passed
+    assert any(isinstance(event, DrillAborted) for event in check.report.history) and not check.report.passed
 
 
 def test_faults_outside_checked_end_with_their_block_their_time_or_the_chain(chain):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import time
+from collections.abc import Callable
 from functools import lru_cache
 from http import HTTPStatus
 from typing import Any
@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import aiohttp
 import orjson
 
+from flashblocks.actors.component.clock import wall_time
 from flashblocks.actors.links.http.client import IDLE_S_MAX, ConnectionPool, ResponseTooLarge, direct_address
 from flashblocks.actors.links.memory_budget import strip_exception
 from flashblocks.actors.links.other_chain import OtherChainLog
@@ -76,6 +77,7 @@ class RpcClient:
         connections_max: int = CONNECTIONS_MAX,
         chain: ChainIdentity = UNKNOWN_CHAIN,
         is_internal: bool = True,
+        token_time: Callable[[], float] = wall_time,
     ) -> None:
         self.url = url
         self.timeout_s = timeout_s
@@ -83,6 +85,7 @@ class RpcClient:
         bare_url, self._credentials = split_credentials(url)
         self._secret = None if self._credentials else jwt_secret
         self._is_internal = is_internal or self._secret is not None
+        self._token_time = token_time
         self._proxy: str | None = None
         self._has_route = False
         self._chain_headers = chain.headers
@@ -148,7 +151,8 @@ class RpcClient:
     async def _send(
         self, method: str, url: str, body: bytes | None, timeout_s: float | None, headers: dict[str, str]
     ) -> tuple[int, bytes]:
-        headers = {**headers, **self._chain_headers, **self._credentials, **bearer_header(self._secret, time.time())}
+        token = bearer_header(self._secret, self._token_time())
+        headers = {**headers, **self._chain_headers, **self._credentials, **token}
         if self._credentials:
             url = split_credentials(url)[0]
         status, raw = await self._request(method, url, body, timeout_s, headers)
