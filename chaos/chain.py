@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import itertools
 import math
 import random
 import secrets
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Literal, NamedTuple, Self
+from typing import Any, Literal, NamedTuple, Self, TypeVar
 from urllib.parse import urlencode
 
 from flashblocks.actors.cluster.endpoints import AccountEntry
@@ -24,12 +25,12 @@ from flashblocks.actors.local import ray_access
 from flashblocks.chaos.background_loop import BackgroundLoop
 from flashblocks.chaos.checking.evaluation import INTERRUPTED
 from flashblocks.chaos.expectation import RecoveryBound, StreamExpectation
-from flashblocks.chaos.fault_lifecycle import FaultLifecycle
+from flashblocks.chaos.fault_lifecycle import FaultLifecycle, outlast_faults, stake_wait_s_max
 from flashblocks.chaos.faults import network
 from flashblocks.chaos.faults.process import ACTORS, HANG, KILL, Fault, LeadershipTransfer, SignalFault, Victim
 from flashblocks.chaos.history import DrillAborted, DrillStarted, RecordingEnded, WindowClosed, WindowOpened
 from flashblocks.chaos.observers import ChainObserver
-from flashblocks.chaos.recorder import Recorder
+from flashblocks.chaos.recorder import STAKE_INDEX_MIN, Recorder
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.target import DrillError, DrillTarget, remote_hosts_skip_reason
 from flashblocks.network_faults.rpc import RPC_FAULTS
@@ -43,6 +44,7 @@ START_S_MAX = 150.0
 TPS_DEFAULT = 10.0
 POLL_S = 0.05
 
+T = TypeVar("T")
 Component = Literal["conductor", "op-node", "rollup-boost", "builder", "fallback-el"]
 Expectation = StreamExpectation | Literal["goes on", "serves", "unnoticed", "halts"]
 
@@ -108,6 +110,7 @@ class ActiveFault:
     def __init__(self, loop: BackgroundLoop, lifecycle: FaultLifecycle) -> None:
         self._loop = loop
         self._lifecycle = lifecycle
+        self.waited_s = lifecycle.waited_s
 
     def lift(self) -> None:
         """Undo the fault now. Do nothing if it has already ended."""
@@ -219,15 +222,19 @@ class Chain:
         """Return all sequencer groups."""
         return [Group(entry.name, self) for entry in self.target.groups()]
 
-    def leader(self, timeout_s: float = LEADER_S_MAX, *, other_than: Group | str | None = None) -> Group:
+    def leader(self, timeout_s: float | None = None, *, other_than: Group | str | None = None) -> Group:
         """Return the group that is sequencing, waiting for one if a failover is under way or it is `other_than`."""
         excluded = None if other_than is None else self._entry(other_than).name
-        deadline = time.monotonic() + timeout_s
-        while (name := self.loop.run(self.target.wait_for_leader(timeout_s))[0].name) == excluded:
-            if time.monotonic() > deadline:
-                raise DrillError(f"{excluded} still leads after {timeout_s:g} s")
-            time.sleep(POLL_S)
-        return Group(name, self)
+
+        async def find(limit_s: float) -> Group:
+            deadline = time.monotonic() + limit_s
+            while (name := (await self.target.wait_for_leader(limit_s))[0].name) == excluded:
+                if time.monotonic() > deadline:
+                    raise DrillError(f"{excluded} still leads after {limit_s:g} s")
+                await asyncio.sleep(POLL_S)
+            return Group(name, self)
+
+        return self._wait(partial(find, LEADER_S_MAX)) if timeout_s is None else self.loop.run(find(timeout_s))
 
     def followers(self) -> list[Group]:
         """Return all groups except the leader."""
@@ -250,6 +257,9 @@ class Chain:
         except ray_access.RayAccessError as error:
             raise DrillError(str(error)) from None
         self._notify(lambda observer: observer.on_handle(handle))
+        if self._recorder is not None:  # `ray.kill` cannot wait for a stake, and connecting to Ray may outlast a block
+            groups = {name.partition("/")[0]}
+            self.loop.run(self._recorder.wait_before_fault(KILL, groups, stake_wait_s_max(self._faults)))
         return handle
 
     def kill(self, group: Targets, *components: Component | Iterable[Component]) -> ActiveFault:
@@ -291,7 +301,10 @@ class Chain:
         return NewLeader(self._replace_leader(lambda leader: self.kill(leader.name, "conductor")))
 
     def inject(self, fault: Fault, seconds: float | None = None) -> ActiveFault:
-        """Inject a fault and return once it is in effect. It is lifted after its `hold_s`, or `seconds` if earlier."""
+        """Inject a fault and return once it is in effect. It is lifted after its `hold_s`, or `seconds` if earlier.
+
+        Inside `checked`, the first fault of the leader waits while no preconfirmed transaction is unsealed.
+        """
         _validate_seconds(seconds)
         self._notify(lambda observer: observer.on_used(self))
 
@@ -299,7 +312,8 @@ class Chain:
             self._notify(lambda observer: observer.on_warning(text))
 
         async def start() -> FaultLifecycle:
-            lifecycle = FaultLifecycle(self.target, fault, next(self._fault_numbers), self._recorder, warn)
+            number = next(self._fault_numbers)
+            lifecycle = FaultLifecycle(self.target, fault, number, self._recorder, warn, self._faults)
             await lifecycle.start(alone=not self._faults_in_effect())
             self._faults.append(lifecycle)
             if seconds is not None:
@@ -310,10 +324,17 @@ class Chain:
         self._notify(lambda observer: observer.on_injected(self, started))
         return ActiveFault(self.loop, started)
 
-    def wait_until_healthy(self, timeout_s: float = HEALTHY_S_MAX) -> None:
+    def wait_until_healthy(self, timeout_s: float | None = None) -> None:
         """Wait until timed faults have ended, a leader is sequencing, and every component is running and in sync."""
         _reject_open_ended(self._faults)
-        self.loop.run(self.target.wait_until_healthy(timeout_s, self._faults_in_effect))
+        if timeout_s is None:
+            self._wait(partial(self.target.wait_until_healthy, HEALTHY_S_MAX, self._faults_in_effect))
+        else:
+            self.loop.run(self.target.wait_until_healthy(timeout_s, self._faults_in_effect))
+
+    def _wait(self, wait: Callable[[], Awaitable[T]]) -> T:
+        """Run a wait whose limit the caller did not choose. It does not expire while a timed fault holds."""
+        return self.loop.run(outlast_faults(wait, self._faults))
 
     def recover(self) -> None:
         """Lift the faults that have no end, let the others run their course, and wait until the cluster is healthy."""
@@ -326,11 +347,12 @@ class Chain:
 
     def wait_until_steady(self) -> None:
         """Wait until every subscriber of the enclosing `checked` block has received several new flashblocks."""
-        self.loop.run(self._running_recorder("wait_until_steady").wait_until_steady())
+        self._wait(self._running_recorder("wait_until_steady").wait_until_steady)
 
     def wait_for_stake(self, phase: random.Random | None = None) -> None:
         """Wait, for a few blocks at most, until an open block has a preconfirmed transaction and some time left."""
-        self.loop.run(self._running_recorder("wait_for_stake").wait_for_stake(phase or random.SystemRandom()))
+        recorder = self._running_recorder("wait_for_stake")
+        self.loop.run(recorder.wait_for_stake(phase or random.SystemRandom(), STAKE_INDEX_MIN))
 
     def _running_recorder(self, caller: str) -> Recorder:
         if self._recorder is None:
@@ -423,7 +445,8 @@ class Chain:
             self.leader(START_S_MAX)
             self.loop.run(self.target.wait_for_groups(HEALTHY_S_MAX))
         else:
-            self.wait_until_healthy(START_S_MAX)
+            _reject_open_ended(self._faults)
+            self._wait(partial(self.target.wait_until_healthy, START_S_MAX, self._faults_in_effect))
         self._recorder = recorder
         self._fault_numbers = itertools.count(1)
         self.loop.run(recorder.start([AccountEntry(*sender) for sender in senders]))
@@ -454,7 +477,7 @@ class Chain:
         names = dict.fromkeys(name for target in _flatten([targets]) for name in self._actor_names(target, chosen))
         if not names or (components and not chosen):
             raise ValueError(f"there is nothing to {kind}: the list is empty")
-        entries = self.loop.run(self.target.wait_for_processes(list(names), HEALTHY_S_MAX))
+        entries = self._wait(partial(self.target.wait_for_processes, list(names), HEALTHY_S_MAX))
         victims = [Victim(each.instance, each.component, each.process.pid) for each in entries]
         return self.inject(SignalFault(self.target, kind, victims, math.inf), seconds)
 
@@ -474,11 +497,12 @@ class Chain:
             raise ValueError(f"{name} is one process, and has no {components[0]}; name components only for groups")
         return [entry.actor_name]
 
-    def _replace_leader(self, depose: Callable[[GroupEntry], object]) -> dict[str, Any]:
-        leader, status = self.loop.run(self.target.wait_for_leader(LEADER_S_MAX))
+    def _replace_leader(self, depose: Callable[[GroupEntry], ActiveFault]) -> dict[str, Any]:
+        leader, status = self._wait(partial(self.target.wait_for_leader, LEADER_S_MAX))
         started = self.loop.time()
-        depose(leader)
-        return self.loop.run(self.target.wait_for_successor(leader, status, started, LEADER_S_MAX))
+        started += depose(leader).waited_s
+        new = self._wait(lambda: self.target.wait_for_successor(leader, status, time.monotonic(), LEADER_S_MAX))
+        return new | {"took_ms": (self.loop.time() - started) * 1000}
 
     def _entry(self, group: Group | str) -> GroupEntry:
         """Return the group's current entry in endpoints.json."""

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TypeVar
 
 from flashblocks.actors.component import real_time as time
 from flashblocks.chaos.checking.fault_durations import warn_of_brief_faults
@@ -13,23 +15,37 @@ from flashblocks.chaos.fault_span import FaultSpan
 from flashblocks.chaos.faults.process import Fault, fault_events
 from flashblocks.chaos.history import FaultLifted, HistoryEvent, LeaderObserved, ObservationEnded
 from flashblocks.chaos.recorder import STEADY_S_MAX, Recorder
-from flashblocks.chaos.target import DrillTarget
+from flashblocks.chaos.target import DrillError, DrillTarget
 
 OBSERVE_S = 2.0
 LIFT_POLL_S = 0.05
+RETRY_S = 0.25
+
+T = TypeVar("T")
 
 
 class FaultLifecycle:
     """Runs fault number `number` in the background. With a recorder, it also measures the effect on the stream.
 
     The fault is lifted once it has been observed and its `hold_s` has passed, or earlier with `lift_at`. If `lift` or
-    `abandon` ends it before it could act, `warn` is called.
+    `abandon` ends it before it could act, `warn` is called. `faults` are all those of the chain.
     """
 
     def __init__(
-        self, target: DrillTarget, fault: Fault, number: int, recorder: Recorder | None, warn: Callable[[str], None]
+        self,
+        target: DrillTarget,
+        fault: Fault,
+        number: int,
+        recorder: Recorder | None,
+        warn: Callable[[str], None],
+        faults: Sequence[FaultLifecycle],
     ) -> None:
         self.fault = fault
+        self.waited_s = 0.0
+        """How long the injection waited for a stake."""
+        self._faults = faults
+        self._is_awaited = False
+        self._lifted_at = math.inf
         self._target = target
         self._number = number
         self._recorder = recorder
@@ -54,6 +70,8 @@ class FaultLifecycle:
                 await self._record_leader(after=False)
             epoch_before = 0 if self._recorder is None else self._recorder.epoch()
             await self.fault.prepare()
+            if self._recorder is not None:
+                await self._wait_for_stake(self._recorder)
             injected_at = time.time()
             self._injections = fault_events(self.fault, self._number, injected_at)
             self._record(*self._injections)
@@ -65,6 +83,21 @@ class FaultLifecycle:
         self._lifting = asyncio.create_task(self._lift_when_due())
         span.report_after(self._lifting)
         self._following = asyncio.create_task(self._follow(injected_at, epoch_before))
+
+    async def _wait_for_stake(self, recorder: Recorder) -> None:
+        groups = {each.group for each in self.fault.victims}
+        started_at = time.monotonic()
+        await recorder.wait_before_fault(self.fault.kind, groups, stake_wait_s_max(self._faults))
+        recorder.note_fault(self.fault.kind, groups)
+        self.waited_s = time.monotonic() - started_at
+
+    def was_held_after(self, at: float) -> bool:
+        """Return whether the caller, not a drill's observation, decides when the fault ends, and that is after `at`."""
+        return self.fault.hold_s == math.inf and (self.is_in_effect() or at < self._lifted_at < math.inf)
+
+    def remaining_s(self) -> float:
+        """Return the time until the fault is lifted, which is infinite unless a lasting fault has an end ahead."""
+        return self._lift_time - time.time() if self.fault.hold_s and self.is_in_effect() else math.inf
 
     def is_in_effect(self) -> bool:
         """Return whether the fault has yet to be lifted."""
@@ -99,6 +132,7 @@ class FaultLifecycle:
 
     async def wait(self) -> None:
         """Wait until the fault is lifted and its victims have recovered. Raises DrillError if they do not."""
+        self._is_awaited = True
         await asyncio.wait([self._following])
         if not self._following.cancelled():
             self._following.result()
@@ -121,7 +155,7 @@ class FaultLifecycle:
                 await self._observe(self._recorder, injected_at, epoch_before)
             self.lift_at(injected_at + self.fault.hold_s)
             await self._lifting
-            self._record(*await self.fault.recovered(self._number))
+            self._record(*await self._outlast_faults(partial(self.fault.recovered, self._number)))
         finally:
             self._lifting.cancel()
             self.fault.abandon()
@@ -129,16 +163,19 @@ class FaultLifecycle:
     async def _observe(self, recorder: Recorder, injected_at: float, epoch_before: int) -> None:
         expect = recorder.header.expect
         if expect in MAY_PAUSE:
-            await recorder.wait_for_next_flashblock(injected_at, epoch_before)
+            await self._outlast_faults(partial(recorder.wait_for_next_flashblock, injected_at, epoch_before))
         else:
             self.lift_at(injected_at + max(self.fault.hold_s, OBSERVE_S))
             lifted_at = await self._lifting
             if expect is StreamExpectation.HALTS:
-                await recorder.wait_for_next_flashblock(lifted_at, epoch_before)
+                await self._outlast_faults(partial(recorder.wait_for_next_flashblock, lifted_at, epoch_before))
             else:
                 await asyncio.sleep(lifted_at + OBSERVE_S - time.time())
-        await self._record_leader(after=True)
+        await self._outlast_faults(partial(self._record_leader, after=True))
         self._record(ObservationEnded(time.time(), self._number))
+
+    async def _outlast_faults(self, wait: Callable[[], Awaitable[T]]) -> T:
+        return await outlast_faults(wait, self._faults, blocks_caller=lambda: self._is_awaited)
 
     async def _record_leader(self, *, after: bool) -> None:
         found = await (self._target.wait_for_leader(STEADY_S_MAX) if after else self._target.active_leader())
@@ -159,8 +196,35 @@ class FaultLifecycle:
             self._recorder.record(*events)
 
     def _record_lifted(self, at: float) -> None:
+        self._lifted_at = time.time()
         held_ms = round(1000 * (at - self._in_effect_since), 1) if self.fault.hold_s else None
         lifted = FaultLifted(at, self._number, held_ms, self._is_lifted_early)
         self._record(lifted)
         for text in warn_of_brief_faults([*self._injections, lifted]):
             self._warn(text)
+
+
+async def outlast_faults(
+    wait: Callable[[], Awaitable[T]],
+    faults: Sequence[FaultLifecycle],
+    *,
+    blocks_caller: Callable[[], bool] = lambda: True,
+) -> T:
+    """Repeat a wait that times out while one of the caller's faults holds, because that outage was asked for.
+
+    A fault without an end excuses no wait that blocks the caller, who could then never lift it.
+    """
+    while True:
+        started_at = time.time()
+        try:
+            return await wait()
+        except DrillError:
+            held = (each for each in faults if each.was_held_after(started_at))
+            if all(each.is_open_ended() and blocks_caller() for each in held):
+                raise
+        await asyncio.sleep(RETRY_S)
+
+
+def stake_wait_s_max(faults: Sequence[FaultLifecycle]) -> float:
+    """Return how long a fault may wait for a stake, and still overlap with the timed faults that are in effect."""
+    return min((each.remaining_s() for each in faults), default=math.inf) / 2

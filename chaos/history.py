@@ -171,6 +171,14 @@ class TransactionAcknowledged(msgspec.Struct, frozen=True, tag="acknowledged"):
     transaction: str
 
 
+class SendFailed(msgspec.Struct, frozen=True, tag="send failed"):
+    """The RPC endpoint rejected a valid transaction, or did not respond. The client sends it again."""
+
+    at: float
+    transaction: str
+    error: str
+
+
 class TransactionPreconfirmed(msgspec.Struct, frozen=True, tag="preconfirmed"):
     """The RPC endpoint returned a receipt for a transaction before its block was sealed.
 
@@ -358,6 +366,7 @@ HistoryEvent = (
     | ConnectionChanged
     | TransactionSent
     | TransactionAcknowledged
+    | SendFailed
     | TransactionPreconfirmed
     | TransactionIncluded
     | TransactionSuperseded

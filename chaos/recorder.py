@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import threading
 from collections.abc import Callable, Sequence
@@ -19,6 +20,7 @@ from flashblocks.actors.component import real_time as time
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.checking.evaluation import INCLUSION_DEADLINE_S, check_load_observed
 from flashblocks.chaos.checking.failover_causes import TRACE_S_MAX, to_traced_event
+from flashblocks.chaos.checking.leader_faults import OpenBlock
 from flashblocks.chaos.clients.node import find_public_url
 from flashblocks.chaos.clients.receipts import with_receipts
 from flashblocks.chaos.history import (
@@ -30,7 +32,6 @@ from flashblocks.chaos.history import (
     ObservedBlock,
     ProcessReplaced,
     RewindAnnounced,
-    SealAnnounced,
     TransactionAcknowledged,
     TransactionIncluded,
     TransactionSuperseded,
@@ -50,7 +51,9 @@ sealed.
 """
 LOAD_S_MAX = 60.0
 STAKE_S_MAX = 6.5
-"""Three ordinary blocks. A load that is too thin to have a stake by then does not delay its test further."""
+"""Three ordinary blocks. A thin load gets the time for two more sends, up to `LOAD_S_MAX`."""
+STAKE_INDEX_MIN = 2
+"""A new leader that wrongly restarts the block may rebuild flashblocks 0 and 1 as they were, which shows no loss."""
 STAKE_LEAD_S = 1.0
 """How much of a block's time must remain, or else half of it, so that a fault that follows comes before the seal."""
 SETTLE_S_MAX = 60.0
@@ -72,13 +75,13 @@ class StreamProgress:
         self.epoch_at = 0.0
         """Unix time at which the newest epoch was first seen."""
         self.counts: dict[str, int] = {}
-        self._sealed = -1
-        self._last_preconfirming = -1  # the newest block in which a user's transaction was seen
+        self.open_block = OpenBlock()
 
-    def index_with_stake(self) -> int | None:
-        """Return the newest flashblock's index if its block is unsealed and has a preconfirmed transaction."""
+    def index_with_stake(self, index_min: int) -> int | None:
+        """Return the newest flashblock's index if its block is unsealed, with a transaction from `index_min` on."""
         number, index = self._newest
-        return index if self._sealed < number == self._last_preconfirming else None
+        has_stake = any(index_min <= each <= index for each in self.open_block.unsealed.values())
+        return index if number == self.open_block.number and has_stake else None
 
     def update(self) -> None:
         """Process the events appended to the history since the last update."""
@@ -86,12 +89,9 @@ class StreamProgress:
         events = self._history[self._position :]
         self._position += len(events)
         for event in events:
-            if isinstance(event, SealAnnounced):
-                self._sealed = max(self._sealed, event.number)
+            self.open_block.record(event)
             if not isinstance(event, FlashblockSeen) or not event.edge:
                 continue
-            if event.preconfirmed:
-                self._last_preconfirming = max(self._last_preconfirming, event.number)
             self.counts[event.source] = self.counts.get(event.source, 0) + 1
             if (event.number, event.index) > self._newest:
                 self._newest = (event.number, event.index)
@@ -136,6 +136,7 @@ class Recorder:
         self._sources: list[str] = []
         self._observed: list[str] = []  # the conductors and rpc-nodes
         self._public_urls: dict[str, str] = {}  # by each rpc-node's own URL
+        self._has_faulted_leader = False
 
     def record(self, *events: HistoryEvent) -> None:
         """Append to the history what the observers have seen until now, and then `events`. Any thread may call it."""
@@ -282,7 +283,7 @@ class Recorder:
                 raise DrillError(f"{untested[0]}; check that the load's accounts are funded and not otherwise in use")
             await asyncio.sleep(10 * POLL_S)
 
-    async def wait_for_stake(self, phase: random.Random) -> None:
+    async def wait_for_stake(self, phase: random.Random, index_min: int = 0) -> None:
         """Wait until a fault would put a preconfirmation at stake: early in an open block that has one.
 
         Return at once if there is no load, or if every block is a single flashblock. The wait ends at a random moment
@@ -291,19 +292,45 @@ class Recorder:
         endpoints = self._target.endpoints()
         block_s = endpoints.block_time_s
         interval_s = endpoints.interval_ms / 1000
-        if not self.header.tps or block_s <= interval_s:
-            return
+        timeout_s = self._stake_timeout_s()
         started_at = time.monotonic()
-        while (waited_s := time.monotonic() - started_at) < STAKE_S_MAX:
+        while (waited_s := time.monotonic() - started_at) < timeout_s:
             # A thin load may always reach the second half of a block first.
-            lead_s = min(block_s / 2, STAKE_LEAD_S if waited_s < STAKE_S_MAX / 2 else 3 * interval_s)
+            is_selective = waited_s < STAKE_S_MAX / 2
+            lead_s = min(block_s / 2, STAKE_LEAD_S if is_selective else 3 * interval_s)
+            is_index_in_time = index_min * interval_s < block_s - lead_s
             self._raise_background_error()
             self._stream.update()
-            index = self._stream.index_with_stake()
+            index = self._stream.index_with_stake(index_min if is_selective and is_index_in_time else 0)
             if index is not None and index * interval_s + time.time() - self._stream.newest_seen_at < block_s - lead_s:
                 await asyncio.sleep(phase.uniform(0, interval_s))
                 return
             await asyncio.sleep(POLL_S)
+
+    async def wait_before_fault(self, kind: str, groups: set[str], timeout_s: float = math.inf) -> None:
+        """Wait until a preconfirmed transaction is unsealed, if this would be the user's first fault of the leader.
+
+        Never wait while one is unsealed, because the user may be testing that very transaction.
+        """
+        self._stream.update()
+        block = self._stream.open_block
+        if self.header.count or self._has_faulted_leader or not block.is_leader_hit(kind, groups):
+            return
+        deadline = time.monotonic() + min(timeout_s, self._stake_timeout_s())
+        while not block.unsealed and time.monotonic() < deadline:
+            await asyncio.sleep(POLL_S)
+            self._stream.update()
+
+    def note_fault(self, kind: str, groups: set[str]) -> None:
+        """Note a fault that is being injected. After one of the leader, no fault waits."""
+        self._has_faulted_leader |= self._stream.open_block.is_leader_hit(kind, groups)
+
+    def _stake_timeout_s(self) -> float:
+        """Return how long the load may need to put something at stake, or 0 if it cannot."""
+        endpoints = self._target.endpoints()
+        if not self.header.tps or endpoints.block_time_s <= endpoints.interval_ms / 1000:
+            return 0.0
+        return STAKE_S_MAX + min(2 / self.header.tps, LOAD_S_MAX)
 
     def _raise_background_error(self) -> None:
         """Raise DrillError if the observers or the load have failed, or the exception of a crashed task."""

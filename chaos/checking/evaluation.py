@@ -22,7 +22,13 @@ from flashblocks.chaos.checking.checker import (
 )
 from flashblocks.chaos.checking.evidence import Verdict, verdict_of
 from flashblocks.chaos.checking.failover_causes import check_failovers, measured_failovers, other_failovers
-from flashblocks.chaos.checking.fault_durations import FaultDuration, fault_durations, warn_of_brief_faults
+from flashblocks.chaos.checking.fault_durations import (
+    FaultDuration,
+    check_fault_durations,
+    fault_durations,
+    warn_of_brief_faults,
+)
+from flashblocks.chaos.checking.leader_faults import check_stake, count_stake_at_faults
 from flashblocks.chaos.checking.named_traces import (
     TracedBlock,
     TracedFailover,
@@ -73,6 +79,7 @@ OUTAGE = "outage"
 """The rule that `gap_ms_max` sets."""
 INTERRUPTED = "interrupted"
 """The reason of a drill that the user aborted."""
+UNOBSERVED_ADVICE = "see `flashblocks status`, and check that no firewall closes their WebSocket ports to this host"
 
 
 class FaultRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -140,12 +147,14 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     """The normal time between two flashblocks: the configured one or, if that is unknown, the median."""
     faults: list[FaultDuration] = []
     warnings: list[str] = []
-    """What makes the run prove less than it seems to. The verdict ignores it."""
+    """The faults that were lifted before they could act. Each is also a doubt."""
     cluster: str = ""
     hosts: list[str] = []
     """Empty for a cluster on one machine."""
     stakes: list[Stake] = []
-    """One for each failover. The verdict ignores them."""
+    """One for each failover."""
+    stake_at_faults: int = 0
+    """The preconfirmed transactions that were unsealed at those faults of the leader that its conductor outlived."""
     wait_ms_p50: float | None = None
     """The median time from a send of the load to its preconfirmation. None without load."""
     wait_ms_max: float | None = None
@@ -153,7 +162,12 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     silent_block: TracedBlock | None = None
     """The block that was being built during the longest silence."""
     unobserved: list[str] = []
-    """The streams and nodes to which the checker never connected. The verdict rests on the others."""
+    """The streams and nodes to which the checker never connected. They are a doubt."""
+
+    @property
+    def at_stake(self) -> int:
+        """The number of preconfirmed transactions that were unsealed at a failover, or else at a leader's fault."""
+        return sum(each.unsealed for each in self.stakes) or self.stake_at_faults
 
     @property
     def fault_count(self) -> int:
@@ -212,6 +226,13 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
     if started is not None and started.gap_ms_max is not None and gap_ms_max > started.gap_ms_max:
         violations.append(f"{OUTAGE}: no flashblock for {gap_ms_max:.0f} ms, at most {started.gap_ms_max:g} allowed")
     restarts = _other_restarts(history)
+    stakes = find_stakes(history, report.outcomes)
+    unobserved = _never_connected(history)
+    doubts += check_fault_durations(history)
+    if unobserved:
+        doubts.append(f"the checker never connected to {', '.join(unobserved)}; {UNOBSERVED_ADVICE}")
+    if started is not None and not any(isinstance(event, DrillAborted) for event in history):
+        doubts += check_stake(history, started, stakes, restarts)
     silence = window or _silence_since_first_fault(history)
     waits = transaction_waits(history)
     return DrillResult(
@@ -240,12 +261,13 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         warnings=warn_of_brief_faults(history),
         cluster=started.cluster if started is not None else "",
         hosts=list(started.hosts) if started is not None else [],
-        stakes=find_stakes(history, report.outcomes),
+        stakes=stakes,
+        stake_at_faults=count_stake_at_faults(history),
         wait_ms_p50=percentile([each.ms for each in waits], 50) if waits else None,
         wait_ms_max=waits[-1].ms if waits else None,
         slowest_transaction=trace_transaction(waits[-1], started) if waits else None,
         silent_block=None if silence is None else trace_block(history, *silence, started),
-        unobserved=_never_connected(history),
+        unobserved=unobserved,
         **_counts(history, report),
     )
 

@@ -1,4 +1,4 @@
-"""How long each fault of a history was in effect, and the warning for one that ended before it could act."""
+"""How long each fault of a history was in effect, and the doubt about one that ended before it could act."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from flashblocks.chaos.history import FaultInjected, FaultLifted, HistoryEvent
 
 EFFECTIVE_MS_MIN = 300.0
 """Raft's shortest election timeout. No component reacts to a silent peer earlier."""
+NOTICEABLE_MS_MIN = 15.0
+"""A few of the kernel's time slices. Every process is paused for that long without any fault."""
 
 
 class FaultDuration(msgspec.Struct, frozen=True):
@@ -45,6 +47,16 @@ def warn_of_brief_faults(history: Sequence[HistoryEvent]) -> list[str]:
         "wait for its effect, or give it `seconds` inside `checked`"
         for each in fault_durations(history)
         if each.run in early and each.held_ms is not None and each.held_ms < EFFECTIVE_MS_MIN
+    ]
+
+
+def check_fault_durations(history: Sequence[HistoryEvent]) -> list[str]:
+    """Return a doubt for each fault that could not act: one that was lifted too early, or was given too little time."""
+    timed = {event.run for event in history if isinstance(event, FaultLifted) and not event.is_early}
+    return warn_of_brief_faults(history) + [
+        f"{each} was too brief to act; give it more `seconds`"
+        for each in fault_durations(history)
+        if each.run in timed and each.held_ms is not None and each.held_ms < NOTICEABLE_MS_MIN
     ]
 
 

@@ -31,6 +31,9 @@ class LoadObserver:
     def on_accepted(self, transaction: str, at: float, *, is_awaited: bool) -> None:
         """Handle the node's response. The transaction may have been sealed or superseded before that arrived."""
 
+    def on_send_failed(self, transaction: str, error: str) -> None:
+        """Handle a send that was rejected, or had no response."""
+
     def on_stream_event(self, event: history.HistoryEvent) -> None:
         """Handle any event of the stream."""
 
@@ -110,6 +113,10 @@ class DrillObserver(LoadObserver):
     def on_accepted(self, transaction: str, at: float, *, is_awaited: bool) -> None:
         """Record the acknowledgement."""
         self._record(history.TransactionAcknowledged(at, transaction))
+
+    def on_send_failed(self, transaction: str, error: str) -> None:
+        """Record the failure."""
+        self._record(history.SendFailed(time.time(), transaction, error))
 
     def on_streamed(self, transaction: str, number: int) -> None:
         """Poll for the receipt as a wallet would, and record it if it arrives before the block is sealed."""

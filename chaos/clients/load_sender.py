@@ -167,12 +167,14 @@ class LoadSender:
             # Outcome unknown: resend the same bytes, or the account's later nonces would be blocked.
             except RpcNoResponse as error:
                 self.errors[_error_summary(error)] += 1
+                self._tracker.on_send_failed(transaction, _error_summary(error))
                 is_resend = True
                 await asyncio.sleep(backoff.next_delay_s(0.0))
             except RpcRejected as error:
                 self.counts.rejected += 1
                 self.errors[_error_summary(error)] += 1
                 if NONCE_USED_ERROR not in str(error):
+                    self._tracker.on_send_failed(transaction, _error_summary(error))
                     self._workload.release(signed)
                 return
             else:

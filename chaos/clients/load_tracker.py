@@ -101,6 +101,10 @@ class LoadTracker:
         timing.accepted_at = time.time()
         self._observer.on_accepted(data(transaction), timing.accepted_at, is_awaited=timing.is_awaited)
 
+    def on_send_failed(self, transaction: bytes, error: str) -> None:
+        """Record that a send was rejected, or had no response."""
+        self._observer.on_send_failed(data(transaction), error)
+
     # The stream
 
     async def watch_stream(self) -> None:

@@ -90,7 +90,7 @@ def _overview_table(outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, Dr
         rows.append(
             f'<tr><td><a href="#{escape(name)}">{escape(name)}</a></td><td>{_badge(result.verdict)}</td>'
             f'<td class="number">{result.fault_count}</td>'
-            f'<td class="number">{sum(each.unsealed for each in result.stakes)}</td>'
+            f'<td class="number">{result.at_stake}</td>'
             f'<td class="number">{format_ms(result.longest_silence_ms)}</td>'
             f'<td class="number">{format_ms(result.wait_ms_max)}</td>'
             f'<td class="number">{format_pause_figures(result)[0]}</td>'
@@ -130,8 +130,7 @@ def _drill_section(
     parts.append(_violation_list(result))
     if result.verdict == "fail":
         parts.append(_broken_preconfirmations(history))
-    parts += [f'<p class="sub">Not checked: {escape(text)}.</p>' for text in result.doubts]
-    parts += [f'<p class="warning">Warning: {escape(text)}.</p>' for text in result.warnings]
+    parts += [f'<p class="warning">Not checked: {escape(text)}.</p>' for text in result.doubts]
     parts += [_paragraph(format_experience(result)), _guarantee_badges(result, history), _stats_row(result)]
     parts += [_paragraph(format_pauses(result), "sub"), _trace_table(result, saved)]
     if result.runs or chart.sightings:

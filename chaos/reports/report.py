@@ -44,7 +44,7 @@ class Report:
 
     @property
     def passed(self) -> bool:
-        """Whether every guarantee held and the stream behaved as expected."""
+        """Whether every guarantee held, the stream behaved as expected, and no evidence is missing."""
         return self.result.verdict == "pass"
 
     @property
@@ -54,13 +54,13 @@ class Report:
 
     @property
     def warnings(self) -> list[str]:
-        """A warning for each fault that was lifted before it could act. The verdict ignores them."""
+        """A warning for each fault that was lifted before it could act, which makes the run inconclusive."""
         return self.result.warnings
 
     @property
     def at_stake(self) -> int:
-        """The number of preconfirmed transactions that were unsealed at a failover. With 0, none could be lost."""
-        return sum(each.unsealed for each in self.result.stakes)
+        """The number of preconfirmed transactions that were unsealed at a failover, or else at a leader's fault."""
+        return self.result.at_stake
 
     @property
     def lost(self) -> int:

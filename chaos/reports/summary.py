@@ -11,7 +11,6 @@ from flashblocks.chaos.checking.evaluation import OUTAGE, DrillResult, FaultRun,
 from flashblocks.chaos.checking.failover_causes import describe_failover
 from flashblocks.chaos.checking.named_traces import NamedTrace
 from flashblocks.chaos.checking.preconfirmations import format_outcomes
-from flashblocks.chaos.checking.stakes import Stake
 from flashblocks.chaos.drills.definition import DrillEntry
 from flashblocks.chaos.expectation import RecoveryBound
 from flashblocks.chaos.faults.process import ACTORS
@@ -87,7 +86,6 @@ def results_table(results: Sequence[DrillResult]) -> str:
     for result in results:
         lines += [f"{result.drill} violation: {text}" for text in result.violations[:VIOLATIONS_SHOWN]]
         lines += [f"{result.drill} not checked: {text}" for text in result.doubts]
-        lines += [f"{result.drill} warning: {text}" for text in result.warnings]
         if not result.preconfirmations and not result.doubts:
             lines.append(f"{result.drill}: {format_preconfirmations(result)}")
     return "\n".join(lines)
@@ -109,7 +107,6 @@ def format_findings(result: DrillResult) -> list[str]:
     return [
         *_format_violations(result),
         *(f"  not checked: {text}" for text in result.doubts),
-        *(f"  warning: {text}" for text in result.warnings),
         *format_experience(result),
     ]
 
@@ -129,8 +126,8 @@ def _format_violations(result: DrillResult) -> list[str]:
 
 
 def format_experience(result: DrillResult) -> list[str]:
-    """Return the lines on the stake, the longest silence, the transactions' waits, and what was not observed."""
-    lines = _format_stakes(result.stakes)
+    """Return the lines on the stake, the longest silence and the transactions' waits."""
+    lines = _format_stakes(result)
     if (silence_ms := result.longest_silence_ms) is not None:
         meaning = " between two flashblocks" if is_delay(silence_ms, result.interval_ms) else ""
         lines.append(format_silence(silence_ms, result.interval_ms) + meaning)
@@ -138,14 +135,15 @@ def format_experience(result: DrillResult) -> list[str]:
         waiting = ", and still waiting" if result.slowest_transaction.is_waiting else ""
         median, longest = map(format_ms, (result.wait_ms_p50, result.wait_ms_max))
         lines.append(f"transactions waited for a preconfirmation: median {median} ms, longest {longest} ms{waiting}")
-    if result.unobserved:
-        lines.append(f"not observed: the checker never connected to {', '.join(result.unobserved)}")
-        lines.append("  if they were running, a firewall may close their ports to this host")
     return lines
 
 
-def _format_stakes(stakes: Sequence[Stake]) -> list[str]:
-    unsealed = sum(each.unsealed for each in stakes)
+def _format_stakes(result: DrillResult) -> list[str]:
+    stakes = result.stakes
+    unsealed = result.at_stake
+    subject = "1 preconfirmed transaction was" if unsealed == 1 else f"{unsealed} preconfirmed transactions were"
+    if unsealed and not any(each.unsealed for each in stakes):
+        return [f"at stake: {subject} unsealed when the leader was faulted"]
     when = "at the failover" if len(stakes) == 1 else f"in {len(stakes)} failovers"
     if not stakes:
         return ["nothing was at stake: subscribers saw no failover"]
@@ -157,7 +155,6 @@ def _format_stakes(stakes: Sequence[Stake]) -> list[str]:
     outcome = (
         "all kept" if kept == unsealed else ", ".join(f"{count} {word}" for word, count in counts.items() if count)
     )
-    subject = "1 preconfirmed transaction was" if unsealed == 1 else f"{unsealed} preconfirmed transactions were"
     lines = [f"at stake: {subject} unsealed {when}; {outcome}"]
     if len(stakes) > 1:
         each_one = (f"{each.unsealed}" + (f" ({each.broken} not kept)" if each.broken else "") for each in stakes)

@@ -15,7 +15,7 @@ from flashblocks.chaos import fault_lifecycle, recorder, runner
 from flashblocks.chaos import target as target_module
 from flashblocks.chaos.api import Chain
 from flashblocks.chaos.faults.process import Fault
-from flashblocks.chaos.history import FlashblockSeen, ObservedBlock, TransactionAcknowledged
+from flashblocks.chaos.history import ConnectionChanged, FlashblockSeen, ObservedBlock, TransactionAcknowledged
 from flashblocks.chaos.target import DrillTarget
 
 TICK_S = 0.001
@@ -91,6 +91,8 @@ class ScriptedObservers:
 
     def begin(self, plan):
         record = self._events.append
+        for source in (*plan.conductor_sources(), *(node.name for node in plan.endpoints.rpc_nodes)):
+            record(ConnectionChanged(time.time(), source, True))
         work = self._cluster.stream(record), self._cluster.load(plan.endpoints, plan.tps, record)
         self._tasks = list(map(asyncio.create_task, work))
 

@@ -63,7 +63,8 @@ def suspended(processes):
     return {name for name, each in processes.items() if "State:\tT" in Path(f"/proc/{each.pid}/status").read_text()}
 
 
-def test_checked_lifts_and_reports_a_fault_that_the_block_left_in_effect(chain, tmp_path):
+def test_checked_lifts_and_reports_a_fault_that_the_block_left_in_effect(chain, tmp_path, monkeypatch):
+    monkeypatch.setattr(fault_durations, "EFFECTIVE_MS_MIN", 0)
     fault = NotedFault()
     with chain.checked() as report:
         chain.inject(fault)
@@ -86,13 +87,13 @@ def lift_at_the_end_of_its_own_block(chain):
 
 
 @pytest.mark.parametrize("inject", [lift_at_the_end_of_checked, lift_at_the_end_of_its_own_block])
-def test_fault_that_is_lifted_before_it_could_act_passes_with_a_warning(chain, inject, monkeypatch, tmp_path):
+def test_fault_that_is_lifted_before_it_could_act_is_inconclusive(chain, inject, monkeypatch, tmp_path):
     monkeypatch.setattr(fault_durations, "EFFECTIVE_MS_MIN", math.inf)
     with chain.checked() as report:
         inject(chain)
     (warning,) = report.warnings
-    assert report.passed and "before it could act" in warning
-    assert f"warning: {warning}" in repr(report) and "fault 1: noted for " in repr(report)
+    assert (report.result.verdict, report.result.doubts) == ("inconclusive", [warning])
+    assert f"not checked: {warning}" in repr(report) and "fault 1: noted for " in repr(report)
     assert warning in report.save(tmp_path / "report").read_text()
 
 

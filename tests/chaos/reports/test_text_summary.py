@@ -91,16 +91,10 @@ def test_a_silence_between_two_blocks_belongs_to_the_one_that_was_being_built(se
     assert evaluate(history).silent_block.number == block
 
 
-def test_an_observer_that_never_connected_is_named_and_the_verdict_stays():
-    assert "not observed" not in format_result(evaluate(failover()))
+def test_an_observer_that_never_connected_makes_the_run_inconclusive():
     result = evaluate([*failover(), ConnectionChanged(101.0, "sequencer-2/conductor", False)])
-    assert (result.unobserved, result.verdict, result.doubts, result.warnings) == (
-        ["sequencer-2/conductor"],
-        "pass",
-        [],
-        [],
-    )
-    assert "\nnot observed: the checker never connected to sequencer-2/conductor\n" in format_result(result)
+    assert (result.unobserved, result.verdict) == (["sequencer-2/conductor"], "inconclusive")
+    assert "not checked: the checker never connected to sequencer-2/conductor; see " in format_result(result)
 
 
 def test_without_a_configured_interval_the_median_is_normal():
@@ -136,12 +130,21 @@ def test_each_failover_has_its_command_and_with_jaeger_its_link():
     assert "flashblocks trace" not in format_result(evaluate([*failover(), of_an_earlier_release]))
 
 
-@pytest.mark.parametrize(("held_ms", "shown", "warnings"), [(2.0, "2 ms", 1), (1500.0, "1.5 s", 0)])
-def test_a_fault_has_its_duration_and_a_warning_if_that_is_too_short(held_ms, shown, warnings):
-    lifted = FaultLifted(103.61, 1, held_ms, is_early=True)
+@pytest.mark.parametrize(
+    ("held_ms", "is_early", "shown", "verdict"),
+    [
+        (2.0, True, "2 ms", "inconclusive"),
+        (2.0, False, "2 ms", "inconclusive"),
+        (100.0, True, "100 ms", "inconclusive"),
+        (100.0, False, "100 ms", "pass"),
+        (1500.0, True, "1.5 s", "pass"),
+    ],
+)
+def test_a_fault_has_its_duration_and_a_doubt_if_that_is_too_short(held_ms, is_early, shown, verdict):
+    lifted = FaultLifted(103.61, 1, held_ms, is_early)
     result = evaluate([lifted if isinstance(event, FaultLifted) else event for event in failover()])
     assert f"fault 1: kill sequencer-0/conductor for {shown}" in format_result(result)
-    assert (result.verdict, format_result(result).count("warning:")) == ("pass", warnings)
+    assert (result.verdict, format_result(result).count("`seconds`")) == (verdict, verdict != "pass")
 
 
 def test_a_start_without_an_earlier_leader_has_no_pause():

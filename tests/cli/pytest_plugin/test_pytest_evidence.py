@@ -85,7 +85,7 @@ def checks_in_teardown(shared):
 def test_brief_in_checked(shared):
     with shared.checked() as report:
         shared.inject(NotedFault())
-    assert report.passed
+    assert report.result.verdict == "inconclusive"
 
 
 def test_brief_alone(shared):
@@ -141,7 +141,7 @@ import ray
 
 def test_hang(flashblocks):
     with flashblocks.checked() as report:
-        flashblocks.hang(flashblocks.groups())
+        flashblocks.hang(flashblocks.groups(), seconds=1)
     assert report.passed
 
 
