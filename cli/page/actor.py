@@ -26,6 +26,7 @@ from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.page.drill_runner import DrillRunner
 from flashblocks.cli.page.fault_injector import FaultInjector
+from flashblocks.cli.page.guarantees import GuaranteeTracker
 from flashblocks.cli.page.monitor import ClusterMonitor
 from flashblocks.cli.page.static_files import ROUTES, serve_index
 from flashblocks.cli.trace.command import read_trace
@@ -87,11 +88,14 @@ class Page:
         self._platform = platform
         self._clock = platform.schedule_time
         self._target = DrillTarget(Path(settings.endpoints_path), rpc_client=platform.rpc_client)
+        self._genesis_hash: str | None = None  # of the chain that the event log and the guarantees describe
         self._event_log = EventLog()
+        self._guarantees = GuaranteeTracker()
         self._encode = msgspec.json.Encoder().encode
         self._subscribers: set[RpcSession] = set()
         self._tasks = Tasks()
         self._monitor_task: asyncio.Task[None] | None = None
+        self._monitor_lock = asyncio.Lock()  # a cancelled monitor ends before the next one starts
         self._linger_timer: asyncio.TimerHandle | None = None
         self._hops_lock = asyncio.Lock()
         self._hops: Any = None
@@ -160,9 +164,14 @@ class Page:
         endpoints = self._endpoints()
         if self._linger_timer is not None:
             self._linger_timer.cancel()
-        self._subscribers.add(session)
-        session.on_close.append(lambda: self._on_unsubscribed(session))
+        if session not in self._subscribers:
+            self._subscribers.add(session)
+            session.on_close.append(lambda: self._on_unsubscribed(session))
         if self._monitor_task is None:
+            if endpoints.genesis_hash != self._genesis_hash:
+                self._genesis_hash = endpoints.genesis_hash
+                self._event_log = EventLog()
+                self._guarantees = GuaranteeTracker()
             self._monitor_task = self._tasks.spawn(self._monitor())
         return {
             "cluster": cluster_summary(endpoints),
@@ -183,14 +192,16 @@ class Page:
         """Monitor the cluster until cancelled or until the cluster stops. Start afresh when it has been scaled."""
         try:
             while True:
-                async with asyncio.TaskGroup() as tasks:
-                    monitor = ClusterMonitor(self._target, self._event_log, self._publish, self._platform)
+                async with self._monitor_lock, asyncio.TaskGroup() as tasks:
+                    monitor = ClusterMonitor(self._target, self._guarantees, self._publish, self._platform)
                     monitoring = tasks.create_task(monitor.run())
                     await self._announce_next_size()
                     monitoring.cancel()
         except* DrillError as errors:
             self._log.info("cluster stopped; monitoring ends", error=str(errors.exceptions[0]))
             self._monitor_task = None
+            for session in self._subscribers:
+                session.notify("page_stopped", None)
 
     async def _announce_next_size(self) -> None:
         """Wait until the cluster's summary changes, and send the new one to the browsers."""
@@ -200,10 +211,10 @@ class Page:
         for session in self._subscribers:
             session.notify("page_cluster", summary)
 
-    async def _inject_fault(self, kind: str, who: str) -> bool:
-        """Inject a fault into a component, a group or the leader."""
+    async def _inject_fault(self, kind: str, who: str, shown_leader: str | None = None) -> bool:
+        """Inject a fault into a component, a group or the leader, which must still be the one that the user saw."""
         try:
-            await self._faults.inject(str(kind), str(who))
+            await self._faults.inject(str(kind), str(who), str(shown_leader or ""))
         except DrillError as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
         self._log.info("pressed", kind=kind, who=who)
@@ -329,6 +340,7 @@ def cluster_summary(endpoints: Endpoints) -> dict[str, Any]:
     return {
         "name": endpoints.name,
         "chain_id": endpoints.chain_id,
+        "genesis_hash": endpoints.genesis_hash,
         **({"forked": {"chainId": forked.chain_id, "number": forked.number}} if forked else {}),
         "rpc": msgspec.to_builtins(endpoints.rpc),
         "accounts": [account.address for account in endpoints.accounts],

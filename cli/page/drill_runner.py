@@ -44,6 +44,7 @@ class DrillRunner:
         self._processes: dict[str, asyncio.subprocess.Process] = {}
         self._tasks = Tasks()
         self._running = False
+        self._load_lock = asyncio.Lock()
 
     def available_drills(self) -> list[dict[str, Any]]:
         """Return the drills that can run on this cluster, as in `flashblocks drill list --json` plus their topic."""
@@ -78,10 +79,11 @@ class DrillRunner:
 
     async def start_load(self) -> None:
         """Start sending demo transactions; raise DrillError if load is already running."""
-        before = self._processes.get("load")
-        if before is not None and before.returncode is None:
-            raise DrillError("load is already running")
-        await self._spawn("load", "load", *LOAD_ARGUMENTS, output=asyncio.subprocess.DEVNULL)
+        async with self._load_lock:
+            before = self._processes.get("load")
+            if before is not None and before.returncode is None:
+                raise DrillError("load was already running")
+            await self._spawn("load", "load", *LOAD_ARGUMENTS, output=asyncio.subprocess.DEVNULL)
 
     async def close(self) -> None:
         """Terminate running subprocesses; a drill lifts its faults on SIGTERM."""

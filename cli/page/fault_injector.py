@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import signal
 import time
@@ -30,6 +31,8 @@ RESTART = "restart"
 PARTITION = "partition"
 ACTIVE_FAULTS_MAX = 16
 LEADER_WAIT_S_MAX = 10.0
+RESTART_WAIT_S_MAX = 30.0
+RESTART_POLL_S = 0.25
 LEADER = "leader"
 
 FAULT_DESCRIPTIONS = {
@@ -76,6 +79,7 @@ class FaultInjector:
         self._tasks = Tasks()
         self._numbers = itertools.count(1)
         self._active: set[Fault] = set()
+        self._requests: set[tuple[str, str]] = set()  # the kind and selector of each fault that is in progress
 
     def available_faults(self) -> list[dict[str, Any]]:
         """Return each fault's kind and description, and the reason if it is unavailable on this cluster."""
@@ -85,23 +89,44 @@ class FaultInjector:
             for kind, text in FAULT_DESCRIPTIONS.items()
         ]
 
-    async def inject(self, kind: str, selector: str) -> None:
+    async def inject(self, kind: str, selector: str, shown_leader: str = "") -> None:
         """Inject a fault, and return once it is in effect.
 
         Args:
             kind: A key of `FAULT_DESCRIPTIONS`.
             selector: A component (``sequencer-1/conductor``), a group (``sequencer-1``), or ``leader``.
+            shown_leader: The leader that the user saw, if the fault depends on it.
 
         Raises:
-            DrillError: If the fault cannot be injected.
+            DrillError: If the fault cannot be injected, the same one is in progress, or the leader has changed.
         """
-        if len(self._active) >= ACTIVE_FAULTS_MAX:
+        request = (kind, selector)
+        if request in self._requests:
+            raise DrillError("not repeated: the same fault was still in progress; try again when it has ended")
+        if len(self._requests) >= ACTIVE_FAULTS_MAX:
             raise DrillError("too many active faults; wait until one is lifted")
+        self._requests.add(request)
+        try:
+            await self._inject(kind, selector, shown_leader)
+        except BaseException:
+            self._requests.discard(request)
+            raise
+
+    async def close(self) -> None:
+        """Lift all faults that are still active."""
+        await self._tasks.close()
+        for fault in self._active:
+            fault.abandon()
+
+    async def _inject(self, kind: str, selector: str, shown_leader: str) -> None:
         if kind not in FAULT_DESCRIPTIONS:
             raise DrillError(f"{kind}: choose from {', '.join(FAULT_DESCRIPTIONS)}")
         name, _, component = selector.partition("/")
-        if name == LEADER:
-            name = (await self._target.wait_for_leader(LEADER_WAIT_S_MAX))[0].name
+        if name == LEADER or (kind == TRANSFER and shown_leader):
+            leader, _ = await self._target.wait_for_leader(LEADER_WAIT_S_MAX)
+            if shown_leader not in ("", leader.name):
+                raise DrillError(f"not injected: {leader.name} had already replaced {shown_leader} as the leader")
+            name = leader.name if name == LEADER else name
         fault = await self._create_fault(kind, name, component)
         self._active.add(fault)
         span = FaultSpan(self._target, fault)
@@ -118,12 +143,28 @@ class FaultInjector:
         self._publish(FaultEvent(at, next(self._numbers), text, hurt, at + fault.hold_s if fault.hold_s else 0.0))
         if lifting := self._tasks.spawn(self._lift_after_hold(fault)):
             span.report_after(lifting)
+            self._tasks.spawn(self._end_request((kind, selector), fault, lifting))
 
-    async def close(self) -> None:
-        """Lift all faults that are still active."""
-        await self._tasks.close()
-        for fault in self._active:
-            fault.abandon()
+    async def _end_request(self, request: tuple[str, str], fault: Fault, lifting: asyncio.Task[None]) -> None:
+        """Accept the same request again once the fault is lifted, and its effect is over."""
+        await asyncio.wait([lifting])
+        with contextlib.suppress(DrillError, TimeoutError):
+            if fault.kind == TRANSFER:
+                await self._target.wait_for_established_leader(LEADER_WAIT_S_MAX)
+            elif fault.kind in (KILL, RESTART):
+                await asyncio.wait_for(self._wait_until_replaced(fault.victims), RESTART_WAIT_S_MAX)
+        self._requests.discard(request)
+
+    async def _wait_until_replaced(self, victims: Sequence[Victim]) -> None:
+        """Wait until every victim has a new process that responds."""
+        old_pids = {(victim.group, victim.actor): victim.pid for victim in victims}
+        while old_pids:
+            await asyncio.sleep(RESTART_POLL_S)
+            for entry in self._target.endpoints().components():
+                key = (entry.instance, entry.component)
+                is_new = key in old_pids and entry.process.pid not in (0, old_pids[key])
+                if is_new and await self._target.component_status(entry) is not None:
+                    del old_pids[key]
 
     async def _lift_after_hold(self, fault: Fault) -> None:
         await asyncio.sleep(fault.hold_s)

@@ -19,23 +19,16 @@ class EventLog:
         self._events_max = events_max
         self._events: deque[Event] = deque()
         self._evicted_state: dict[tuple[str, str | int], Event] = {}  # the newest evicted event for each state key
-        self._latest: dict[tuple[str, str | int], Event] = {}
 
     def add(self, event: Event) -> None:
         """Append an event and evict those beyond the age or count limit."""
         self._events.append(event)
-        key = state_key(event)
-        if key is not None:
-            self._latest[key] = event
         while len(self._events) > self._events_max or self._events[0].at < event.at - self._retention_s:
             old = self._events.popleft()
             key = state_key(old)
             if key is not None:
+                self._evicted_state.pop(key, None)  # to keep the order of the events
                 self._evicted_state[key] = old
-
-    def latest(self, kind: str, name: str | int = "") -> Event | None:
-        """Return the newest state event for a component, guarantee, drill or the leadership, or None."""
-        return self._latest.get((kind, name))
 
     def all(self) -> list[Event]:
         """Return the events that a newly connected browser needs, oldest first."""

@@ -47,6 +47,18 @@ class LeaderEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="leads"):
     epoch: int
 
 
+class LeadershipEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="leadership"):
+    """The conductors report that `group` leads now, or that none does if it is empty.
+
+    `quorum_problem` says why there is no quorum, and is empty if there is one.
+    """
+
+    at: float
+    group: str
+    epoch: int
+    quorum_problem: str
+
+
 class FailoverCauseEvent(msgspec.Struct, frozen=True, tag_field="kind", tag="cause"):
     """The leader of `epoch` reported why it took over. `component` is the one that failed, or empty.
 
@@ -127,6 +139,7 @@ Event = (
     | GapEvent
     | RewindEvent
     | LeaderEvent
+    | LeadershipEvent
     | FailoverCauseEvent
     | ComponentStateEvent
     | FaultEvent
@@ -143,10 +156,6 @@ def state_key(event: Event) -> tuple[str, str | int] | None:
         return "component", event.name
     if isinstance(event, GuaranteeEvent):
         return "promise", event.number
-    if isinstance(event, LeaderEvent):
-        return "leads", ""
-    if isinstance(event, FailoverCauseEvent):
-        return "cause", ""
-    if isinstance(event, DrillEvent):
-        return "drill", ""
+    if isinstance(event, LeaderEvent | LeadershipEvent | FailoverCauseEvent | DrillEvent | MonitoringEvent):
+        return str(event.__struct_config__.tag), ""
     return None

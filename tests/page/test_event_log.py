@@ -1,7 +1,7 @@
 """The event log is bounded, but still gives a late subscriber the current state."""
 
 from flashblocks.page.event_log import EventLog
-from flashblocks.page.events import ComponentStateEvent, FlashblockEvent, LeaderEvent
+from flashblocks.page.events import ComponentStateEvent, FlashblockEvent, LeaderEvent, MonitoringEvent
 
 
 def flashblock(at: float) -> FlashblockEvent:
@@ -34,5 +34,12 @@ def test_latest_state_survives_eviction() -> None:
     for at in range(4, 50):
         event_log.add(flashblock(at))
     assert event_log.all()[:2] == [dead, LeaderEvent(3.0, "sequencer-0", 7)]
-    assert event_log.latest("component", "sequencer-0/builder") == dead
-    assert event_log.latest("component", "sequencer-1/builder") is None
+
+
+def test_evicted_states_keep_their_order() -> None:
+    event_log = EventLog(retention_s=10)
+    current = [MonitoringEvent(3.0, True), ComponentStateEvent(4.0, "sequencer-0/builder", "down", "")]
+    for event in (ComponentStateEvent(1.0, "sequencer-0/builder", "well", ""), MonitoringEvent(2.0, False), *current):
+        event_log.add(event)
+    event_log.add(flashblock(50))
+    assert event_log.all() == [*current, flashblock(50)]

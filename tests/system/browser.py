@@ -43,6 +43,7 @@ class Tab:
     def __init__(self, connection: ClientConnection) -> None:
         self.errors: list[str] = []
         self.requests: list[str] = []
+        self.prompts: asyncio.Queue[str] = asyncio.Queue()
         self._connection = connection
         self._numbers = itertools.count(1)
         self._responses: dict[int, asyncio.Future[dict[str, Any]]] = {}
@@ -63,6 +64,8 @@ class Tab:
                 self.errors.append(str(params["entry"]))
             elif method == "Network.requestWillBeSent":
                 self.requests.append(params["request"]["url"])
+            elif method == "Page.javascriptDialogOpening":
+                self.prompts.put_nowait(params["message"])
             elif method == "Network.webSocketCreated":
                 self.requests.append(params["url"])
 

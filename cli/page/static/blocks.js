@@ -36,7 +36,7 @@ export function producerRuns(model, block) {
 
 export function OpenBlock({ model, now, children }) {
   const block = model.last && model.blocks.get(model.last.number);
-  if (!block) return html`<section class="open card"><h2>Waiting for the first flashblock …</h2></section>`;
+  if (!block) return html`<section class="open card"><h2>Waiting for a flashblock …</h2>${children}</section>`;
   if (isSingleFlashblock(block)) return html`<${NewestBlocks} ...${{ model, now, block }}>${children}<//>`;
   const size = Math.max(cellsPerBlock(model.cluster), block.cells.length);
   const runs = producerRuns(model, block);

@@ -8,21 +8,26 @@ const RESPONSE_MS_FIRST = 5000;
 const RESPONSE_MS_MAX = 40000;
 
 export class Connection {
-  constructor(onEvent, onChange, onCluster) {
+  constructor(onEvent, onChange, onCluster, onStopped) {
     this.onEvent = onEvent;
     this.onChange = onChange; // called with true on connect and false on disconnect
     this.onCluster = onCluster; // called with the new summary when the cluster has been scaled
+    this.onStopped = onStopped; // called when the cluster has stopped, but the page's server has not
     this.pending = new Map();
     this.id = 0;
     this.responseMs = RESPONSE_MS_FIRST;
+    this.holdCalls();
     this.open();
+  }
+
+  /** Make calls wait for the next socket that opens, however many attempts that takes. */
+  holdCalls() {
+    if (!this.resolveReady) this.ready = new Promise((resolve) => { this.resolveReady = resolve; });
   }
 
   open() {
     const socket = new WebSocket(`${location.protocol === 'https:' ? 'wss' : 'ws'}://${location.host}/ws`);
-    this.ready = new Promise((resolve) => {
-      socket.onopen = () => { resolve(socket); this.onChange(true); };
-    });
+    socket.onopen = () => { this.resolveReady(socket); this.resolveReady = null; this.onChange(true); };
     socket.onmessage = (message) => { this.watch(socket); this.receive(JSON.parse(message.data)); };
     socket.onclose = () => this.reconnect();
     this.watch(socket);
@@ -46,6 +51,7 @@ export class Connection {
     clearTimeout(this.timer);
     for (const { reject } of this.pending.values()) reject(new Error('the connection to the page’s server was lost'));
     this.pending.clear();
+    this.holdCalls();
     this.onChange(false);
     setTimeout(() => this.open(), RETRY_MS);
   }
@@ -53,6 +59,7 @@ export class Connection {
   receive(message) {
     if (message.method === 'page_event') return this.onEvent(message.params);
     if (message.method === 'page_cluster') return this.onCluster(message.params);
+    if (message.method === 'page_stopped') return this.onStopped();
     this.responseMs = RESPONSE_MS_FIRST;
     const caller = this.pending.get(message.id);
     this.pending.delete(message.id);
@@ -65,6 +72,7 @@ export class Connection {
     const headers = { 'Content-Type': 'application/json' };
     if (this.needsToken) {
       this.secret ||= prompt('Remote access requires the cluster’s JWT secret (the content of its jwt.hex):') ?? '';
+      if (!this.secret) throw new Error('nothing was done, because no secret was entered');
       headers.Authorization = `Bearer ${token(this.secret.trim())}`;
     }
     const response = await fetch('/', { method: 'POST', headers, body: JSON.stringify({ jsonrpc: '2.0', id: 1, method, params }) });

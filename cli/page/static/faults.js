@@ -13,15 +13,33 @@ const LEADER_FAULTS = [
 const FAULT_LABELS = { kill: 'Kill', hang: 'Suspend', restart: 'Restart' };
 const GROUP_FAULT_LABELS = { partition: 'Partition this group', transfer: 'Make this group the leader', transferAway: 'Transfer leadership' };
 
-export function FaultControls({ page }) {
+/** Return [run, isBusy, error, clearError], where `run(click, method, ...params)` sends one command per gesture, and returns whether it succeeded. */
+function useCommand(connection) {
+  const [isBusy, setBusy] = useState(false);
   const [error, setError] = useState('');
-  const inject = async (kind, selector) => {
-    try { setError(''); await page.connection.command('page_press', kind, selector); } catch (reason) { setError(reason.message); }
+  const run = async (click, ...command) => {
+    if (click.detail > 1) return false; // the rest of a double click, which may have begun on another element
+    setError('');
+    setBusy(true);
+    try {
+      await connection.command(...command);
+      return true;
+    } catch (reason) {
+      setError(reason.message);
+      return false;
+    } finally { setBusy(false); }
   };
+  return [run, isBusy, error, () => setError('')];
+}
+
+export function FaultControls({ page, model }) {
+  const [run, isBusy, error] = useCommand(page.connection);
+  const leader = model.leader()?.group;
   const button = (kind) => page.buttons.find((each) => each.kind === kind);
   return html`<div class="fault-buttons" role="group" aria-label="inject a fault">${LEADER_FAULTS.map(([kind, selector, label, caption]) => {
       const { text, missing } = button(kind);
-      return html`<button class="fault-button" disabled=${Boolean(missing)} title=${missing ?? text} onClick=${() => inject(kind, selector)}>
+      return html`<button class="fault-button" disabled=${Boolean(missing) || !leader} aria-busy=${isBusy} title=${missing ?? text}
+        onClick=${(click) => isBusy || run(click, 'page_press', kind, selector, leader)}>
         <strong>${label}</strong><small>${missing ? 'requires root and nft' : caption}</small></button>`;
     })}</div>
     ${error && html`<p class="bad" role="alert">${error}</p>`}`;
@@ -29,12 +47,11 @@ export function FaultControls({ page }) {
 
 export function Drills({ page, model }) {
   const [chosen, setChosen] = useState(page.drills[0]?.name);
-  const [error, setError] = useState('');
+  const [run, isBusy, error, clearError] = useCommand(page.connection);
   const drill = page.drills.find((each) => each.name === chosen);
   const { drill: progress } = model;
-  const run = async () => {
-    try { setError(''); await page.connection.command('page_drill', chosen); } catch (reason) { setError(reason.message); }
-  };
+  const isRunning = progress?.state === 'runs';
+  useEffect(() => { if (!isRunning) clearError(); }, [isRunning]);
   if (!drill) return null;
   const topics = [...new Set(page.drills.map((each) => each.topic))];
   return html`<section class="card drills"><h2>Drills</h2>
@@ -42,7 +59,7 @@ export function Drills({ page, model }) {
       <select value=${chosen} onChange=${(event) => setChosen(event.target.value)}>
         ${topics.map((topic) => html`<optgroup key=${topic} label=${topic}>${page.drills.filter((each) => each.topic === topic).map(({ name, slow, title }) => html`
           <option key=${name} value=${name} title=${title}>${name}${slow ? ' (slow)' : ''}</option>`)}</optgroup>`)}</select></label>
-    <button class="quiet" disabled=${progress?.state === 'runs'} onClick=${run}>run drill</button>
+    <button class="quiet" disabled=${isRunning || isBusy || model.isDisconnected} onClick=${(click) => run(click, 'page_drill', chosen)}>run drill</button>
     <span class="soft small">${drill.title}. The stream ${drill.expects}.</span>
     ${error && html`<p class="bad" role="alert">${error}</p>`}
     ${progress && html`<p class="progress" role="status"><strong>${progress.name}</strong> <span class=${`badge ${progress.state}`}>${{ pass: '✓ passed', fail: '✕ failed', runs: '… running', 'given up': 'aborted' }[progress.state] ?? progress.state}</span>${' '}
@@ -53,23 +70,24 @@ export function Drills({ page, model }) {
 /** Dialog with the faults for one component and its group. Escape closes it. */
 export function ComponentMenu({ page, model, name, onClose }) {
   const dialog = useRef();
-  const [error, setError] = useState('');
+  const [run, isBusy, error] = useCommand(page.connection);
   useEffect(() => dialog.current.showModal(), []);
   const [group, component] = name.split('/');
   const isGroup = group in model.cluster.groups;
-  const inject = async (kind, selector) => {
-    try { await page.connection.command('page_press', kind, selector); onClose(); } catch (reason) { setError(reason.message); }
+  const leader = model.leader()?.group;
+  const inject = async (click, kind, selector) => {
+    if (!isBusy && await run(click, 'page_press', kind, selector, leader)) onClose();
   };
   const title = (kind, selector) => {
     if (FAULT_LABELS[kind]) return `${FAULT_LABELS[kind]} ${selector.includes('/') ? component : 'the whole group'}`;
-    return GROUP_FAULT_LABELS[kind === 'transfer' && group === model.leader() ? 'transferAway' : kind];
+    return GROUP_FAULT_LABELS[kind === 'transfer' && group === leader ? 'transferAway' : kind];
   };
   const buttonsFor = (includeGroupFaults, selector) => page.buttons.filter((each) => includeGroupFaults || !each.of_groups).map(({ kind, text, missing }) => html`
-    <button class="fault-button" disabled=${Boolean(missing)} title=${missing ?? ''} onClick=${() => inject(kind, selector)}><strong>${title(kind, selector)}</strong><small>${missing ?? text}</small></button>`);
-  const { state, words } = model.components.get(name) ?? {};
+    <button class="fault-button" disabled=${Boolean(missing)} title=${missing ?? ''} onClick=${(click) => inject(click, kind, selector)}><strong>${title(kind, selector)}</strong><small>${missing ?? text}</small></button>`);
+  const { state, words } = model.components.get(name) ?? { state: 'unknown', words: 'no status' };
   return html`<dialog ref=${dialog} onClose=${onClose} onClick=${(event) => event.target === dialog.current && onClose()}>
     <div class="row"><h2>${name}</h2><button class="quiet" onClick=${onClose}>close</button></div>
-    <p class="soft">${STATES[state]?.text}: ${words}</p>
+    <p class="soft">${STATES[state].text}: ${words}</p>
     <div class="fault-buttons">${buttonsFor(false, name)}</div>
     ${isGroup && html`<h3>${group}</h3><div class="fault-buttons">${buttonsFor(true, group)}</div>`}
     ${error && html`<p class="bad" role="alert">${error}</p>`}

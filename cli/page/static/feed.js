@@ -11,6 +11,12 @@ function explainFailover(model, epoch) {
     ${cause?.trace_id && jaeger && html`<a href=${`${jaeger}/trace/${cause.trace_id}`} target="_blank" rel="noreferrer">Trace in Jaeger</a>`}`;
 }
 
+/** The pause and the silence have different ends, so that the pause can be the longer one. */
+function explainShortSilence(model, { epoch, silenceS }) {
+  const isShorter = Math.round(1000 * silenceS) < model.causeOf.get(epoch)?.took_ms;
+  return isShorter && ' The silence is shorter, because a flashblock of the old leader reached subscribers during that pause.';
+}
+
 const DESCRIBE = {
   failover(model, entry) {
     const [before, after] = [entry.before, entry.epoch].map((epoch) => model.groupOf.get(epoch) ?? `epoch ${epoch}`);
@@ -19,7 +25,7 @@ const DESCRIBE = {
       glyph: '⇄',
       text: html`<strong>${after} became leader</strong> in epoch ${entry.epoch}, ${before === after ? 'again' : `replacing ${before}`}.
         ${entry.within ? ` Block ${count(entry.number)} continued at flashblock ${entry.index}` : ` It started with block ${count(entry.number)}`}.${' '}
-        The longest silence was <strong>${ms(entry.silenceS)}</strong> (${normally(model, entry)}); the failover pause between the leaders' commits was ${pause(model, entry)}.${explainFailover(model, entry.epoch)}`,
+        The longest silence was <strong>${ms(entry.silenceS)}</strong> (${normally(model, entry)}); the failover pause between the leaders' commits was ${pause(model, entry)}.${explainShortSilence(model, entry)}${explainFailover(model, entry.epoch)}`,
       more: entry.within && block && html`<${Strip} model=${model} block=${block} size=${sizeOf(model, block)} />`,
     };
   },
@@ -28,7 +34,17 @@ const DESCRIBE = {
     text: html`While no page was open, <strong>${model.groupOf.get(entry.epoch) ?? 'a group'} became leader</strong> in epoch ${entry.epoch},
       after a failover pause of <strong>${pause(model, entry)}</strong> (${normally(model, entry)}).${explainFailover(model, entry.epoch)}`,
   }),
-  stall: (model, entry) => ({ glyph: '…', text: `No flashblock for ${ms(entry.idleS)}, until flashblock ${entry.index} of block ${count(entry.number)}.` }),
+  stall(model, { times, first, idleS, index, number }) {
+    const subject = times > 1 ? `${times} stalls since ${clock(first)}. The longest had no` : 'No';
+    return { glyph: '…', text: `${subject} flashblock for ${ms(idleS)}, until flashblock ${index} of block ${count(number)}.` };
+  },
+  quorum: (model, { quorum_problem: problem }) => (problem
+    ? { glyph: '!', text: html`<strong>There is no quorum:</strong> ${problem}.` }
+    : { glyph: '✓', text: html`<strong>The quorum is back.</strong>` }),
+  unmonitored: (model, entry) => ({
+    glyph: '?',
+    text: `The cluster was not monitored from ${clock(entry.first)} to ${clock(entry.at)}, so no guarantee was checked in that time.`,
+  }),
   gap: (model, entry) => ({ glyph: '✕', bad: true, text: `Flashblocks ${entry.index_from}–${entry.index_to} of block ${count(entry.number)} are unavailable.` }),
   rewound: (model, entry) => ({ glyph: '↶', text: `The chain was rewound to block ${count(entry.number)}: ${entry.reason || 'no reason given'}.` }),
   component: (model, entry) => ({
@@ -48,7 +64,7 @@ export function EventFeed({ model }) {
     ${!feed.length && html`<p class="soft">No events yet. Kill the leader to see how long the failover takes.</p>`}
     <ol>${feed.map((entry) => {
       const { glyph, text, more, bad } = DESCRIBE[entry.kind](model, entry);
-      return html`<li key=${`${entry.kind}${entry.at}${entry.name ?? ''}`} class=${bad ? 'bad' : entry.kind}>
+      return html`<li key=${`${entry.kind}${entry.at}${entry.name ?? entry.number ?? ''}`} class=${bad ? 'bad' : entry.kind}>
         <time>${clock(entry.at)}</time><i aria-hidden="true">${glyph}</i><span>${text} ${more}</span></li>`;
     })}</ol>
     ${model.feed.length > SHOWN_MAX && html`<button class="quiet" onClick=${() => setAll(!all)}>${all ? 'show only the newest' : `show all ${model.feed.length} from the last ten minutes`}</button>`}

@@ -30,4 +30,5 @@ export const STATES = {
   hung: { glyph: '‖', text: 'suspended' },
   down: { glyph: '✕', text: 'down' },
   starting: { glyph: '↻', text: 'starting' },
+  unknown: { glyph: '?', text: 'unknown' },
 };

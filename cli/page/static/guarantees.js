@@ -14,16 +14,24 @@ const GUARANTEES = {
   8: ['bad input changes nothing', 'Invalid input gets a protocol error, never an internal error.'],
 };
 
+const TOTAL = Object.keys(GUARANTEES).length;
+
 export function Guarantees({ model }) {
   const reported = [...model.guarantees.values()];
   const violated = reported.filter((each) => !each.kept);
-  const unchecked = reported.filter((each) => each.kept && each.text);
+  const holding = reported.filter((each) => each.kept && !each.text);
   const since = Math.max(0, ...reported.map((each) => each.since ?? each.at));
+  const summary = () => {
+    if (violated.length) return html`<strong class="bad">${violated.length} of ${TOTAL} guarantees violated</strong>`;
+    if (!holding.length) return 'The guarantees are not being checked';
+    if (holding.length < TOTAL) return `No guarantee is violated, but ${TOTAL - holding.length} of ${TOTAL} cannot be checked`;
+    return `All guarantees have held since ${clock(since)}`;
+  };
   return html`<section aria-label="Guarantees" class="guarantees">
-    <p class="soft small">${!reported.length ? 'Guarantees: not checked yet' : violated.length ? html`<strong class="bad">${violated.length} of ${reported.length} guarantees violated</strong>` : unchecked.length ? `No guarantee is violated, but ${unchecked.length} of ${reported.length} cannot be checked` : `All guarantees have held since ${clock(since)}`}</p>
+    <p class="soft small">${summary()}</p>
     ${Object.entries(GUARANTEES).map(([number, [name, text]]) => {
       const status = model.guarantees.get(+number);
-      const state = !status || unchecked.includes(status) ? 'unknown' : status.kept ? 'holding' : 'violated';
+      const state = holding.includes(status) ? 'holding' : violated.includes(status) ? 'violated' : 'unknown';
       return html`<span key=${number} class=${`guarantee ${state}`} title=${text}><i aria-hidden="true">${{ holding: '✓', violated: '✕', unknown: '·' }[state]}</i>
         <span>${name}${state === 'violated' && html`<small>since ${clock(status.at)}: ${status.text}</small>`}${state === 'unknown' && status && html`<small>${status.text}</small>`}</span></span>`;
     })}</section>`;

@@ -12,7 +12,7 @@ export function Lanes({ model, now, span, onPick }) {
     const left = Math.max(0, (from - begin) / span), right = Math.min(1, ((to ?? now) - begin) / span);
     return right <= 0 || left >= 1 ? null : `left:${(100 * left).toFixed(2)}%;width:${(100 * (right - left)).toFixed(2)}%`;
   };
-  const leader = model.leader();
+  const leader = model.leader()?.group;
   const step = AXIS_STEPS_S.find((each) => span / each <= 5) ?? 120;
   const ticks = Array.from({ length: Math.floor(span / step) + 1 }, (_, index) => index * step);
   return html`<div class="lanes">
@@ -33,13 +33,13 @@ export function Lanes({ model, now, span, onPick }) {
 function GroupLabel({ model, group, components, leader, onPick }) {
   return html`<div class="group">
     <strong>${group === leader ? '▶ ' : ''}${group}</strong>
-    ${group === leader && html`<span class=${`badge ${colour(model, group)}`}>leader, epoch ${model.last.epoch}</span>`}
+    ${group === leader && html`<span class=${`badge ${colour(model, group)}`}>leader, epoch ${model.leader().epoch}</span>`}
     <div class="parts">${components.map((component) => html`<${ComponentButton} key=${component} ...${{ model, name: `${group}/${component}`, text: component, onPick }} />`)}</div>
   </div>`;
 }
 
 function ComponentButton({ model, name, text, onPick }) {
-  const { state, words } = model.components.get(name) ?? { state: 'starting', words: 'no status yet' };
+  const { state, words } = model.components.get(name) ?? { state: 'unknown', words: 'no status' };
   const { glyph } = STATES[state];
   return html`<button class=${`part ${state}`} disabled=${!onPick} onClick=${() => onPick(name)} title=${`${name}: ${words}`}
     aria-label=${`${name}: ${STATES[state].text}, ${words}`}><i>${glyph}</i>${text}</button>`;
@@ -56,7 +56,7 @@ function Track({ model, group, place, begin, span, now }) {
   return html`<div class="track">
     ${model.tenures.filter(inGroup).map((tenure) => {
       const style = place(tenure.from, tenure.to);
-      return style && html`<span key=${`r${tenure.epoch}`} class=${`tenure ${colour(model, group)} ${tenure.to === null ? 'current' : ''}`} style=${style}
+      return style && html`<span key=${`r${tenure.from}`} class=${`tenure ${colour(model, group)} ${tenure.to === null ? 'current' : ''}`} style=${style}
         title=${`${group} is leader in epoch ${tenure.epoch}, since ${clock(tenure.from)}`}>${tenure.epoch}</span>`;
     })}
     ${path && html`<svg viewBox="0 0 1000 10" preserveAspectRatio="none" aria-hidden="true"><path d=${path} /></svg>`}
@@ -72,7 +72,7 @@ function Track({ model, group, place, begin, span, now }) {
     })}
     ${model.pauses.map((pause) => {
       const style = place(pause.from, pause.to);
-      return style && html`<span key=${`p${pause.from}`} class="pause" style=${style} title="not monitored: no browser was connected"></span>`;
+      return style && html`<span key=${`p${pause.from}`} class="pause" style=${style} title="not monitored"></span>`;
     })}
   </div>`;
 }

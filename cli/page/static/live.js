@@ -7,7 +7,7 @@ import { ComponentMenu, Drills, FaultControls } from './faults.js';
 import { EventFeed } from './feed.js';
 import { Guarantees } from './guarantees.js';
 import { Hops } from './hops.js';
-import { count, ms, normally, pause } from './format.js';
+import { clock, count, ms, normally, pause } from './format.js';
 
 const SPANS = { '20 s': 20, '1 min': 60, '5 min': 300 };
 const RATE_WINDOW_S = 10;
@@ -17,18 +17,37 @@ export function Live({ model, now, page, initialSpan = 60 }) {
   const [picked, setPicked] = useState(null);
   const [span, setSpan] = useState(initialSpan);
   return html`
+    <${OutageNotice} model=${model} />
     <${Stats} ...${{ model, now, page }} />
-    ${picked && html`<${ComponentMenu} key=${picked} ...${{ page, model, name: picked, onClose: () => setPicked(null) }} />`}
+    ${picked && !model.isDisconnected && html`<${ComponentMenu} key=${picked} ...${{ page, model, name: picked, onClose: () => setPicked(null) }} />`}
     <div class="two"><section class="card"><div class="row"><h2>Sequencers</h2>
       <p class="legend"><i class="key tenure"></i>leader, with its epoch <i class="key tick"></i>flashblock <i class="key outage"></i>down ✕, suspended ‖ or unhealthy !</p>
       <div class="choice" role="group" aria-label="time range">${Object.entries(SPANS).map(([text, value]) => html`
         <button aria-pressed=${span === value} onClick=${() => setSpan(value)}>${text}</button>`)}</div></div>
-      ${page && html`<${FaultControls} page=${page} />`}
-      <${Lanes} ...${{ model, now, span, onPick: page && setPicked }} />
+      ${page && html`<${FaultControls} page=${page} model=${model} />`}
+      <${Lanes} ...${{ model, now, span, onPick: page && !model.isDisconnected && setPicked }} />
     </section><${EventFeed} model=${model} /></div>
-    ${page && model.latencies.length > 0 && html`<${Hops} connection=${page.connection} now=${now} hasLoad=${model.latencies.at(-1).at > now - RATE_WINDOW_S} />`}
+    ${page && !model.isDisconnected && model.latencies.length > 0 && html`<${Hops} connection=${page.connection} now=${now} hasLoad=${model.latencies.at(-1).at > now - RATE_WINDOW_S} />`}
     <div class="two"><${OpenBlock} model=${model} now=${now}><${Guarantees} model=${model} /><//><${LastBlocks} model=${model} connection=${page?.connection} /></div>
     ${page && html`<${Drills} page=${page} model=${model} />`}`;
+}
+
+function OutageNotice({ model }) {
+  if (model.isDisconnected) {
+    return html`<p class="card outage-notice" role="alert"><strong>The cluster is gone, or cannot be reached.</strong>${' '}
+      ${model.now > 0 && `It was last seen at ${clock(model.now)}. `}This page reconnects by itself.</p>`;
+  }
+  const { group, quorum_problem: problem } = model.leadership ?? {};
+  return problem && html`<p class="card outage-notice" role="alert"><strong>There is no quorum:</strong> ${problem}.${' '}
+    ${group ? `${group} leads by an operator's override.` : 'The chain waits until the quorum returns.'}</p>`;
+}
+
+/** Return the value and the caption of the leader's figure. */
+function describeLeader(model) {
+  const leader = model.leader();
+  if (leader) return [leader.group, `epoch ${leader.epoch}`];
+  if (!model.leadership) return ['–', 'unknown'];
+  return ['none', model.leadership.quorum_problem ? 'no quorum' : 'waiting for an election'];
 }
 
 function Stats({ model, now, page }) {
@@ -40,14 +59,15 @@ function Stats({ model, now, page }) {
     for (const cell of block.cells) if (cell && cell.at > now - RATE_WINDOW_S) users += cell.transactions;
   }
   const failover = model.lastFailover();
+  const [leader, leaderCaption] = describeLeader(model);
   const stats = [
-    [model.leader() ?? '–', 'leader', model.last && `epoch ${model.last.epoch}`],
+    [leader, 'leader', leaderCaption],
     [transactions ? ms(mean / 1000) : '–', 'send-to-preconfirmation latency', transactions ? 'mean of the last 10 s' : page ? html`<${SendLoad} connection=${page.connection} />` : 'no transactions sent'],
     [(users / RATE_WINDOW_S).toFixed(users ? 1 : 0), 'transactions per second', 'over the last 10 s'],
     failover?.silenceS ? [ms(failover.silenceS), 'silence at the last failover', normally(model, failover)]
       : [failover ? pause(model, failover) : '–', 'failover pause', failover ? normally(model, failover) : 'none since the cluster started'],
     [count(model.gaps), 'gaps in the stream', 'while monitored'],
-  ];
+  ].map(([value, name, more]) => (model.isDisconnected ? ['–', name, 'unknown'] : [value, name, more]));
   return html`<dl class="stats">${stats.map(([value, name, more]) => html`<div key=${name}><dd>${value}</dd><dt>${name}<small>${more}</small></dt></div>`)}</dl>`;
 }
 

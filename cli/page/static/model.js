@@ -3,6 +3,8 @@
 const RETENTION_S = 600;
 const BLOCKS_MAX = 3000; // enough for the retention period with 200 ms blocks
 const STALL_S = 1; // a longer pause between flashblocks is reported as a stall
+const STALLS_MERGED_S = 60; // stalls that are less than this apart share one entry of the feed
+const UNMONITORED_S_MIN = 1; // the monitor restarts faster than this when the cluster is scaled
 const FAILOVER_LEAD_S = 5; // a silence this long before a failover belongs to it, as when a builder hangs
 const BACKLOG_S = 0.5; // a proxy first sends its backlog of the open block in one burst
 
@@ -21,6 +23,8 @@ export class ClusterModel {
     this.latencies = [];
     this.guarantees = new Map();
     this.pauses = []; // { from, to }: periods without monitoring
+    this.leadership = null; // { group, epoch, quorum_problem }, as the conductors report it; a replay has none
+    this.isDisconnected = false; // the cluster or the connection is gone
     this.drill = null; // the last drill started from the page
     this.last = null;
     this.gaps = 0;
@@ -35,8 +39,22 @@ export class ClusterModel {
     return this;
   }
 
+  /** Return the current leader as { group, epoch }, or null if there is none or it is unknown. */
   leader() {
-    return this.last && this.groupOf.get(this.last.epoch);
+    const { group, epoch } = this.leadership ?? { group: this.groupOf.get(this.last?.epoch), epoch: this.last?.epoch };
+    return group ? { group, epoch } : null;
+  }
+
+  /** Note that no more events will arrive. The next connection builds a new model. */
+  disconnect() {
+    this.isDisconnected = true;
+    this.on_watching({ at: this.now, on: false });
+    if (this.drill?.state === 'runs') this.drill = null;
+  }
+
+  endTenure(at) {
+    const tenure = this.tenures.at(-1);
+    if (tenure) tenure.to ??= this.last?.at ?? at;
   }
 
   /** Return the last failover as { epoch, idleS }. `idleS` is missing if it was not seen in the stream. */
@@ -55,6 +73,7 @@ export class ClusterModel {
   on_flashblock(event) {
     const { last } = this;
     if (last && (event.number < last.number || (event.number === last.number && event.index <= last.index))) return;
+    if (!last) this.forgetBlocksAbove(event.number); // a rewind may have been missed
     const isLive = last && last.at > this.streamOpenedAt + BACKLOG_S;
     const cell = { ...event, since: isLive ? event.at - last.at : null };
     if (!this.blocks.has(event.number)) this.blocks.set(event.number, { number: event.number, cells: [], gasLimit: 0 });
@@ -63,19 +82,30 @@ export class ClusterModel {
     if (event.gas_limit) block.gasLimit = event.gas_limit;
     else if (!block.gasLimit) block.gasLimit = this.blocks.get(event.number - 1)?.gasLimit ?? 0;
     const tenure = this.tenures.at(-1);
-    if (!tenure || tenure.epoch !== event.epoch) {
-      if (tenure) tenure.to = last?.at ?? event.at;
+    if (tenure?.epoch !== event.epoch || tenure.to !== null) {
+      this.endTenure(event.at);
       this.tenures.push({ epoch: event.epoch, from: event.at, to: null });
-      if (isLive) {
-        this.feed.push({
-          at: event.at, kind: 'failover', epoch: event.epoch, before: last.epoch, idleS: cell.since,
-          silenceS: this.longestSilence(event.at - FAILOVER_LEAD_S), number: event.number, index: event.index, within: event.index > 0,
-        });
-      }
-    } else if (cell.since > STALL_S) {
-      this.feed.push({ at: event.at, kind: 'stall', idleS: cell.since, number: event.number, index: event.index });
     }
+    if (isLive && last.epoch !== event.epoch) {
+      this.feed.push({
+        at: event.at, kind: 'failover', epoch: event.epoch, before: last.epoch, idleS: cell.since,
+        silenceS: this.longestSilence(event.at - FAILOVER_LEAD_S), number: event.number, index: event.index, within: event.index > 0,
+      });
+    } else if (cell.since > STALL_S) this.addStall(cell);
     this.last = cell;
+  }
+
+  addStall({ at, since, number, index }) {
+    const earlier = this.feed.findLast((entry) => entry.kind === 'stall' && at - entry.at < STALLS_MERGED_S);
+    const longest = earlier?.idleS > since ? earlier : { idleS: since, number, index };
+    this.feed = this.feed.filter((entry) => entry !== earlier);
+    this.feed.push({ ...longest, at, kind: 'stall', times: (earlier?.times ?? 0) + 1, first: earlier?.first ?? at - since });
+  }
+
+  forgetBlocksAbove(newest) {
+    for (const blocks of [this.blocks, this.earlierBlocks]) {
+      for (const number of [...blocks.keys()]) if (number > newest) blocks.delete(number);
+    }
   }
 
   on_gap(event) {
@@ -84,15 +114,19 @@ export class ClusterModel {
   }
 
   on_rewound(event) {
-    for (const blocks of [this.blocks, this.earlierBlocks]) {
-      for (const number of [...blocks.keys()]) if (number > event.number) blocks.delete(number);
-    }
+    this.forgetBlocksAbove(event.number);
     this.last = null;
     this.feed.push(event);
   }
 
   on_leads(event) {
     this.groupOf.set(event.epoch, event.group);
+  }
+
+  on_leadership(event) {
+    if (Boolean(event.quorum_problem) !== Boolean(this.leadership?.quorum_problem)) this.feed.push({ ...event, kind: 'quorum' });
+    if (!event.group) this.endTenure(event.at);
+    this.leadership = event;
   }
 
   on_cause(event) {
@@ -145,12 +179,20 @@ export class ClusterModel {
     if (!event.kept && before?.kept !== false) this.feed.push({ ...event, kind: 'violation' });
   }
 
+  /** Forget every current state when the monitoring stops or starts. Only the violations remain true. */
   on_watching(event) {
-    if (event.on) {
-      this.streamOpenedAt = event.at;
-      const pause = this.pauses.at(-1);
-      if (pause && pause.to === null) pause.to = event.at;
-    } else this.pauses.push({ from: event.at, to: null });
+    this.endTenure(event.at);
+    for (const outage of this.outages) outage.to ??= event.at;
+    for (const [number, { kept }] of this.guarantees) if (kept) this.guarantees.delete(number);
+    this.components.clear();
+    this.leadership = null;
+    this.last = null;
+    const pause = this.pauses.find((each) => each.to === null);
+    if (event.on) this.streamOpenedAt = event.at;
+    if (event.on && pause) {
+      pause.to = event.at;
+      if (pause.to - pause.from > UNMONITORED_S_MIN) this.feed.push({ at: event.at, kind: 'unmonitored', first: pause.from });
+    } else if (!event.on && !pause) this.pauses.push({ from: event.at, to: null });
   }
 
   prune() {

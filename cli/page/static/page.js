@@ -33,21 +33,23 @@ function Search({ connection }) {
 function App() {
   const [, draw] = useState(0);
   const [path, setPath] = useState(location.pathname);
-  // `link` is 'connecting' until the first connection, then 'open' or 'lost'.
+  // `link` is 'connecting' until the first connection, then 'open' or 'lost'. `isStopped` is set while the server has no cluster.
   const [page] = useState(() => ({ model: null, link: 'connecting', clockOffset: Infinity }));
 
   useEffect(() => {
     const onEvent = (event) => {
       page.clockOffset = Math.min(page.clockOffset, Date.now() / 1000 - event.at); // browser and server clocks may differ
-      page.model?.add(event);
+      if (!page.model?.isDisconnected) page.model?.add(event);
     };
     const onChange = async (open) => {
       if (open || page.link === 'open') page.link = open ? 'open' : 'lost';
+      page.model?.disconnect();
+      clearTimeout(page.retry);
       if (!open) return;
-      page.model = null;
       const response = await page.connection.call('page_follow').catch(() => null);
-      if (!response) { // the cluster is still starting, or the connection was lost again
-        setTimeout(() => page.link === 'open' && onChange(true), RETRY_MS);
+      page.isStopped = !response && page.link === 'open';
+      if (!response) { // the cluster is starting or has stopped, or the connection was lost again
+        if (page.isStopped) page.retry = setTimeout(() => onChange(true), RETRY_MS);
         return;
       }
       const { cluster, events, buttons, drills, token, failovers } = response;
@@ -56,7 +58,7 @@ function App() {
       page.model = events.reduce((model, event) => model.add(event), new ClusterModel(cluster));
       page.model.addEarlierFailovers(failovers);
     };
-    page.connection = new Connection(onEvent, onChange, (cluster) => page.model && Object.assign(page.model, { cluster }));
+    page.connection = new Connection(onEvent, onChange, (cluster) => page.model && Object.assign(page.model, { cluster }), () => onChange(true));
     const timer = setInterval(() => document.hidden || draw((times) => times + 1), REDRAW_INTERVAL_MS);
     const onNavigate = () => setPath(location.pathname);
     const onClick = (event) => {
@@ -82,8 +84,9 @@ function App() {
       <nav>${Object.entries(VIEWS).map(([text, where]) => html`<a href=${where} aria-current=${path === where ? 'page' : undefined}>${text}</a>`)}</nav>
       ${page.link === 'connecting' && html`<span class="badge" role="status">connecting …</span>`}
       ${page.link === 'lost' && html`<span class="badge fail" role="status">disconnected: is the cluster still running?</span>`}
+      ${page.link === 'open' && page.isStopped && html`<span class="badge fail" role="status">the cluster is not running</span>`}
     </header>
-    <main>${model ? html`<${view(path)} ...${{ model, now, page, path }} />` : html`<p class="soft">Connecting …</p>`}</main>`;
+    <main>${model ? html`<${view(path)} key=${view(path) === Replay || model.cluster.genesis_hash} ...${{ model, now, page, path }} />` : html`<p class="soft">Connecting …</p>`}</main>`;
 }
 
 /** The RPC URL, and a menu with the other URLs and the funded accounts. */

@@ -1,5 +1,6 @@
 """Each fault from the page hits the selected processes, and is lifted afterwards."""
 
+import asyncio
 import subprocess
 import sys
 import time
@@ -71,6 +72,21 @@ async def test_faults_hit_a_proxy_a_component_or_a_whole_group(
     ]
     assert events[1].until - events[1].at == faults.HANG_S
     assert events[2].hurt == ("sequencer-0/builder", "sequencer-0/op-node")
+
+
+@pytest.mark.parametrize("kind", ["kill", "hang", "restart"])
+async def test_fault_in_progress_is_not_repeated(
+    processes: dict[str, subprocess.Popen[bytes]], tmp_path: Path, kind: str
+) -> None:
+    events: list[FaultEvent] = []
+    target = DrillTarget(tmp_path / "endpoints.json")
+    target.fault_reporter = NotedSpans()  # type: ignore[assignment]
+    injector = FaultInjector(target, events.append)
+    first, second = await asyncio.gather(*(injector.inject(kind, "proxy-0") for _ in "12"), return_exceptions=True)
+    with pytest.raises(DrillError, match="not repeated"):
+        await injector.inject(kind, "proxy-0")
+    await injector.close()
+    assert (first, type(second), len(events)) == (None, DrillError, 1)
 
 
 async def test_close_resumes_stopped_processes(processes: dict[str, subprocess.Popen[bytes]], tmp_path: Path) -> None:

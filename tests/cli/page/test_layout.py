@@ -71,7 +71,8 @@ async def opened_page(tmp_path, viewport, single_flashblock_blocks=False):
         page._publish(FlashblockEvent(now, 7, OPEN_BLOCK, 0, 0, 50_000, 140_000_000, single_flashblock_blocks))
         page._publish(LeaderEvent(now, GROUPS[3], 7))
         page._publish(FailoverCauseEvent(now, 7, "conductor", "connection closed", "01", 83.0))
-        page._publish(GuaranteeEvent(now, 2, True, "", MONITORED_SINCE))
+        for number in range(1, 9):
+            page._publish(GuaranteeEvent(now, number, True, "", MONITORED_SINCE))
 
     page._monitor = publish_events
     await page.start()
