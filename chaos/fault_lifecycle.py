@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
@@ -100,8 +101,8 @@ class FaultLifecycle:
         return self._lift_time - time.time() if self.fault.hold_s and self.is_in_effect() else math.inf
 
     def is_in_effect(self) -> bool:
-        """Return whether the fault has yet to be lifted."""
-        return not self._lifting.done()
+        """Return whether the fault has neither been lifted nor ended by another fault."""
+        return not self._lifting.done() and not self.fault.has_ended()
 
     def is_open_ended(self) -> bool:
         """Return whether the fault lasts until it is lifted explicitly."""
@@ -139,7 +140,7 @@ class FaultLifecycle:
 
     async def abandon(self) -> None:
         """Undo the fault at whatever stage it is, without waiting for recovery."""
-        if self.is_in_effect():
+        if not self._lifting.done():
             self._is_lifted_early |= not self._lift_due.is_set()
             self._record_lifted(time.time())
         self._lifting.cancel()
@@ -185,7 +186,10 @@ class FaultLifecycle:
 
     async def _lift_when_due(self) -> float:
         """Undo the fault and return the Unix time at which that started."""
-        await self._lift_due.wait()
+        while not self._lift_due.is_set() and not self.fault.has_ended():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LIFT_POLL_S):
+                    await self._lift_due.wait()
         at = time.time()
         await self.fault.lift()
         self._record_lifted(at)

@@ -6,14 +6,13 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import cached_property
 
-import psutil
-
 from flashblocks.actors.cluster.catch_up import CatchUpDeadline
 from flashblocks.actors.cluster.client import POLL_S, ClusterClient, ClusterError
 from flashblocks.actors.cluster.endpoints import ComponentEntry
 from flashblocks.actors.cluster.status import NO_STATUS
 from flashblocks.actors.component import real_time as time
 from flashblocks.actors.hosts.remote_signals import is_remote_pid
+from flashblocks.actors.hosts.signalling import has_ended
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.fault_reporter import FaultReporter
 from flashblocks.chaos.history import ObservedBlock, parse_sealed_block
@@ -76,7 +75,7 @@ class DrillTarget(ClusterClient):
         deadline = time.monotonic() + timeout_s
         while True:
             found = self._components(actor_names)
-            missing = [each.actor_name for each in found if not _exists(each.process.pid)]
+            missing = [each.actor_name for each in found if has_ended(each.process.pid)]
             if not missing:
                 return found
             if time.monotonic() > deadline:
@@ -139,10 +138,6 @@ class DrillTarget(ClusterClient):
                     raise DrillError(f"{source} at {url} does not have block {number}")
                 blocks.append(parse_sealed_block(source, response))
         return blocks
-
-
-def _exists(pid: int) -> bool:
-    return is_remote_pid(pid) or psutil.pid_exists(pid)
 
 
 def remote_hosts_skip_reason(target: DrillTarget) -> str | None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
+import signal
 
 import psutil
 
@@ -34,6 +36,16 @@ async def wait_for_exit(pid: int) -> None:
 def is_alive(pid: int) -> bool:
     """Return whether the process exists and is not a zombie."""
     return _read_status(pid) not in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD)
+
+
+def is_killed(pid: int) -> bool:
+    """Return whether a process has exited or has got SIGKILL, after which it takes some milliseconds to exit."""
+    try:
+        with open(f"/proc/{pid}/status", "rb") as file:
+            pending = re.search(rb"^ShdPnd:\s*(\w+)", file.read(), re.MULTILINE)
+    except OSError:
+        return True
+    return bool(pending and int(pending[1], 16) & 1 << signal.SIGKILL - 1) or not is_alive(pid)
 
 
 def is_stalled(pid: int) -> bool:

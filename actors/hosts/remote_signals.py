@@ -49,6 +49,9 @@ class RemoteHosts:
         self._stored = read_endpoints(directory.endpoints)
         self._hosts: list[str] = []
         self._groups: dict[int, str] = {}  # by `remote_pid`
+        self._last_pids: dict[str, int] = {}  # by component; a host that is out of reach has no pids
+        self.ended_pids: set[int] = set()
+        """The processes that `signal` has killed, which the mirror shows later, and those that have been replaced."""
         self._command = [
             own_python(),
             "-P",
@@ -106,6 +109,8 @@ class RemoteHosts:
                 pass  # skip Ray's own log lines
         if response != "1":
             raise ProcessLookupError(f"no actor process with pid {pid} on {self._hosts[index - 1]}")
+        if number == signal.SIGKILL:
+            self.ended_pids.add(encoded_pid)
 
     def _mirror_endpoints(self) -> None:
         while not self._stopped.wait(MIRROR_PERIOD_S):
@@ -118,6 +123,10 @@ class RemoteHosts:
             self._hosts = [host.address for host in found.hosts]
             mirror = with_remote_pids(found)
             self._groups = {each.pid: group.name for group in mirror.groups for each in group.actors.values()}
+            started = {name: pid for name, pid in mirror.pids().items() if pid != self._last_pids.get(name)}
+            self.ended_pids.update(self._last_pids[name] for name in started if name in self._last_pids)
+            self.ended_pids.difference_update(started.values())  # pids repeat after a reboot
+            self._last_pids |= started
             write_file(self.endpoints, mirror.encode(), private=True, durable=False)
 
 

@@ -12,7 +12,7 @@ from flashblocks.actors.cluster.ray_actor import read_pid_file
 from flashblocks.actors.cluster.run_directory import RunDirectory, all_runs
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.component.fault_times import record_fault
-from flashblocks.actors.component.processes import identify_process
+from flashblocks.actors.component.processes import identify_process, is_killed
 from flashblocks.actors.hosts.remote_signals import RemoteHosts, is_remote_pid
 from flashblocks.actors.hosts.start import MissingRayToken
 
@@ -35,6 +35,13 @@ def signal_process(pid: int, number: signal.Signals) -> None:
         )
 
 
+def has_ended(pid: int) -> bool:
+    """Return whether a process listed in ``endpoints.json`` has exited, or is exiting after SIGKILL."""
+    if is_remote_pid(pid):
+        return bool(_remote_hosts) and pid in _remote_hosts[-1].ended_pids
+    return is_killed(pid)
+
+
 def record_process_fault(pid: int) -> None:
     """Record a fault in the group that the local process *pid* belongs to, if any."""
     for run in all_runs():
@@ -55,11 +62,16 @@ def send_signal(pid: int, number: signal.Signals) -> None:
 
 def arm_signal(undo: Undo, pids: Iterable[int], number: signal.Signals) -> None:
     """Make *undo* signal those of these processes that still exist by then."""
-    cluster = _remote_hosts[-1].name if _remote_hosts else ""
-    undo.arm(_signal_survivors, {identify_process(pid): pid for pid in pids}, number, cluster)
+    undo.arm(signal_survivors, {identify_process(pid): pid for pid in pids}, number, connected_cluster())
 
 
-def _signal_survivors(pids: dict[str, int], number: int, cluster: str) -> None:
+def connected_cluster() -> str:
+    """Return the name of the cluster whose hosts this process is connected to, or an empty string."""
+    return _remote_hosts[-1].name if _remote_hosts else ""
+
+
+def signal_survivors(pids: dict[str, int], number: int, cluster: str) -> None:
+    """Signal those of *pids* that still have the identity in their key. *cluster* is the `connected_cluster`."""
     with contextlib.ExitStack() as stack:
         if not _remote_hosts and any(map(is_remote_pid, pids.values())):
             stack.enter_context(connect_to_hosts(RunDirectory(cluster)))

@@ -8,7 +8,6 @@ from pathlib import Path
 import psutil
 
 from flashblocks.actors.cluster.endpoints import Group
-from flashblocks.actors.cluster.undo import Undo, remove_paths
 from flashblocks.actors.component.fault_points import (
     BLOCK_LOOP,
     DIVERGES,
@@ -18,6 +17,7 @@ from flashblocks.actors.component.fault_points import (
     marker_file,
 )
 from flashblocks.actors.component.processes import wait_for_exit
+from flashblocks.chaos.faults.holds import Hold, hold_files
 from flashblocks.chaos.faults.process import HANG_S, Fault, Victim, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -33,14 +33,14 @@ class CrashAtFaultPoint(Fault):
         self.kind = fault_point
         self.victims = [victim]
         self._target = target
-        self._disarm = Undo()
+        self._disarm = Hold(target, "fault-points")
 
     async def prepare(self) -> None:
         """Arm the fault point and wait for the process to reach it. Raises DrillError if it never does."""
         (victim,) = self.victims
         marker = self._marker(victim)
-        self._disarm.arm(remove_paths, [str(marker), str(marker.with_suffix(f".{LOOP_BLOCKED}"))])
-        marker.touch()
+        with hold_files(self._disarm, *self._files(marker)):
+            marker.touch()
         try:
             async with asyncio.timeout(TRIGGER_S_MAX):
                 await self._wait_until_reached(victim, marker)
@@ -49,6 +49,9 @@ class CrashAtFaultPoint(Fault):
 
     async def _wait_until_reached(self, victim: Victim, armed: Path) -> None:
         await wait_for_exit(victim.pid)
+
+    def _files(self, armed: Path) -> list[Path]:
+        return [armed]
 
     def _marker(self, victim: Victim) -> Path:
         return fault_point_file(victim, self.kind)
@@ -71,8 +74,12 @@ class BlockedEventLoop(CrashAtFaultPoint):
         super().__init__(target, select_victims([group], ["conductor"])[0], BLOCK_LOOP)
 
     async def _wait_until_reached(self, victim: Victim, armed: Path) -> None:
-        while await asyncio.to_thread(armed.exists):  # noqa: ASYNC110 – there is no notification
+        _, blocked = self._files(armed)
+        while not await asyncio.to_thread(blocked.exists):  # noqa: ASYNC110 – there is no notification
             await asyncio.sleep(TRIGGER_POLL_S)
+
+    def _files(self, armed: Path) -> list[Path]:
+        return [armed, armed.with_suffix(f".{LOOP_BLOCKED}")]
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the group is in sync."""
@@ -88,13 +95,13 @@ class BuilderDivergence(Fault):
         self.victims = select_victims([group], ["builder"])
         self.hold_s = HANG_S
         self._target = target
-        self._disarm = Undo()
+        self._disarm = Hold(target, "fault-points")
 
     async def inject(self) -> None:
         """Start the divergence. Raises DrillError if the builder has no fault points."""
         marker = fault_point_file(self.victims[0], DIVERGES)
-        self._disarm.arm(remove_paths, [str(marker)])
-        marker.touch()
+        with hold_files(self._disarm, marker):
+            marker.touch()
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the group is in sync."""

@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from flashblocks.actors.cluster.undo import Undo, remove_paths
-from flashblocks.actors.hosts.signalling import arm_signal, send_signal
-from flashblocks.chaos.faults.process import Fault, Victim, wait_until_restored
+from flashblocks.actors.hosts.signalling import send_signal
+from flashblocks.chaos.faults.process import Fault, Suspension, Victim, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.raft.records import SECTOR_BYTES, RecordKind, encode_record
@@ -35,20 +35,17 @@ class FileDamage(Fault):
         self.victims = list(affected)
         self._target = target
         self._damage_files = damage_files
-        self._resume = Undo()
+        self._suspension = Suspension(target)
         self._disarm = Undo()  # for the fault points that subclasses arm
 
     async def inject(self) -> None:
         """Stop the processes, damage their files, then kill them. Raises DrillError if there is no file to damage."""
         data_dir = Path(self._target.endpoints().data_dir)
-        arm_signal(self._resume, [victim.pid for victim in self.victims], signal.SIGCONT)
-        for victim in self.victims:
-            send_signal(victim.pid, signal.SIGSTOP)
+        self._suspension.stop(victim.pid for victim in self.victims)
         for victim in self.victims:
             self._damage_files(data_dir / victim.group / victim.actor)
         for victim in self.victims:
             send_signal(victim.pid, signal.SIGKILL)
-        self._resume.dismiss()
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the processes have restarted and their group is in sync."""
@@ -56,7 +53,7 @@ class FileDamage(Fault):
 
     def abandon(self) -> None:
         """Resume any process that is still stopped, and disarm the fault points."""
-        self._resume.run()
+        self._suspension.run()
         self._disarm.run()
 
     def _arm_fault_points(self, markers: Sequence[Path]) -> None:

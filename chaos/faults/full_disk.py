@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from flashblocks.actors.cluster.endpoints import Group
-from flashblocks.actors.cluster.undo import Undo, remove_paths
+from flashblocks.chaos.faults.holds import Hold, hold_files
 from flashblocks.chaos.faults.process import ACTORS, HANG_S, Fault, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -31,17 +31,17 @@ class FullDisk(Fault):
         self.hold_s = 2 * HANG_S
         self._target = target
         self._ballast = Path(target.endpoints().data_dir) / group.name / BALLAST_FILE
-        self._free = Undo()
+        self._free = Hold(target, "full-disk")
 
     async def inject(self) -> None:
         """Fill the disk with a ballast file. Raises DrillError if the group's directory is not a mount point."""
-        self._free.arm(remove_paths, [str(self._ballast)])
         await asyncio.to_thread(self._fill)
 
     def _fill(self) -> None:
         if not os.path.ismount(self._ballast.parent):
             raise DrillError(f"cannot fill {self._ballast.parent}: it is not a separate file system")
-        fill_file_system(self._ballast)
+        with hold_files(self._free, self._ballast):
+            fill_file_system(self._ballast)
 
     async def lift(self) -> None:
         """Delete the ballast in a thread: deletion is slow, and the event loop must keep reading subscriber streams."""
@@ -59,7 +59,7 @@ class FullDisk(Fault):
 def fill_file_system(path: Path) -> None:
     """Write to `path` in ever smaller chunks until its file system is full."""
     size = BALLAST_BLOCK_BYTES
-    with open(path, "wb", buffering=0) as file:
+    with open(path, "ab", buffering=0) as file:
         while size:
             try:
                 written = file.write(bytes(size))

@@ -14,8 +14,8 @@ from flashblocks.actors.cluster.client import find_secret
 from flashblocks.actors.cluster.endpoints import Group, read_endpoints
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE
 from flashblocks.actors.cluster.status import NO_STATUS, Status
-from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos.faults.holds import Effects, Hold
 from flashblocks.chaos.faults.process import (
     HANG_S,
     TRANSFER_S_MAX,
@@ -61,12 +61,16 @@ class ReversibleCalls(Fault):
         self._groups = groups
         self._actor = actor
         self._undo_calls: list[UndoCall] = []
-        self._undo = Undo()
+        self._undo = Hold(target, "calls")
 
     def register_undo(self, url: str, method: str, *params: Any) -> None:
         """Register the call that undoes the call about to be made."""
         self._undo_calls.insert(0, (url, request_object(method, *params)))
         arm_calls(self._undo, self._target, self._undo_calls)
+
+    async def lift(self) -> None:
+        """Send the undo calls in a thread, because they wait for a process that another fault has stopped."""
+        await asyncio.to_thread(self.abandon)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the affected groups are in sync."""
@@ -93,7 +97,7 @@ class StandaloneOverride(KeepDown):
         self._survivors = {group.conductor.rpc: group for group in survivors}
         self._standalone_url = ""
         self._standalone_head = 0, ""
-        self._end_override = Undo()
+        self._end_override = Hold(target, "calls")
 
     async def prepare(self) -> None:
         """Kill the conductors and select the most advanced survivor. Raises DrillError if a leader remains."""
@@ -158,17 +162,19 @@ def _position(status: Status) -> tuple[int, int, int]:
     return status.epoch, status.number or 0, -1 if status.index is None else status.index
 
 
-def arm_calls(undo: Undo, target: DrillTarget, calls: Sequence[UndoCall]) -> None:
-    """Make *undo* send these operator calls, unless the cluster has stopped by then."""
+def arm_calls(hold: Hold, target: DrillTarget, calls: Sequence[UndoCall]) -> None:
+    """Have the last fault that needs each of these operator calls send it, unless the cluster has stopped by then."""
     path = target.endpoints_path.with_name(ENDPOINTS_FILE)  # a multi-host cluster's mirror ends with this process
-    undo.arm(_send_calls, str(path), target.endpoints().genesis_hash, calls)
+    by_name = {f"{url} {request['method']}": (url, request) for url, request in calls}
+    with hold.take(dict.fromkeys(by_name, 1), _send_calls, str(path), target.endpoints().genesis_hash, by_name):
+        pass  # no undo call is under way after this, so the caller's own call comes last
 
 
-def _send_calls(endpoints_path: str, genesis_hash: str | None, calls: Sequence[UndoCall]) -> None:
+def _send_calls(remaining: Effects, endpoints_path: str, genesis_hash: str | None, calls: dict[str, UndoCall]) -> None:
     """Send the calls. The settings survive a restart, so a process that is down is waited for."""
     path = Path(endpoints_path)
     deadline = time.monotonic() + UNDO_RESTART_S_MAX
-    for url, request in calls:
+    for url, request in (call for name, call in calls.items() if name not in remaining):
         # A later cluster may have the same ports.
         while (endpoints := read_endpoints(path)) is not None and endpoints.genesis_hash == genesis_hash:
             if post_best_effort(find_secret(endpoints, path), url, orjson.dumps(request)):

@@ -13,9 +13,10 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Group
-from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.component import real_time as time
-from flashblocks.actors.hosts.signalling import arm_signal, send_signal, signal_process
+from flashblocks.actors.component.processes import identify_process
+from flashblocks.actors.hosts.signalling import connected_cluster, has_ended, send_signal, signal_survivors
+from flashblocks.chaos.faults.holds import Effects, Hold
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
 
@@ -58,6 +59,10 @@ class Fault:
     async def inject(self) -> None:
         """Apply the fault. Raises DrillError on failure."""
 
+    def has_ended(self) -> bool:
+        """Return whether the fault has lost its effect before it was lifted, as a hang whose victims were killed."""
+        return False
+
     async def lift(self) -> None:
         """Undo the fault."""
         self.abandon()
@@ -85,6 +90,24 @@ def select_victims(groups: Iterable[Group], actors: Sequence[str]) -> list[Victi
     return [Victim(group.name, actor, group.actors[actor].pid) for group in groups for actor in actors]
 
 
+class Suspension(Hold):
+    """Keeps processes stopped. A process that several faults have stopped stays so until the last one ends."""
+
+    def __init__(self, target: DrillTarget) -> None:
+        super().__init__(target, HANG)
+
+    def stop(self, pids: Iterable[int], then: signal.Signals = signal.SIGCONT) -> None:
+        """Send SIGSTOP now, and `then` at the release. Raises DrillError if a process does not exist."""
+        by_identity = {identify_process(pid): pid for pid in pids}
+        with self.take(dict.fromkeys(by_identity, 1), _signal_released, by_identity, then, connected_cluster()):
+            for pid in by_identity.values():
+                send_signal(pid, signal.SIGSTOP)
+
+
+def _signal_released(remaining: Effects, pids: dict[str, int], number: int, cluster: str) -> None:
+    signal_survivors({identity: pid for identity, pid in pids.items() if identity not in remaining}, number, cluster)
+
+
 class SignalFault(Fault):
     """Send SIGKILL, or send SIGSTOP followed by SIGCONT after `hold_s`."""
 
@@ -94,7 +117,7 @@ class SignalFault(Fault):
         self.hold_s = hold_s if kind == HANG else 0.0
         self._target = target
         self._signal = signal.SIGKILL if kind == KILL else signal.SIGSTOP
-        self._resume = Undo()
+        self._suspension = Suspension(target)
 
     async def inject(self) -> None:
         """Signal every victim. Raises DrillError if a process does not exist."""
@@ -103,18 +126,23 @@ class SignalFault(Fault):
     def send_signals(self) -> None:
         """Signal every victim."""
         if self._signal is signal.SIGSTOP:
-            arm_signal(self._resume, [victim.pid for victim in self.victims], signal.SIGCONT)
-        for victim in self.victims:
-            send_signal(victim.pid, self._signal)
+            self._suspension.stop(victim.pid for victim in self.victims)
+        else:
+            for victim in self.victims:
+                send_signal(victim.pid, self._signal)
+
+    def has_ended(self) -> bool:
+        """Return whether every process that this fault stopped has been killed since."""
+        return self._signal is signal.SIGSTOP and all(has_ended(victim.pid) for victim in self.victims)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until every victim is running (under a new pid if it was killed) and its group is in sync."""
-        old = {victim: victim.pid if self._signal is signal.SIGKILL else 0 for victim in self.victims}
+        old = {one: one.pid if self._signal is signal.SIGKILL or has_ended(one.pid) else 0 for one in self.victims}
         return await wait_until_restored(self._target, old, run)
 
     def abandon(self) -> None:
-        """Send SIGCONT to every process that this fault stopped."""
-        self._resume.run()
+        """Send SIGCONT to every process that no other fault keeps stopped."""
+        self._suspension.run()
 
 
 class KillAtFlashblock(SignalFault):
@@ -153,7 +181,7 @@ class KeepDown(Fault):
         self._target = target
         self._held_pids = {victim: victim.pid for victim in affected}
         self._hold_task: asyncio.Task[None] | None = None
-        self._kill_replacements = Undo()
+        self._suspension = Suspension(target)
 
     async def inject(self) -> None:
         """Kill the victims, and from then on suspend each process that Ray starts in their place."""
@@ -170,7 +198,8 @@ class KeepDown(Fault):
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until every victim has restarted and its group is in sync."""
-        return await wait_until_restored(self._target, self._held_pids, run)
+        old = {victim: pid if has_ended(pid) else victim.pid for victim, pid in self._held_pids.items()}
+        return await wait_until_restored(self._target, old, run)
 
     def abandon(self) -> None:
         """Allow replacement processes to run."""
@@ -181,7 +210,7 @@ class KeepDown(Fault):
         if self._hold_task is not None:
             self._hold_task.cancel()
             self._hold_task = None
-        self._kill_replacements.run()
+        self._suspension.run()
 
     async def _stop_replacements(self) -> None:
         while True:
@@ -191,9 +220,8 @@ class KeepDown(Fault):
                 if pid not in (0, held):
                     self._held_pids[victim] = pid
                     replacements = [each for old, each in self._held_pids.items() if each != old.pid]
-                    arm_signal(self._kill_replacements, replacements, signal.SIGKILL)
-                    with contextlib.suppress(ProcessLookupError):
-                        signal_process(pid, signal.SIGSTOP)
+                    with contextlib.suppress(DrillError):  # the next replacement is stopped in turn
+                        self._suspension.stop([pid, *replacements], then=signal.SIGKILL)
             await asyncio.sleep(HOLD_POLL_S)
 
 
@@ -229,6 +257,10 @@ class CombinedFault(Fault):
     async def inject(self) -> None:
         """Inject all faults concurrently."""
         await asyncio.gather(*(fault.inject() for fault in self._faults))
+
+    def has_ended(self) -> bool:
+        """Return whether all faults have ended."""
+        return all(fault.has_ended() for fault in self._faults)
 
     async def lift(self) -> None:
         """Lift all faults concurrently."""

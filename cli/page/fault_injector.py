@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.hosts.signalling import send_signal
+from flashblocks.actors.hosts.signalling import has_ended, send_signal
 from flashblocks.chaos.fault_span import FaultSpan
 from flashblocks.chaos.faults import network
 from flashblocks.chaos.faults.process import (
@@ -179,7 +179,7 @@ class FaultInjector:
             for instance, each, process in self._target.endpoints().components()
             if instance == name and component in ("", each)
         ]
-        if not victims or not all(victim.pid for victim in victims):
+        if not victims or any(has_ended(victim.pid) for victim in victims):
             raise DrillError(f"{_full_name(name, component)}: no running component with that name")
         return Restart(victims) if kind == RESTART else SignalFault(self._target, kind, victims)
 

@@ -29,7 +29,7 @@ from flashblocks.chaos.faults.file_damage import (
 from flashblocks.chaos.faults.full_disk import FullDisk
 from flashblocks.chaos.faults.outages import FAILING_CODES, FAILING_GAS
 from flashblocks.chaos.faults.parameters import clock_jump, slow_disk
-from flashblocks.chaos.faults.process import Victim
+from flashblocks.chaos.faults.process import ACTORS, Victim
 from flashblocks.chaos.target import DrillError
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
@@ -37,6 +37,7 @@ from flashblocks.execution.chain.store import ChainStore
 from flashblocks.execution.rpc.calls import call
 from flashblocks.raft.journal import Journal, JournalDamaged
 from tests.support.endpoints import make_group
+from tests.support.waiting import WAIT_S_MAX
 
 JOURNAL_BYTES = 1 << 16
 
@@ -112,6 +113,9 @@ async def test_full_disk_fails_writes_until_lifted(target, tmp_path):
         with pytest.MonkeyPatch.context() as patched:
             patched.setattr(full_disk, "BALLAST_BLOCK_BYTES", 8 << 20)
             await fault.inject()
+        shorter = FullDisk(target, group)
+        await shorter.inject()
+        await shorter.lift()
         with pytest.raises(OSError) as full:
             (data / group.name / "more").write_bytes(b"x" * 8192)
         assert full.value.errno == errno.ENOSPC
@@ -159,6 +163,9 @@ async def test_blocked_process_makes_no_progress_until_the_fault_is_lifted(targe
         fault = BlockedEventLoop(target, make_group("a", conductor={"pid": process.pid}))
         await fault.prepare()
         blocked_at = time.time()
+        shorter = BlockedEventLoop(target, make_group("a", conductor={"pid": process.pid}))
+        await shorter.prepare()
+        await shorter.lift()
         await asyncio.sleep(0.1)
         lifted_at = time.time()
         await fault.lift()
@@ -176,6 +183,17 @@ async def test_clock_jumps_and_is_restored(target, tmp_path):
         fault.abandon()
         while float(process.stdout.readline()) < first:
             pass
+
+
+async def test_overlapping_clock_jumps_add_up_and_end_separately(target, tmp_path):
+    with process_with_fault_points(tmp_path) as process:
+        group = make_group("a", **{actor: {"pid": process.pid} for actor in ACTORS})
+        first, second = (clock_jump(target, [group], hours * 3600) for hours in (1, 2))
+        for step, hours in ((first.inject, 1), (second.inject, 3), (second.lift, 1), (first.lift, 0)):
+            await step()
+            deadline = time.monotonic() + WAIT_S_MAX
+            while round((float(process.stdout.readline()) - time.time()) / 3600) != hours:
+                assert time.monotonic() < deadline, f"the clock is not {hours} hours ahead"
 
 
 def test_parameter_fault_kind_includes_value(target):

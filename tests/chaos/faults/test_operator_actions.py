@@ -32,11 +32,14 @@ def endpoints_entry(running: Cluster, group: Group):
     return make_group(group.name, conductor={"rpc": url, "pid": os.getpid()})
 
 
-async def test_abandon_resumes_paused_conductor(tmp_path: Path, target: DrillTarget) -> None:
+async def test_last_of_two_pauses_resumes_the_conductor(tmp_path: Path, target: DrillTarget) -> None:
     async with closing(target), cluster(tmp_path) as running:
         (group,) = running.groups
         fault = PauseConductors(target, [endpoints_entry(running, group)])
+        shorter = PauseConductors(target, [endpoints_entry(running, group)])
         await fault.prepare()
+        await shorter.prepare()
+        await shorter.lift()
         assert group.conductor.component.control.core.control.paused
         await asyncio.to_thread(fault.abandon)  # abandon blocks, and the conductor runs on this test's event loop
         assert not group.conductor.component.control.core.control.paused
