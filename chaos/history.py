@@ -200,7 +200,10 @@ class TransactionIncluded(msgspec.Struct, frozen=True, tag="included"):
 
 
 class TransactionSuperseded(msgspec.Struct, frozen=True, tag="superseded"):
-    """The client found that something else has used its transaction's nonce, such as a deposit from the account."""
+    """The client found that the chain need not seal its transaction.
+
+    Something else has used its nonce, or it was discarded on purpose, as by a revert or an operator's drop.
+    """
 
     at: float
     transaction: str

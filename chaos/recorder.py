@@ -21,6 +21,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.checking.evaluation import INCLUSION_DEADLINE_S, check_load_observed
 from flashblocks.chaos.checking.failover_causes import TRACE_S_MAX, to_traced_event
 from flashblocks.chaos.checking.leader_faults import OpenBlock
+from flashblocks.chaos.checking.rewinds import KEPT, RewindIndex
 from flashblocks.chaos.clients.node import find_public_url
 from flashblocks.chaos.clients.receipts import with_receipts
 from flashblocks.chaos.history import (
@@ -90,6 +91,8 @@ class StreamProgress:
         self._position += len(events)
         for event in events:
             self.open_block.record(event)
+            if isinstance(event, RewindAnnounced):  # each subscriber's comes after its last discarded flashblock
+                self._newest = min(self._newest, (event.number + 1, -1))
             if not isinstance(event, FlashblockSeen) or not event.edge:
                 continue
             self.counts[event.source] = self.counts.get(event.source, 0) + 1
@@ -342,7 +345,8 @@ class Recorder:
 
     async def _wait_until_sealed(self) -> tuple[int, int]:
         """Wait until every node has sealed the last streamed block, and return the range of blocks to read."""
-        numbers = [event.number for event in self.history if isinstance(event, FlashblockSeen) and event.edge]
+        streamed = [event for event in self.history if isinstance(event, FlashblockSeen) and event.edge]
+        numbers = [event.number for event in RewindIndex(self.history).by_discarding_rewind(streamed)[KEPT]]
         rebuilt = [event.number + 1 for event in self.history if isinstance(event, RewindAnnounced)]
         first = min(numbers + rebuilt)
         last = max(numbers)

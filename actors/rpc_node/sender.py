@@ -121,6 +121,7 @@ class RpcSender:
             "eth_sendRawTransactionSync": self.send_and_wait,
             "eth_getTransactionReceipt": self.receipt,
             "base_transactionStatus": self.transaction_status,
+            "flashblocks_dropReason": self.drop_reason,
         }
 
     def start(self) -> None:
@@ -207,6 +208,10 @@ class RpcSender:
             self._view.find_transaction(wanted) is not None or await self.find_queued_transaction(wanted) is not None
         )
         return {"status": "Known" if known else "Unknown"}
+
+    async def drop_reason(self, tx_hash: str) -> str | None:
+        """flashblocks_dropReason: return why an ingress has dropped the transaction, or None."""
+        return self._sent.drop_reason(to_bytes(tx_hash, 32))
 
     # Queries for the node's other methods
 

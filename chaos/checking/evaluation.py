@@ -455,7 +455,7 @@ def check_expectation(
 def _check_users_served(history: Sequence[HistoryEvent]) -> list[str]:
     """Return violation messages if the stream's cadence or users' preconfirmations suffered during the drill."""
     texts = []
-    sightings = first_sightings(history)
+    sightings = _progress(history)
     gaps_ms = sorted((after.at - before.at) * 1000 for before, after in pairwise(sightings))
     if percentile(gaps_ms, 99) > SERVING_INTERVAL_P99_MS_MAX:
         texts.append(f"not served: p99 between two flashblocks {percentile(gaps_ms, 99):.0f} ms")

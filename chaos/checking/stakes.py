@@ -48,17 +48,38 @@ class _Handover(NamedTuple):
 
 
 def find_stakes(history: Sequence[HistoryEvent], outcomes: Sequence[BlockOutcome]) -> list[Stake]:
-    """Return the stake of each failover, in order. What a rewind has withdrawn is not counted."""
+    """Return the stake of each failover, in order.
+
+    What a rewind has withdrawn counts only if the new leader had continued after it, which the checker has verified.
+    """
     streamed = [event for event in history if isinstance(event, FlashblockSeen) and event.edge]
     by_block: dict[int, list[FlashblockSeen]] = {}
-    for event in RewindIndex(history).by_discarding_rewind(streamed)[KEPT]:
+    branches = RewindIndex(history).by_discarding_rewind(streamed)
+    for event in branches.pop(KEPT, []):
         by_block.setdefault(event.number, []).append(event)
     handovers = [*_new_epochs(history, streamed), *_faults_without_new_epoch(history, streamed)]
     by_number = {outcome.number: outcome for outcome in outcomes}
     return [
-        _count(each, by_block.get(each.last.number, []), by_number)
+        _count_withdrawn(each, branches) or _count(each, by_block.get(each.last.number, []), by_number)
         for each in sorted(handovers, key=lambda each: each.last.at)
     ]
+
+
+def _count_withdrawn(handover: _Handover, branches: Mapping[int, Sequence[FlashblockSeen]]) -> Stake | None:
+    """Return the stake in a block that a later rewind has discarded, if the new leader had built on it by then."""
+    epoch, last, _ = handover
+    for branch in branches.values():
+        if last in branch and any(each.epoch >= epoch > 0 for each in branch):
+            stake = _count(handover, [each for each in branch if each.number == last.number], {})
+            # Block hashes chain, so a successor of `last` has kept it unless the block was built again.
+            is_continued = any(
+                each.parent_hash == last.block_hash or (each.number, each.index - 1) == (last.number, last.index)
+                for each in branch
+            )
+            versions = {(each.index, each.block_hash) for each in branch if each.number == last.number}
+            is_kept = is_continued and len(versions) == len(dict(versions))
+            return msgspec.structs.replace(stake, kept=stake.unsealed if is_kept else 0)
+    return None
 
 
 def _count(handover: _Handover, flashblocks: Sequence[FlashblockSeen], outcomes: Mapping[int, BlockOutcome]) -> Stake:

@@ -51,7 +51,7 @@ def transaction_waits(history: Sequence[HistoryEvent]) -> list[Wait]:
                 receipts.setdefault(event.transaction, event.at)
             case TransactionIncluded():
                 shown.setdefault(event.transaction, event.at)
-            case TransactionSuperseded():
+            case TransactionSuperseded() if event.transaction not in shown:
                 sent.pop(event.transaction, None)
             case FlashblockSeen(edge=True):
                 for transaction in event.transactions:

@@ -7,6 +7,7 @@ Other packages import from this module. A run has these parts, each in a module 
 
 1. `prepare_workload` deploys and funds what the mix needs.
 2. `LoadSender` sends, while `LoadTracker` follows each transaction, and passes its events to a `LoadObserver`.
+   `DiscardWatcher` follows the reverts, drops and account changes of a test.
 3. `build_report` sums up.
 """
 
@@ -19,6 +20,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from flashblocks.actors.cluster.endpoints import Endpoints
+from flashblocks.chaos.clients.load_discards import DiscardWatcher
 from flashblocks.chaos.clients.load_observers import (
     CONCURRENT_RECEIPT_POLLS_MAX,
     DrillObserver,
@@ -79,7 +81,7 @@ class LoadGenerator:
         """Fetch the nonces, and deploy and fund what the mix needs. `run` does so unless this was called."""
         if self._target.is_own_node:
             self._reader.url = await find_public_url(self._target.rpc_url)
-        self._workload = await prepare_workload(self._reader, self._target, self._options)
+        self._workload = await prepare_workload(self._reader, self._rpc, self._target, self._options)
         return self._workload
 
     async def run(self) -> LoadReport:
@@ -89,14 +91,16 @@ class LoadGenerator:
         try:
             workload = self._workload or await self.prepare()
             observer = self._create_observer(workload.first_head)
-            tracker = LoadTracker(self._reader, streams, options, observer, workload.first_head)
+            tracker = LoadTracker(self._reader, streams, options, observer, workload.first_head, workload.first_epoch)
             sender = LoadSender(rpc, options, workload, tracker, self._requests)
             if streams:
                 watchers.append(asyncio.create_task(tracker.watch_stream()))
                 if observer.needs_stream:
                     await tracker.wait_for_subscription()
             watchers.append(asyncio.create_task(tracker.watch_blocks()))
-            watchers.append(asyncio.create_task(tracker.watch_nonces()))
+            discards = DiscardWatcher(rpc, self._reader, tracker, workload.senders)
+            watchers.append(asyncio.create_task(discards.watch_rewinds()))
+            watchers.append(asyncio.create_task(discards.watch_accounts()))
             watchers.append(asyncio.create_task(tracker.gas_meter.run()))
             if options.resends:
                 watchers.append(asyncio.create_task(sender.resend_overdue()))

@@ -33,9 +33,10 @@ class LoadHistory:
         self._first_head = first_head
         self._has_stream = has_stream
         self._checker = RollingChecker()
-        self._event_count = self._epoch = 0
+        self._event_count = 0
         self._last_block = -1
-        self._is_rewound = False
+        self.is_rewound = False
+        """Whether a rewind has returned transactions to the pools."""
         self._violations: list[str] = []
         self._unsealed: dict[str, TransactionAcknowledged] = {}
         self._recent_blocks = deque[frozenset[str]](maxlen=RECENT_BLOCKS_MAX)
@@ -51,24 +52,26 @@ class LoadHistory:
 
     def record(self, event: HistoryEvent) -> None:
         """Take one observation."""
-        if isinstance(event, FlashblockSeen):
-            self._epoch = event.epoch
-            if event.number <= self._first_head:
-                return
-        elif isinstance(event, RewindAnnounced) and 0 < self._epoch < event.epoch:
-            self._is_rewound = True
-        elif isinstance(event, ObservedBlock):
-            self._recent_blocks.append(frozenset(event.transactions))
-            for transaction in event.transactions:
-                self._unsealed.pop(transaction, None)
-        if self._is_rewound:  # the load does not read the replaced blocks again
+        if isinstance(event, RewindAnnounced):  # see `forget_above`
+            return
+        if isinstance(event, FlashblockSeen) and event.number <= self._first_head:
             return
         if isinstance(event, ObservedBlock):
             self._last_block = event.number
+            self._recent_blocks.append(frozenset(event.transactions))
+            for transaction in event.transactions:
+                self._unsealed.pop(transaction, None)
         self._checker.record(event)
         self._event_count += 1
         if self._event_count % CHECK_EVERY_EVENTS == 0:
             self._check()
+
+    def forget_above(self, number: int) -> None:
+        """Check the blocks that a rewind has discarded for the last time, and expect others in their place."""
+        self._check()
+        self._checker.forget_above(number)
+        self._first_head = min(self._first_head, number)
+        self._last_block = min(self._last_block, number)
 
     def _check(self) -> None:
         self._violations += [f"{each.rule}: {each.text}" for each in self._checker.update()]
@@ -92,8 +95,8 @@ class LoadHistory:
             *doubts,
             *(self._checker.doubts(self._last_block) if self._has_stream and not doubts and not forgotten else []),
         ]
-        if self._is_rewound:
-            doubts.append("the chain was rewound, and the blocks after that were not checked")
+        if self.is_rewound:
+            doubts.append("the chain was rewound, and the transactions of the discarded blocks were not followed")
         return {
             "verdict": verdict_of(violations, doubts),
             "violations": tuple(violations[:VIOLATIONS_LISTED_MAX]),

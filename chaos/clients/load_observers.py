@@ -47,7 +47,13 @@ class LoadObserver:
         """Handle one of the load's transactions in a sealed block."""
 
     def on_superseded(self, transaction: str) -> None:
-        """Handle one of the load's transactions whose nonce something else has used."""
+        """Handle one of the load's transactions that was discarded on purpose, or whose nonce is used."""
+
+    def on_rewind(self, number: int) -> None:
+        """Handle a rewind, after which `on_block` gets the blocks after `number` again."""
+
+    def on_transactions_returned(self) -> None:
+        """Handle that the last rewind has dropped no transaction, so that the chain must include them again."""
 
     def conclude(self, doubts: Sequence[str], node_error: str) -> dict[str, Any]:
         """Return the verdict's fields of a `LoadReport`, or none if the load has no verdict."""
@@ -79,6 +85,14 @@ class VerdictObserver(LoadObserver):
         """Stop requiring that the transaction is sealed."""
         self._history.excuse(transaction)
 
+    def on_rewind(self, number: int) -> None:
+        """Let the checker forget the discarded blocks."""
+        self._history.forget_above(number)
+
+    def on_transactions_returned(self) -> None:
+        """Note the doubt, because this load no longer follows a transaction once it is sealed."""
+        self._history.is_rewound = True
+
     def conclude(self, doubts: Sequence[str], node_error: str) -> dict[str, Any]:
         """Return the checker's verdict."""
         return self._history.conclude(doubts, node_error)
@@ -105,6 +119,7 @@ class DrillObserver(LoadObserver):
         self._spawn = spawn
         self._sealed_up_to = first_head
         self._poll_count = 0
+        self._rewind_count = 0
 
     def on_signed(self, transaction: str) -> None:
         """Record the send."""
@@ -120,7 +135,7 @@ class DrillObserver(LoadObserver):
 
     def on_streamed(self, transaction: str, number: int) -> None:
         """Poll for the receipt as a wallet would, and record it if it arrives before the block is sealed."""
-        self._spawn(self._poll_receipt(transaction, number))
+        self._spawn(self._poll_receipt(transaction, number, self._rewind_count))
 
     def on_block(self, block: history.ObservedBlock) -> None:
         """End the polls for this block's receipts."""
@@ -134,12 +149,17 @@ class DrillObserver(LoadObserver):
         """Record that the transaction can no longer be sealed."""
         self._record(history.TransactionSuperseded(time.time(), transaction))
 
-    async def _poll_receipt(self, transaction: str, number: int) -> None:
+    def on_rewind(self, number: int) -> None:
+        """End the polls, because a receipt may now be of another block."""
+        self._rewind_count += 1
+        self._sealed_up_to = min(self._sealed_up_to, number)
+
+    async def _poll_receipt(self, transaction: str, number: int, rewind_count: int) -> None:
         if self._poll_count >= CONCURRENT_RECEIPT_POLLS_MAX:
             return
         self._poll_count += 1
         try:
-            while self._sealed_up_to < number:
+            while self._sealed_up_to < number and self._rewind_count == rewind_count:
                 with suppress(RpcNoResponse, RpcRejected):
                     if await self._rpc.call("eth_getTransactionReceipt", transaction) is not None:
                         self._record(history.TransactionPreconfirmed(time.time(), transaction, number))

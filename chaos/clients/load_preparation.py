@@ -8,13 +8,13 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from itertools import cycle
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.chaos.clients import erc20, exchange
 from flashblocks.chaos.clients.load_options import ERC20, SWAP, TRANSFER, LoadError, LoadOptions, LoadTarget
 from flashblocks.chaos.clients.load_sender import Signer, Workload, submit
+from flashblocks.chaos.clients.node import read_status
 from flashblocks.chaos.clients.senders import Sender, SenderPool
 from flashblocks.execution.primitives.signing import address_of
 from flashblocks.wire.hexadecimal import data
@@ -31,9 +31,10 @@ DEPLOY_S_MAX = 30.0
 POLL_RECEIPT_S = 0.05
 
 
-async def prepare_workload(rpc: RpcClient, target: LoadTarget, options: LoadOptions) -> Workload:
-    """Prepare the chain, and return the transactions to send. Raises LoadError."""
+async def prepare_workload(rpc: RpcClient, root: RpcClient, target: LoadTarget, options: LoadOptions) -> Workload:
+    """Prepare the chain, and return the transactions to send. `root` has the node's status. Raises LoadError."""
     node = _Node(rpc)
+    first_epoch = await _Node(root).epoch() if target.is_own_node else 0
     first_head = int(await node.call("eth_blockNumber"), 16)
     senders = SenderPool(target.chain_id, target.accounts, target.fees)
     for sender in senders.all:
@@ -48,7 +49,7 @@ async def prepare_workload(rpc: RpcClient, target: LoadTarget, options: LoadOpti
         deployed = await exchange.deploy_exchange(owner, node.confirm)
         await exchange.prepare_traders(deployed, owner, traders, wei_each, node.confirm)
         signers[SWAP] = lambda sender, recipient: deployed.sign_swap(sender)
-    return Workload(options.mix, signers, senders, cycle(traders), first_head)
+    return Workload(options.mix, signers, senders, traders, first_head, first_epoch)
 
 
 def _sign_transfer(sender: Sender, recipient: bytes) -> tuple[bytes, int]:
@@ -91,6 +92,10 @@ class _Node:
     async def call(self, method: str, *params: Any) -> Any:
         """Return the result of a call."""
         return await self._with_retries(partial(self._rpc.call, method, *params))
+
+    async def epoch(self) -> int:
+        """Return the newest leader epoch that the node knows, or 0."""
+        return int((await self._with_retries(partial(read_status, self._rpc))).get("epoch") or 0)
 
     async def confirm(self, transactions: Sequence[bytes]) -> list[dict[str, Any]]:
         """Send transactions, and return their receipts. Raises LoadError if one fails."""

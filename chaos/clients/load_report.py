@@ -108,8 +108,8 @@ def _doubts(counts: SendCounts, tracker: LoadTracker) -> list[str]:
 async def _explain(rpc: RpcClient, transaction: bytes, timing: TransactionTiming) -> NeverSeen:
     """Find out why an accepted transaction was never seen."""
     missing = timing.sender.lowest_released_nonce
-    if timing.is_superseded:
-        reason = "a deposit or another transaction of the account has used its nonce"
+    if timing.discard_reason:
+        reason = timing.discard_reason
     elif missing is not None and missing < timing.nonce:
         reason = f"waits for nonce {missing}, which was rejected"
     else:

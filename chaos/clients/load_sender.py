@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -14,6 +14,7 @@ import msgspec
 
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.chaos.clients.load_discards import REWOUND
 from flashblocks.chaos.clients.load_options import SWAP, LoadOptions
 from flashblocks.chaos.clients.load_tracker import LoadTracker, TransactionTiming
 from flashblocks.chaos.clients.senders import Sender, SenderPool
@@ -43,6 +44,7 @@ class Signed(NamedTuple):
     sender: Sender
     raw: bytes
     nonce: int
+    generation: int
 
 
 class Workload:
@@ -50,8 +52,9 @@ class Workload:
 
     Args:
         signers: The signer for each kind in `mix`.
-        traders: The sender of each next swap.
+        traders: The senders of the swaps, in turn.
         first_head: The head before the preparation.
+        first_epoch: The leader epoch at that time, or 0 if it is unknown.
     """
 
     def __init__(
@@ -59,14 +62,17 @@ class Workload:
         mix: Sequence[str],
         signers: Mapping[str, Signer],
         senders: SenderPool,
-        traders: Iterator[Sender],
+        traders: Sequence[Sender],
         first_head: int,
+        first_epoch: int,
     ) -> None:
         self.first_head = first_head
+        self.first_epoch = first_epoch
+        self.senders = list(dict.fromkeys([*senders.all, *traders]))
         self._mix = mix
         self._signers = signers
         self._senders = senders
-        self._traders = traders
+        self._traders = itertools.cycle(traders)
         self._rejected: dict[tuple[Sender, int], Signed] = {}  # by sender and released nonce
 
     def sign(self, number: int) -> Signed:
@@ -75,9 +81,13 @@ class Workload:
         kind = self._mix[number % len(self._mix)]
         if kind == SWAP:
             sender = next(self._traders)
-        if sender.lowest_released_nonce is not None:
-            return self._rejected.pop((sender, sender.take_nonce()))
-        return Signed(sender, *self._signers[kind](sender, bytes.fromhex(recipient.address[2:])))
+        if (nonce := sender.lowest_released_nonce) is not None:
+            rejected = self._rejected.pop((sender, nonce), None)
+            if rejected is not None and rejected.generation == sender.generation:
+                sender.take_nonce()
+                return rejected
+        raw, nonce = self._signers[kind](sender, bytes.fromhex(recipient.address[2:]))
+        return Signed(sender, raw, nonce, sender.generation)
 
     def release(self, rejected: Signed) -> None:
         """Make a rejected transaction its sender's next one, so that its nonce leaves no gap."""
@@ -131,7 +141,6 @@ class LoadSender:
         self._tracker = tracker
         self._requests = requests
         self._connection_slots = asyncio.Semaphore(CONNECTIONS_MAX)
-        self._unsealed: dict[bytes, bytes] = {}  # raw transactions by hash, oldest first; only with `resends`
         self.counts = SendCounts()
         self.errors: Counter[str] = Counter()
 
@@ -153,11 +162,12 @@ class LoadSender:
     async def _send(self, number: int, due_at: float) -> None:
         # Wait for a connection first. Otherwise queued calls would all time out, or follow a nonce rejected meanwhile.
         async with self._connection_slots:
+            await self._tracker.wait_for_rewind_to_end()
             await self._submit_until_answered(self._workload.sign(number), due_at)
 
     async def _submit_until_answered(self, signed: Signed, due_at: float) -> None:
         transaction = keccak256(signed.raw)
-        timing = TransactionTiming(signed.sender, signed.nonce, due_at)
+        timing = TransactionTiming(signed.sender, signed.raw, signed.nonce, due_at)
         self._tracker.on_signed(transaction, timing)
         backoff = Backoff(RETRY_S, RETRY_S_MAX)
         is_resend = False
@@ -173,14 +183,12 @@ class LoadSender:
             except RpcRejected as error:
                 self.counts.rejected += 1
                 self.errors[_error_summary(error)] += 1
-                if NONCE_USED_ERROR not in str(error):
+                if NONCE_USED_ERROR not in str(error) and timing.discard_reason != REWOUND:
                     self._tracker.on_send_failed(transaction, _error_summary(error))
                     self._workload.release(signed)
                 return
             else:
                 self.counts.accepted += 1
-                if self._options.resends:
-                    self._unsealed[transaction] = signed.raw
                 self._tracker.on_accepted(transaction, timing)
                 return
 
@@ -188,13 +196,10 @@ class LoadSender:
         """Send again the accepted transactions that are not sealed in time, until cancelled."""
         while True:
             await asyncio.sleep(RESEND_AFTER_S / 2)
-            for transaction, raw in list(self._unsealed.items()):
-                timing = self._tracker.timings.get(transaction)
-                if timing is None or not timing.is_awaited:
-                    del self._unsealed[transaction]
-                elif time.time() - timing.accepted_at > RESEND_AFTER_S:
+            for timing in list(self._tracker.timings.values()):
+                if timing.is_awaited and 0 < timing.accepted_at < time.time() - RESEND_AFTER_S:
                     with suppress(RpcNoResponse, RpcRejected):
-                        await submit(self._rpc, raw, is_resend=True)
+                        await submit(self._rpc, timing.raw, is_resend=True)
 
 
 def due_s(number: int, tps: float) -> float:

@@ -6,8 +6,7 @@ import asyncio
 import time
 from array import array
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
-from itertools import islice
+from typing import NamedTuple
 
 import msgspec
 
@@ -18,13 +17,18 @@ from flashblocks.chaos.clients.load_observers import LoadObserver
 from flashblocks.chaos.clients.load_options import LoadOptions, StreamUnavailable
 from flashblocks.chaos.clients.senders import Sender
 from flashblocks.chaos.clients.subscribers import Subscriber
-from flashblocks.wire.hexadecimal import WireError, data, to_int
+from flashblocks.wire.hexadecimal import WireError, data
 from flashblocks.wire.urls import url_origin
 
 SUBSCRIBE_S_MAX = 10.0
 SEALED_POLL_S = 0.2
-NONCE_POLL_S = 2.0
-NONCES_PER_POLL_MAX = 16
+
+
+class Rewind(NamedTuple):
+    """A rewind to block `number`, which began the leader epoch `epoch`."""
+
+    epoch: int
+    number: int
 
 
 class TransactionTiming(msgspec.Struct):
@@ -34,19 +38,28 @@ class TransactionTiming(msgspec.Struct):
     """
 
     sender: Sender
+    raw: bytes
     nonce: int
     due_at: float
     accepted_at: float = 0.0
     streamed_at: float = 0.0
     sealed_at: float = 0.0
     block_number: int = 0
-    is_superseded: bool = False
-    """Whether something else has used its nonce, so that it can never be sealed."""
+    was_included: bool = False
+    """Whether it has been in a flashblock or a block, even one that a rewind has discarded."""
+    discard_reason: str = ""
+    """Why the chain need not seal it, if so."""
+    is_lost: bool = False
 
     @property
     def is_awaited(self) -> bool:
         """Whether it may yet be sealed."""
-        return not self.sealed_at and not self.is_superseded
+        return not (self.sealed_at or self.discard_reason or self.is_lost)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether it may yet be sealed, and is in no flashblock."""
+        return self.is_awaited and not self.streamed_at
 
 
 class Latencies:
@@ -72,7 +85,13 @@ class LoadTracker:
     """Keeps each transaction's timing until it has passed every stage, and then only its latencies."""
 
     def __init__(
-        self, rpc: RpcClient, streams: Sequence[str], options: LoadOptions, observer: LoadObserver, first_head: int
+        self,
+        rpc: RpcClient,
+        streams: Sequence[str],
+        options: LoadOptions,
+        observer: LoadObserver,
+        first_head: int,
+        first_epoch: int,
     ) -> None:
         self._rpc = rpc
         self._streams = streams
@@ -81,12 +100,21 @@ class LoadTracker:
         self.timings: dict[bytes, TransactionTiming] = {}  # by hash
         self.latencies = Latencies()
         self.gas_meter = GasMeter(rpc)
+        self.newest_included_accepted_at = 0.0
+        """The latest time at which a transaction was accepted that the chain has included."""
+        # Rewinds
+        self.rewind: Rewind | None = None
+        """The rewind that the load has yet to follow."""
+        self.rewind_count = 0
+        self._is_rewinding = asyncio.Event()
+        self._is_following = asyncio.Event()
         # The stream
         self._subscribed = asyncio.Event()
+        self._epoch = first_epoch
         self.streamed_up_to = 0
         self.stream_error = ""
         # The sealed blocks
-        self._sealed_up_to = first_head
+        self.sealed_up_to = first_head
         self.sealed_count = 0
         self.node_error = ""
         """Why the last attempt to read the new blocks failed, if it did."""
@@ -130,14 +158,24 @@ class LoadTracker:
             self._subscribed.set()
         elif isinstance(event, history.FlashblockSeen):
             self._on_flashblock(event)
+        elif isinstance(event, history.RewindAnnounced) and 0 < self._epoch < event.epoch:  # old ones are repeated
+            self._epoch = event.epoch
+            self._on_rewind(Rewind(event.epoch, event.number))
 
     def _on_flashblock(self, flashblock: history.FlashblockSeen) -> None:
+        self._epoch = max(self._epoch, flashblock.epoch)
         self.streamed_up_to = flashblock.number
         for text in flashblock.transactions:
             timing = self.timings.get(bytes.fromhex(text[2:]))
             if timing is not None and not timing.streamed_at:
                 timing.streamed_at = flashblock.at
+                self._on_included(timing, flashblock.number)
                 self._observer.on_streamed(text, flashblock.number)
+
+    def _on_included(self, timing: TransactionTiming, number: int) -> None:
+        timing.block_number = number
+        timing.was_included = True
+        self.newest_included_accepted_at = max(self.newest_included_accepted_at, timing.accepted_at)
 
     # The sealed blocks
 
@@ -145,19 +183,24 @@ class LoadTracker:
         """Read each new sealed block until cancelled."""
         while True:
             try:
-                head = int(await self._rpc.call("eth_blockNumber"), 16)
-                while self._sealed_up_to < head:  # above the head, the rpc-node would return the open block
-                    block = await self._rpc.call("eth_getBlockByNumber", hex(self._sealed_up_to + 1), False)
-                    if block is None:
-                        break
-                    self._on_block(history.parse_sealed_block("the node", block), time.time())
+                await self._read_new_blocks()
                 self.node_error = ""
             except (RpcNoResponse, RpcRejected, WireError) as error:
                 self.node_error = str(error)
             await asyncio.sleep(SEALED_POLL_S)
 
+    async def _read_new_blocks(self) -> None:
+        await self.wait_for_rewind_to_end()
+        rewind_count = self.rewind_count
+        head = int(await self._rpc.call("eth_blockNumber"), 16)
+        while self.sealed_up_to < head:  # above the head, the rpc-node would return the open block
+            block = await self._rpc.call("eth_getBlockByNumber", hex(self.sealed_up_to + 1), False)
+            if block is None or self.rewind_count != rewind_count:
+                return
+            self._on_block(history.parse_sealed_block("the node", block), time.time())
+
     def _on_block(self, block: history.ObservedBlock, at: float) -> None:
-        self._sealed_up_to = block.number
+        self.sealed_up_to = block.number
         self._observer.on_block(block)
         if self._has_report:
             self.gas_meter.add_block(block.transactions, self.timings)
@@ -166,31 +209,55 @@ class LoadTracker:
             if timing is not None:
                 self.sealed_count += 1
                 timing.sealed_at = at
-                timing.block_number = block.number
+                self._on_included(timing, block.number)
                 self._observer.on_sealed(text, block.number, at)
         if not self._observer.follows_rewinds:
             self._retire([key for key, each in self.timings.items() if self._is_finished(each)])
 
-    # Nonces that the load has lost
+    # Rewinds, and other ways to discard a transaction
 
-    async def watch_nonces(self) -> None:
-        """Find the transactions whose nonce a deposit or another sender of their account has used, until cancelled."""
-        while True:
-            awaited = (each for each in self.timings.items() if each[1].is_awaited)
-            oldest = list(islice(awaited, NONCES_PER_POLL_MAX))
-            await asyncio.sleep(NONCE_POLL_S)
-            with suppress(RpcNoResponse, RpcRejected, WireError):
-                for transaction, timing in oldest:
-                    if timing.is_awaited and await self._is_superseded(transaction, timing):
-                        timing.is_superseded = True
-                        self._observer.on_superseded(data(transaction))
+    def _on_rewind(self, rewind: Rewind) -> None:
+        """Pause the load, and forget the blocks after the rewind's target."""
+        number = min(rewind.number, (self.rewind or rewind).number)
+        self.rewind = Rewind(rewind.epoch, number)
+        self.rewind_count += 1
+        self._is_following.clear()
+        self._is_rewinding.set()
+        self.sealed_up_to = min(self.sealed_up_to, number)
+        self.streamed_up_to = min(self.streamed_up_to, number)
+        for timing in self.timings.values():
+            if timing.block_number > number:
+                timing.streamed_at = timing.sealed_at = 0.0
+                timing.block_number = 0
+        self._observer.on_rewind(number)
 
-    async def _is_superseded(self, transaction: bytes, timing: TransactionTiming) -> bool:
-        count = await self._rpc.call("eth_getTransactionCount", timing.sender.address, hex(self._sealed_up_to))
-        if to_int(count) <= timing.nonce or timing.sealed_at:
-            return False
-        # After a rewind, it may be in a block whose number was read before.
-        return await self._rpc.call("eth_getTransactionReceipt", data(transaction)) is None
+    async def next_rewind(self) -> Rewind:
+        """Wait for a rewind that the load has yet to follow."""
+        while self.rewind is None:
+            await self._is_rewinding.wait()
+        return self.rewind
+
+    def on_rewind_followed(self, *, drops_transactions: bool) -> None:
+        """Resume the load, because the node has rewound and the nonces are right."""
+        self.rewind = None
+        self._is_rewinding.clear()
+        self._is_following.set()
+        if not drops_transactions:
+            self._observer.on_transactions_returned()
+
+    async def wait_for_rewind_to_end(self) -> None:
+        """Wait until no rewind remains to be followed."""
+        while self.rewind is not None:
+            await self._is_following.wait()
+
+    def waiting(self) -> list[tuple[bytes, TransactionTiming]]:
+        """Return the transactions that may yet be included, oldest first, each with its hash."""
+        return [each for each in self.timings.items() if each[1].is_waiting]
+
+    def discard(self, transaction: bytes, timing: TransactionTiming, reason: str) -> None:
+        """Stop expecting a transaction."""
+        timing.discard_reason = reason
+        self._observer.on_superseded(data(transaction))
 
     # The end of a transaction, and of the load
 
@@ -208,8 +275,8 @@ class LoadTracker:
         self._retire(list(self.timings))
 
     def is_all_sealed(self) -> bool:
-        """Return whether every accepted transaction is sealed, unless it is superseded."""
-        return not any(each.is_awaited for each in self.timings.values() if each.accepted_at)
+        """Return whether every accepted transaction is sealed, unless it was discarded or lost."""
+        return not self.rewind and not any(each.is_awaited for each in self.timings.values() if each.accepted_at)
 
     def is_stream_behind(self) -> bool:
         """Return whether the stream may yet deliver a transaction that is already sealed."""
@@ -221,5 +288,5 @@ class LoadTracker:
         return [
             (transaction, each)
             for transaction, each in self.timings.items()
-            if each.accepted_at and not (each.streamed_at or each.sealed_at)
+            if each.accepted_at and not each.was_included
         ]

@@ -35,6 +35,19 @@ async def find_public_url(url: str) -> str:
     return client.url
 
 
+async def call_if_served(rpc: RpcClient, method: str, *params: Any) -> Any:
+    """Return the result of a method that only our rpc-node has, or None from another node. Raises RpcNoResponse."""
+    try:
+        return await rpc.call(method, *params)
+    except RpcRejected:
+        return None
+
+
+async def read_status(rpc: RpcClient) -> dict[str, Any]:
+    """Return our rpc-node's status, or nothing from another node. Raises RpcNoResponse."""
+    return await call_if_served(rpc, "flashblocks_status") or {}
+
+
 class NodeClient(RpcClient):
     """A client whose errors name only the scheme, host and port of its URL, which may contain a provider's key."""
 

@@ -30,6 +30,8 @@ class Sender:
     def __init__(self, chain_id: int, address: str, private_key: str, fees: Fees = LOCAL_FEES) -> None:
         self.address = address
         self.nonce = 0
+        self.generation = 0
+        """How often nonces were taken back. It is added to the gas limit, so that no discarded hash is sent again."""
         self._released_nonces: list[int] = []
         self._chain_id = chain_id
         self._fees = fees
@@ -47,7 +49,7 @@ class Sender:
             to=to,
             value=value,
             data=data,
-            gas_limit=gas_limit,
+            gas_limit=gas_limit + self.generation,
             max_fee_per_gas=self._fees.max_fee_wei,
             max_priority_fee_per_gas=self._fees.tip_wei,
         )
@@ -56,6 +58,23 @@ class Sender:
     def release_nonce(self, nonce: int) -> None:
         """Release the nonce of a rejected transaction for reuse, so that the gap does not block later transactions."""
         heapq.heappush(self._released_nonces, nonce)
+
+    def free_nonce(self, nonce: int) -> None:
+        """Use the nonce of a dropped transaction again, for a different one."""
+        self.generation += 1
+        self.release_nonce(nonce)
+
+    def restart_at(self, nonce: int) -> None:
+        """Continue at `nonce`, after a rewind has dropped the account's transactions."""
+        self.generation += 1
+        self.nonce = nonce
+        self._released_nonces.clear()
+
+    def skip_to(self, nonce: int) -> None:
+        """Use no nonce below this one any more."""
+        self.nonce = max(self.nonce, nonce)
+        while self._released_nonces and self._released_nonces[0] < nonce:
+            heapq.heappop(self._released_nonces)
 
     @property
     def lowest_released_nonce(self) -> int | None:

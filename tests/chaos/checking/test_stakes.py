@@ -72,6 +72,18 @@ def test_a_rewinds_epoch_is_no_failover():
     assert "nothing was at stake: subscribers saw no failover" in format_result(result)
 
 
+@pytest.mark.parametrize("is_built_again", [False, True])
+def test_a_revert_hides_neither_the_stake_of_an_earlier_failover_nor_its_loss(is_built_again):
+    before = stream(100.0, range(1, 3), 1, LEADER, silent=(103.1, 103.45))
+    if is_built_again:
+        before = [*before, *with_changes(stream(104.0, range(2, 3), 2, LEADER), FlashblockSeen, block_hash="other")]
+    rewinds = [RewindAnnounced(106.5, source, 3, 1) for source in ("proxy-0 text", "proxy-0 frames")]
+    after = stream(107.0, range(2, 4), 3, LEADER)
+    result = evaluate([drill_started(count=0, tps=0), *before, *rewinds, *after, *chain(range(1, 4))])
+    assert result.stakes == [Stake(epoch=2, block=2, unsealed=5, kept=0 if is_built_again else 5, broken=0)]
+    assert result.verdict == ("fail" if is_built_again else "pass")
+
+
 def test_each_failover_has_its_own_figure():
     history = [*between_blocks(SealAnnounced(101.9, LEADER, 1, 1)), *stream(104.0, range(3, 4), 5, LEADER)]
     text = format_result(evaluate([*history, *chain(range(3, 4))]))

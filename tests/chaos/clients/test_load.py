@@ -12,7 +12,7 @@ import structlog
 
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.chaos import history
-from flashblocks.chaos.clients import load, load_sender, load_tracker
+from flashblocks.chaos.clients import load, load_discards, load_sender, load_tracker
 from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions, LoadTarget, quantiles
 from flashblocks.cli.load import _print_report
 from flashblocks.execution.primitives.transaction import decode_transaction
@@ -269,7 +269,7 @@ class DroppingNode(FakeNode):
 @pytest.mark.parametrize("has_deposit", [False, True])
 async def test_transaction_is_forgotten_unless_a_deposit_has_used_its_nonce(has_deposit, monkeypatch) -> None:
     monkeypatch.setattr(load, "SETTLE_S_MAX", 0.3)
-    monkeypatch.setattr(load_tracker, "NONCE_POLL_S", 0.02)
+    monkeypatch.setattr(load_discards, "POLL_S", 0.02)
     options = LoadOptions(tps=50, duration_s=0.1)
     async with serving(DroppingNode(has_deposit=has_deposit)) as endpoints:
         report = await LoadGenerator(LoadTarget.of(endpoints), options).run()
