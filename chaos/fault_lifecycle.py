@@ -15,6 +15,7 @@ from flashblocks.chaos.expectation import MAY_PAUSE, StreamExpectation
 from flashblocks.chaos.fault_span import FaultSpan
 from flashblocks.chaos.faults.process import Fault, fault_events
 from flashblocks.chaos.history import FaultLifted, HistoryEvent, LeaderObserved, ObservationEnded
+from flashblocks.chaos.observer_process import ScheduledLift
 from flashblocks.chaos.recorder import STEADY_S_MAX, Recorder
 from flashblocks.chaos.target import DrillError, DrillTarget
 
@@ -51,11 +52,11 @@ class FaultLifecycle:
         self._number = number
         self._recorder = recorder
         self._warn = warn
+        self._span = FaultSpan(target, fault)
         self._injections: list[HistoryEvent] = []
         self._in_effect_since = 0.0
         self._is_lifted_early = False
-        self._lift_due = asyncio.Event()
-        self._lift_timer: asyncio.TimerHandle | None = None
+        self._is_rescheduled = asyncio.Event()
         self._lift_time = math.inf
         self._lifting: asyncio.Task[float]
         self._following: asyncio.Task[None]
@@ -65,7 +66,6 @@ class FaultLifecycle:
 
         The leader is recorded only if the fault is `alone`, because asking a hung conductor would delay the injection.
         """
-        span = FaultSpan(self._target, self.fault)
         try:
             if self._recorder is not None and alone:
                 await self._record_leader(after=False)
@@ -76,13 +76,13 @@ class FaultLifecycle:
             injected_at = time.time()
             self._injections = fault_events(self.fault, self._number, injected_at)
             self._record(*self._injections)
-            await span.inject()
+            await self._span.inject()
         except BaseException:
             self.fault.abandon()
             raise
         self._in_effect_since = time.time()
         self._lifting = asyncio.create_task(self._lift_when_due())
-        span.report_after(self._lifting)
+        self._span.report_after(self._lifting)
         self._following = asyncio.create_task(self._follow(injected_at, epoch_before))
 
     async def _wait_for_stake(self, recorder: Recorder) -> None:
@@ -112,20 +112,13 @@ class FaultLifecycle:
         """Lift the fault at this Unix time, unless it is due earlier."""
         if at < self._lift_time:
             self._lift_time = at
-            self._set_lift_timer()
-
-    def _set_lift_timer(self) -> None:
-        """Wait in short steps, because the loop's clock does not count a stall of this process."""
-        if self._lift_timer is not None:
-            self._lift_timer.cancel()
-        if (left_s := self._lift_time - time.time()) <= 0:
-            self._lift_due.set()
-        elif self.is_in_effect():
-            self._lift_timer = asyncio.get_running_loop().call_later(min(left_s, LIFT_POLL_S), self._set_lift_timer)
+            self._is_rescheduled.set()
+            if self._recorder is not None and (undo := self.fault.whole_undo()) is not None:
+                self._recorder.schedule(ScheduledLift(self._number, undo.armed_call, at, self._in_effect_since))
 
     async def lift(self) -> None:
         """Lift the fault now, unless it has already ended."""
-        self._is_lifted_early |= not self._lift_due.is_set()
+        self._is_lifted_early |= time.time() < self._lift_time
         self.lift_at(time.time())
         await asyncio.wait([self._lifting])
         if not self._lifting.cancelled():
@@ -140,8 +133,8 @@ class FaultLifecycle:
 
     async def abandon(self) -> None:
         """Undo the fault at whatever stage it is, without waiting for recovery."""
-        if not self._lifting.done():
-            self._is_lifted_early |= not self._lift_due.is_set()
+        if not self._lifting.done() and self._cancel_scheduled_lift() is None:
+            self._is_lifted_early |= time.time() < self._lift_time
             self._record_lifted(time.time())
         self._lifting.cancel()
         self._following.cancel()
@@ -174,6 +167,7 @@ class FaultLifecycle:
                 await asyncio.sleep(lifted_at + OBSERVE_S - time.time())
         await self._outlast_faults(partial(self._record_leader, after=True))
         self._record(ObservationEnded(time.time(), self._number))
+        recorder.check_observers()
 
     async def _outlast_faults(self, wait: Callable[[], Awaitable[T]]) -> T:
         return await outlast_faults(wait, self._faults, blocks_caller=lambda: self._is_awaited)
@@ -186,14 +180,32 @@ class FaultLifecycle:
 
     async def _lift_when_due(self) -> float:
         """Undo the fault and return the Unix time at which that started."""
-        while not self._lift_due.is_set() and not self.fault.has_ended():
+        # Each step reads the real time, because the loop's clock does not count a stall of this process.
+        while (left_s := self._lift_time - time.time()) > 0 and not self.fault.has_ended():
+            self._is_rescheduled.clear()
             with suppress(TimeoutError):
-                async with asyncio.timeout(LIFT_POLL_S):
-                    await self._lift_due.wait()
+                async with asyncio.timeout(min(left_s, LIFT_POLL_S)):
+                    await self._is_rescheduled.wait()
+        if (at := self._cancel_scheduled_lift()) is not None:
+            self.fault.abandon()
+            return at
         at = time.time()
         await self.fault.lift()
         self._record_lifted(at)
         return at
+
+    def _cancel_scheduled_lift(self) -> float | None:
+        """Keep the observers' process from lifting the fault. If it has already done so, return the Unix time."""
+        if self._recorder is None:
+            return None
+        self._recorder.schedule(ScheduledLift(self._number))
+        self._recorder.record()
+        for event in self._recorder.history:
+            if isinstance(event, FaultLifted) and event.run == self._number:
+                self._lifted_at = event.at
+                self._span.end_at(event.at)
+                return event.at
+        return None
 
     def _record(self, *events: HistoryEvent) -> None:
         if self._recorder is not None:

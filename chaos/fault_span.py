@@ -37,7 +37,11 @@ class FaultSpan:
         if self._fault.hold_s or type(self._fault).lift is not Fault.lift:
             self._target.fault_reporter.guard(self._record(ABANDONED))
         else:
-            self._ended_at = time.time()
+            self.end_at(time.time())
+
+    def end_at(self, at: float) -> None:
+        """Note that the fault was over at this Unix time, however late it is reported."""
+        self._ended_at = at
 
     def report_after(self, lifting: asyncio.Future[Any]) -> None:
         """Report the span once `lifting` is done. If it is cancelled, the fault has been abandoned."""

@@ -2,8 +2,9 @@
 
     python -P -m flashblocks.chaos.observer_process
 
-It reads a `Plan` from stdin, and appends history events to stdout. That is a file, which unlike a pipe never makes it
-wait for its parent. It has a session of its own, out of reach of Ctrl-C and Ctrl-Z, and ends when its parent does.
+It reads a `Plan` from stdin, then any `ScheduledLift`, and appends history events to stdout. That is a file, which
+unlike a pipe never makes it wait for its parent. It has a session of its own, out of reach of Ctrl-C and Ctrl-Z, and
+ends when its parent does.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 from collections.abc import Coroutine
 from contextlib import ExitStack, suppress
 from typing import IO, Any
@@ -21,13 +23,17 @@ from typing import IO, Any
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints
+from flashblocks.actors.cluster.undo import run_call
 from flashblocks.actors.component.start_directory import ROOT, own_python, with_absolute_paths
 from flashblocks.chaos.clients.load import LoadError, drill_load
 from flashblocks.chaos.clients.rpc_observer import RpcObserver
-from flashblocks.chaos.clients.subscribers import EventRecorder, Subscriber
-from flashblocks.chaos.history import HistoryEvent
+from flashblocks.chaos.clients.subscribers import Subscriber
+from flashblocks.chaos.history import FaultLifted, HistoryEvent
 
 PARENT_POLL_S = 0.1
+LIFT_GRACE_S = 0.05
+"""How long the parent has to lift a fault itself."""
+MESSAGE_BYTES_MAX = 2**24
 LOAD_ERROR_STATUS = 3
 
 _EVENTS = msgspec.json.Decoder(HistoryEvent)
@@ -53,6 +59,15 @@ class Plan(msgspec.Struct, frozen=True):
     def conductor_sources(self) -> dict[str, str]:
         """Return each conductor's stream by the name of its subscriber."""
         return {f"{group.name}/conductor": group.conductor.ws for group in self.endpoints.groups}
+
+
+class ScheduledLift(msgspec.Struct, frozen=True):
+    """The end of fault `run` at the Unix time `at`, by an `Undo.armed_call`. Without a call, it cancels the last."""
+
+    run: int
+    call: str = ""
+    at: float = 0.0
+    in_effect_since: float = 0.0
 
 
 class ObserverProcess:
@@ -81,6 +96,10 @@ class ObserverProcess:
         """Start the observers and the load."""
         self._send(plan)
 
+    def schedule(self, lift: ScheduledLift) -> None:
+        """Have a fault lifted shortly after its time, unless that is cancelled first."""
+        self._send(lift)
+
     def read(self) -> list[HistoryEvent]:
         """Return the events that have been recorded since the last call."""
         with self._lock:
@@ -106,9 +125,10 @@ class ObserverProcess:
 
     def _send(self, message: msgspec.Struct) -> None:
         assert self._process.stdin is not None
-        with suppress(BrokenPipeError):  # `failure` tells why
-            self._process.stdin.write(msgspec.json.encode(message) + b"\n")
-            self._process.stdin.flush()
+        with self._lock, suppress(BrokenPipeError):  # `failure` tells why
+            if not self._process.stdin.closed:
+                self._process.stdin.write(msgspec.json.encode(message) + b"\n")
+                self._process.stdin.flush()
 
     def _read_file(self) -> list[HistoryEvent]:
         content = _read_from(self._events, self._offset)
@@ -136,14 +156,14 @@ def _describe_exit(status: int, errors: str) -> str:
     return f"the process of the observers and the load {cause}, so the chain was not checked; repeat the run"
 
 
-def _create_observers(plan: Plan, record: EventRecorder) -> list[Coroutine[Any, Any, None]]:
+def _create_observers(plan: Plan) -> list[Coroutine[Any, Any, None]]:
     observers: list[Subscriber | RpcObserver] = []
     for name, (url, frames) in plan.proxy_sources().items():
-        observers.append(Subscriber(name, [url], record, frames=frames, seals=True))
+        observers.append(Subscriber(name, [url], _record, frames=frames, seals=True))
     for name, url in plan.conductor_sources().items():
-        observers.append(Subscriber(name, [url], record, frames=True, edge=False, seals=True))
+        observers.append(Subscriber(name, [url], _record, frames=True, edge=False, seals=True))
     for node in plan.endpoints.rpc_nodes:
-        observers.append(RpcObserver(node.name, plan.public_urls[node.http], node.ws, record))
+        observers.append(RpcObserver(node.name, plan.public_urls[node.http], node.ws, _record))
     return [observer.run() for observer in observers]
 
 
@@ -154,20 +174,44 @@ async def _exit_with_parent(pid: int) -> None:
     os._exit(0)
 
 
-async def _observe(plan: Plan) -> None:
-    def record(event: HistoryEvent) -> None:
-        sys.stdout.buffer.write(msgspec.json.encode(event) + b"\n")
-        sys.stdout.buffer.flush()
+async def _lift_overdue_faults(messages: asyncio.StreamReader) -> None:
+    async def lift_when_overdue(lift: ScheduledLift) -> None:
+        await asyncio.sleep(lift.at + LIFT_GRACE_S - time.time())
+        await asyncio.to_thread(run_call, lift.call)
+        at = time.time()
+        _record(FaultLifted(at, lift.run, round(1000 * (at - lift.in_effect_since), 1)))
 
-    load = drill_load(plan.endpoints, plan.tps, record)
-    await asyncio.gather(_exit_with_parent(plan.parent_pid), *_create_observers(plan, record), load)
+    lifts: dict[int, asyncio.Task[None]] = {}  # one that fails leaves its fault to the parent
+    async for line in messages:
+        lift = msgspec.json.decode(line, type=ScheduledLift)
+        if lift.run in lifts:
+            lifts.pop(lift.run).cancel()
+        if lift.call:
+            lifts[lift.run] = asyncio.create_task(lift_when_overdue(lift))
+
+
+def _record(event: HistoryEvent) -> None:
+    sys.stdout.buffer.write(msgspec.json.encode(event) + b"\n")
+    sys.stdout.buffer.flush()
+
+
+async def _serve() -> None:
+    messages = asyncio.StreamReader(MESSAGE_BYTES_MAX)
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(messages), sys.stdin)
+    if line := await messages.readline():
+        plan = msgspec.json.decode(line, type=Plan)
+        await asyncio.gather(
+            _exit_with_parent(plan.parent_pid),
+            _lift_overdue_faults(messages),
+            *_create_observers(plan),
+            drill_load(plan.endpoints, plan.tps, _record),
+        )
 
 
 def main() -> int:
     """Carry out the plan on stdin until the parent ends or kills this process."""
     try:
-        if line := sys.stdin.buffer.readline():
-            asyncio.run(_observe(msgspec.json.decode(line, type=Plan)))
+        asyncio.run(_serve())
     except LoadError as error:
         print(error, file=sys.stderr)
         return LOAD_ERROR_STATUS

@@ -37,7 +37,7 @@ from flashblocks.chaos.history import (
     TransactionIncluded,
     TransactionSuperseded,
 )
-from flashblocks.chaos.observer_process import ObserverProcess, Plan
+from flashblocks.chaos.observer_process import ObserverProcess, Plan, ScheduledLift
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.wire.hexadecimal import WireError
 
@@ -135,6 +135,7 @@ class Recorder:
         self._stream = StreamProgress(self.history, self.record)
         self._background: list[asyncio.Task[Any]] = []
         self._observers: ObserverProcess | None = None
+        self._failure = ""
         self._lock = threading.Lock()
         self._sources: list[str] = []
         self._observed: list[str] = []  # the conductors and rpc-nodes
@@ -142,11 +143,28 @@ class Recorder:
         self._has_faulted_leader = False
 
     def record(self, *events: HistoryEvent) -> None:
-        """Append to the history what the observers have seen until now, and then `events`. Any thread may call it."""
+        """Append to the history what the observers have seen until now, and then `events`. Any thread may call it.
+
+        The history ends when the observers fail, because the time after that would look like an outage.
+        """
         with self._lock:
+            if self._failure:
+                return
             if self._observers is not None:
+                self._failure = self._observers.failure()
                 self.history.extend(self._observers.read())
-            self.history.extend(events)
+            self.history.extend([EvidenceMissing(time.time(), self._failure)] if self._failure else events)
+
+    def check_observers(self) -> None:
+        """Raise DrillError if the observers or the load have failed."""
+        self.record()
+        if self._failure:
+            raise DrillError(self._failure)
+
+    def schedule(self, lift: ScheduledLift) -> None:
+        """Have the observers' process lift a fault if this one does not in time. It replaces the fault's last."""
+        if self._observers is not None:
+            self._observers.schedule(lift)
 
     def prepare(self) -> None:
         """Launch the observers' process, which takes a moment. `start` or `stop` must follow."""
@@ -337,8 +355,7 @@ class Recorder:
 
     def _raise_background_error(self) -> None:
         """Raise DrillError if the observers or the load have failed, or the exception of a crashed task."""
-        if self._observers is not None and (failure := self._observers.failure()):
-            raise DrillError(failure)
+        self.check_observers()
         for task in self._background:
             if task.done():
                 task.result()

@@ -59,11 +59,16 @@ class Undo:
                 )
         _send(_pipes[self], self._call)
 
+    @property
+    def armed_call(self) -> str:
+        """The cleanup in a form that another process can pass to `run_call`, or "" if none is armed."""
+        return self._call if self in _pipes else ""
+
     def run(self) -> None:
         """Run the cleanup now, if one is armed. If it raises an exception or is interrupted, the guard repeats it."""
         if (pipe := _pipes.pop(self, None)) is not None:
             try:
-                _call(self._call)
+                run_call(self._call)
                 _send(pipe, "")
             finally:
                 os.close(pipe)
@@ -100,7 +105,8 @@ def _send(pipe: int, line: str) -> None:
         os.write(pipe, f"{line}\n".encode())
 
 
-def _call(line: str) -> None:
+def run_call(line: str) -> None:
+    """Run a cleanup that is given as `Undo.armed_call`."""
     module, name, arguments, keywords = json.loads(line)
     getattr(importlib.import_module(module), name)(*arguments, **keywords)
 
@@ -117,4 +123,4 @@ if sys.platform != "win32":
 if __name__ == "__main__":
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):  # the cleanup's children would inherit SIG_IGN
         signal.signal(number, signal.SIG_DFL)
-    _call(sys.stdin.read())
+    run_call(sys.stdin.read())

@@ -146,6 +146,10 @@ class NetworkPartition(Fault):
             self._rescan_task.cancel()
         self._heal.run()
 
+    def whole_undo(self) -> Undo:
+        """Return what removes the drop rules."""
+        return self._heal
+
     def _closed_ports(self) -> list[int]:
         """Return the ports on which a new connection would bridge the partition until the next scan."""
         return raft_ports(self._groups)

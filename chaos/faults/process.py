@@ -13,6 +13,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.component import real_time as time
 from flashblocks.actors.component.processes import identify_process
 from flashblocks.actors.hosts.signalling import connected_cluster, has_ended, send_signal, signal_survivors
@@ -66,6 +67,10 @@ class Fault:
     async def lift(self) -> None:
         """Undo the fault."""
         self.abandon()
+
+    def whole_undo(self) -> Undo | None:
+        """Return the `Undo` with which another process can lift the fault while this one is stalled, if any."""
+        return None
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the victims are running and in sync, and return the events to add to the history."""
@@ -143,6 +148,10 @@ class SignalFault(Fault):
     def abandon(self) -> None:
         """Send SIGCONT to every process that no other fault keeps stopped."""
         self._suspension.run()
+
+    def whole_undo(self) -> Undo:
+        """Return what resumes the processes."""
+        return self._suspension
 
 
 class KillAtFlashblock(SignalFault):

@@ -38,6 +38,7 @@ class ScriptedCluster(DrillTarget):
 
     silent_until = 0.0
     accepts_load = True
+    observers_failure = ""
     load_is_running = False
 
     @functools.cached_property
@@ -96,11 +97,14 @@ class ScriptedObservers:
         work = self._cluster.stream(record), self._cluster.load(plan.endpoints, plan.tps, record)
         self._tasks = list(map(asyncio.create_task, work))
 
+    def schedule(self, lift):
+        pass
+
     def read(self):
         return [self._events.popleft() for _ in range(len(self._events))]
 
     def failure(self):
-        return ""
+        return self._cluster.observers_failure
 
     def stop(self):
         for task in self._tasks:
@@ -130,6 +134,7 @@ def scripted_chain(endpoints_path, monkeypatch, chain_observers=()):
 
     monkeypatch.setattr(recorder, "ObserverProcess", lambda: ScriptedObservers(cluster))
     monkeypatch.setattr(recorder.Plan, "proxy_sources", lambda plan: ["proxy"])
+    monkeypatch.setattr("flashblocks.chaos.chain.STAKE_INDEX_MIN", 0)  # its blocks have no other
     for module, names in {
         recorder: ("POLL_S", "LEADER_RETAINED_S"),
         fault_lifecycle: ("OBSERVE_S",),

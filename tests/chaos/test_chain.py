@@ -215,6 +215,13 @@ def test_checked_raises_if_no_flashblock_was_observed(chain, monkeypatch):
     assert any(isinstance(event, DrillAborted) for event in check.report.history) and not check.report.passed
 
 
+def test_failure_of_the_observers_is_an_error_and_no_outage(chain):
+    with pytest.raises(ClusterError, match="was killed"), chain.checked(gap_ms_max=60_000) as report:
+        chain.target.observers_failure = "was killed"
+        chain.inject(NotedFault(hold_s=0))
+    assert report.result.verdict == "inconclusive" and "was killed" in report.result.doubts
+
+
 def test_faults_outside_checked_end_with_their_block_their_time_or_the_chain(chain):
     scoped, timed, forgotten = NotedFault(), NotedFault(), NotedFault()
     with chain.inject(scoped):
