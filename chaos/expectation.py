@@ -14,9 +14,9 @@ class StreamExpectation(StrEnum):
     CONTINUES = "goes on"
     """The stream may pause during failover. The drill measures the time to the next flashblock."""
     SERVES = "serves"
-    """The stream continues with only short pauses, and every transaction that users send is preconfirmed."""
+    """The stream continues with only short pauses, no send fails, and every transaction is preconfirmed soon."""
     UNAFFECTED = "unnoticed"
-    """Clients see no effect of the fault."""
+    """Clients see no effect of the fault: no pause of the stream, no failed send and no long wait."""
     HALTS = "halts"
     """The stream halts without a quorum and resumes with one: guarantee 2 (nothing lost) outranks availability."""
 

@@ -77,10 +77,12 @@ class StreamProgress:
         """Unix time at which the newest epoch was first seen."""
         self.counts: dict[str, int] = {}
         self.open_block = OpenBlock()
+        self._highest_index = 0
 
     def index_with_stake(self, index_min: int) -> int | None:
         """Return the newest flashblock's index if its block is unsealed, with a transaction from `index_min` on."""
         number, index = self._newest
+        index_min = min(index_min, self._highest_index)  # blocks may be shorter than that
         has_stake = any(index_min <= each <= index for each in self.open_block.unsealed.values())
         return index if number == self.open_block.number and has_stake else None
 
@@ -95,6 +97,7 @@ class StreamProgress:
                 self._newest = min(self._newest, (event.number + 1, -1))
             if not isinstance(event, FlashblockSeen) or not event.edge:
                 continue
+            self._highest_index = max(self._highest_index, event.index)
             self.counts[event.source] = self.counts.get(event.source, 0) + 1
             if (event.number, event.index) > self._newest:
                 self._newest = (event.number, event.index)

@@ -37,6 +37,7 @@ from flashblocks.chaos.reports.result_store import ResultStore
 from flashblocks.chaos.reports.summary import (
     format_cluster,
     format_findings,
+    format_gaps,
     format_pauses,
     format_preconfirmations,
     format_traces,
@@ -116,7 +117,7 @@ def format_soak_result(soak_result: SoakResult) -> str:
         f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}",
         format_preconfirmations(result),
         "faults: " + ", ".join(f"{name} {count}" for name, count in soak_result.faults.items()),
-        f"next flashblock after the fault: p50 {result.gap_ms_p50:.0f} ms, p99 {result.gap_ms_p99:.0f} ms",
+        format_gaps(result),
         *format_traces(result),
         growth_table(soak_result.growth),
     ]

@@ -145,6 +145,7 @@ class Audit:
             rpc_error=self.rpc_error,
             stream_error=self.stream_error,
             unjudged=tally.unchecked_flashblocks,
+            unread_receipts=tally.unread_receipts,
         )
 
     def _on_connection_change(self, event: ConnectionChanged) -> None:

@@ -21,6 +21,7 @@ from flashblocks.chaos.checking.checker import (
     UNREADABLE,
 )
 from flashblocks.chaos.checking.evidence import INCONCLUSIVE, PASS
+from flashblocks.chaos.checking.preconfirmations import format_unread_receipts
 from flashblocks.chaos.reports.timeline_svg import LABEL_PX, RIGHT_PX, WIDTH_PX, TimelineChart, stats_row
 
 RULE_DESCRIPTIONS = {
@@ -55,6 +56,7 @@ def render_audit_report(audit: Audit, rpc: str, now: float, *, final: bool = Tru
         f"The stream {'carries' if stats.tells_hashes else 'omits'} block hashes.</p>",
         *(f'<p class="sub">Not checked: {escape(text)}.</p>' for text in stats.doubts if final),
         '<p class="sub">No preconfirmation was checked.</p>' if final and not stats.preconfirmations else "",
+        f'<p class="sub">{format_unread_receipts(stats.unread_receipts)}.</p>' if stats.unread_receipts else "",
         f"<section>{_stats_section(stats)}</section>",
         _rules_table(stats, PASS if not state else INCONCLUSIVE),
         f"<section><h3>Longest wait for a flashblock, milliseconds; red bars have violations</h3>"
@@ -79,9 +81,8 @@ def _stats_section(stats: AuditStats) -> str:
         (f"{stats.broken_percent:.4f} %", "not honoured"),
         (f"{stats.flashblocks}", "flashblocks"),
         (f"{stats.blocks}", "blocks"),
-        (f"{interval.p50:.0f} ± {interval.deviation:.0f} ms", "flashblock interval"),
-        (f"{interval.p99:.0f} / {interval.most:.0f} ms", "p99 / longest"),
-        (f"{sealed.p50:.0f} / {sealed.p99:.0f} ms", "time to seal, p50 / p99"),
+        (f"{interval.p50:.0f} ± {interval.deviation:.0f} ms", f"flashblock interval; {interval.format_tail()}"),
+        (f"{sealed.p50:.0f} ms", f"median time to seal; {sealed.format_tail()}"),
         (f"{stats.longest_silence_ms:.0f} ms", "longest silence"),
         (f"{stats.connections}", "connections"),
         (f"{stats.disconnected_s:.0f} s", "disconnected"),

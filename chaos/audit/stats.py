@@ -7,10 +7,12 @@ import math
 import msgspec
 
 from flashblocks.chaos.checking.evidence import Verdict
+from flashblocks.chaos.checking.preconfirmations import format_outcomes, format_unread_receipts
 
 BUCKET_RATIO = 1.02  # ratio between adjacent histogram buckets, which gives 2 % resolution
 BUCKET_MS_MIN = 0.1
 BINS_MAX = 240
+P99_SAMPLES_MIN = 300
 INITIAL_BIN_S = 1.0
 
 
@@ -22,6 +24,10 @@ class Quantiles(msgspec.Struct, frozen=True):
     p99: float = 0.0
     most: float = 0.0
     deviation: float = 0.0
+
+    def format_tail(self) -> str:
+        """Format the maximum, after the p99 if there are enough samples for one."""
+        return f"p99 {self.p99:.0f}, " * (self.count >= P99_SAMPLES_MIN) + f"longest {self.most:.0f}"
 
 
 class LatencyHistogram:
@@ -107,7 +113,7 @@ class AuditStats(msgspec.Struct, frozen=True, kw_only=True):
     only what was checked, and `unjudged` counts the other flashblocks. `found` counts findings by rule. `not_in_block`
     counts preconfirmed transactions missing from their block, `came_later` those of them that a later block includes,
     `moved` transactions sealed in a different order, and `changed` those sealed with a different result. `interval`
-    leaves out disconnections.
+    leaves out disconnections. `unread_receipts` counts the preconfirmations whose sealed receipt was not served.
     """
 
     verdict: Verdict
@@ -136,8 +142,20 @@ class AuditStats(msgspec.Struct, frozen=True, kw_only=True):
     rpc_error: str
     stream_error: str
     unjudged: int
+    unread_receipts: int = 0
 
     @property
     def broken_percent(self) -> float:
         """The percentage of the checked preconfirmations that were dropped from their block, reordered or changed."""
         return 100 * self.broken / self.transactions if self.transactions else 0.0
+
+    def format_verdict(self) -> str:
+        """Format the verdict, with what it rests on."""
+        text = format_outcomes(self.preconfirmations, self.honoured, self.broken, self.unchecked)
+        if self.flashblocks and not self.preconfirmations:
+            text = (
+                f"{self.flashblocks} flashblocks were checked; they had no user transaction, and so no preconfirmation"
+            )
+        if self.unread_receipts:
+            text += f"; {format_unread_receipts(self.unread_receipts)}"
+        return f"{self.verdict.upper()}: {text}"

@@ -151,8 +151,9 @@ def check(history: Iterable[HistoryEvent], *, needs_transactions: bool = True) -
     evidence = Evidence()
     for event in events:
         evidence.record(event)
-    # Without a recorded end, the run ends with the last block that was read.
-    tally = total(outcomes, max(chain, default=-1) if evidence.last_block is None else evidence.last_block)
+    # Without a recorded end, the run ends with the last block that was read, or if none was, with the last streamed.
+    last_block = max(chain or (event.number for event in seen), default=-1)
+    tally = total(outcomes, last_block if evidence.last_block is None else evidence.last_block)
     positions = {(rewind, event.number, event.index) for rewind, branch in branches.items() for event in branch}
     transactions = {transaction for event in seen for transaction in event.transactions}
     counts = len(positions), len(chain), len(transactions)

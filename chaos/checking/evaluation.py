@@ -5,7 +5,9 @@ Evaluation is a pure function, so a saved history gives the same result later an
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence, Set
+from fnmatch import fnmatchcase
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -37,8 +39,9 @@ from flashblocks.chaos.checking.named_traces import (
     trace_failovers,
     trace_transaction,
 )
+from flashblocks.chaos.checking.quorum_losses import quorum_losses
 from flashblocks.chaos.checking.stakes import Stake, find_stakes
-from flashblocks.chaos.checking.waits import transaction_waits
+from flashblocks.chaos.checking.waits import SERVED_WAIT_MS_MAX, describe_poor_service, transaction_waits
 from flashblocks.chaos.expectation import MAY_PAUSE, RecoveryBound, StreamExpectation
 from flashblocks.chaos.history import (
     ActorRestored,
@@ -75,6 +78,8 @@ INCLUSION_DEADLINE_S = 10.0
 """An accepted transaction must be in a block within this time; otherwise the ingress failed to resend it."""
 HALT_GRACE_S = 2.0
 """How long in-flight flashblocks may still arrive after the quorum is lost."""
+EDGE_RESTARTING_DRILLS = ("rollout*", "rotate-secrets*")
+"""These restart the rpc-node that the load uses. Its clients must reconnect, so only the stream is unaffected."""
 OUTAGE = "outage"
 """The rule that `gap_ms_max` sets."""
 INTERRUPTED = "interrupted"
@@ -163,6 +168,8 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     """The block that was being built during the longest silence."""
     unobserved: list[str] = []
     """The streams and nodes to which the checker never connected. They are a doubt."""
+    unread_receipts: int = 0
+    """The preconfirmations whose streamed receipt was not compared, because the node did not serve the sealed one."""
 
     @property
     def at_stake(self) -> int:
@@ -205,10 +212,14 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
     violations = [f"{violation.rule}: {violation.text}" for violation in report.violations]
     window = window_silence(history)
     silence_ms = None if window is None else window.ms
-    if silence_ms is None or expect in MAY_PAUSE:
-        violations += check_expectation(history, runs, expect)
-    else:
-        violations += _check_window_expectation(silence_ms, expect)
+    silence = window or _silence_since_first_fault(history)
+    is_aborted = any(isinstance(event, DrillAborted) for event in history)
+    if expect is StreamExpectation.SERVES:
+        violations += _check_users_served(history, silence)
+    elif expect is StreamExpectation.UNAFFECTED:
+        violations += _check_unnoticed(history, runs, window, started)
+    elif expect is StreamExpectation.HALTS:
+        violations += _check_halted(history, runs, window, is_aborted=is_aborted)
     violations += _check_nothing_forgotten(history, report)
     doubts = list(report.doubts)
     has_begun = started is None or any(isinstance(event, FaultInjected | WindowOpened) for event in history)
@@ -231,9 +242,8 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
     doubts += check_fault_durations(history)
     if unobserved:
         doubts.append(f"the checker never connected to {', '.join(unobserved)}; {UNOBSERVED_ADVICE}")
-    if started is not None and not any(isinstance(event, DrillAborted) for event in history):
+    if started is not None and not is_aborted:
         doubts += check_stake(history, started, stakes, restarts)
-    silence = window or _silence_since_first_fault(history)
     waits = transaction_waits(history)
     return DrillResult(
         drill=started.drill if started is not None else "",
@@ -268,6 +278,7 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         slowest_transaction=trace_transaction(waits[-1], started) if waits else None,
         silent_block=None if silence is None else trace_block(history, *silence, started),
         unobserved=unobserved,
+        unread_receipts=report.tally.unread_receipts,
         **_counts(history, report),
     )
 
@@ -397,15 +408,6 @@ def _sightings_by_epoch(history: Sequence[HistoryEvent]) -> list[FirstSighting]:
     return sightings
 
 
-def _check_window_expectation(silence_ms: float, expect: StreamExpectation) -> list[str]:
-    """Check the expectation over a whole window, whose faults may overlap or be missing from the history."""
-    if expect is StreamExpectation.UNAFFECTED and silence_ms > UNAFFECTED_SILENCE_S_MAX * 1000:
-        return [f"noticed: no flashblock for {silence_ms:.0f} ms"]
-    if expect is StreamExpectation.HALTS and silence_ms < HALT_GRACE_S * 1000:
-        return [f"did not halt: the longest time without a flashblock was {silence_ms:.0f} ms"]
-    return []
-
-
 def _resume_ms(sightings: Sequence[FirstSighting], since: float, until: float, expect: StreamExpectation) -> float:
     """Return the milliseconds until the stream resumed, ignoring the dead leader's in-flight flashblocks.
 
@@ -424,49 +426,64 @@ def _resume_ms(sightings: Sequence[FirstSighting], since: float, until: float, e
     return round(((after[0].at if after else until) - since) * 1000, 1)
 
 
-def check_expectation(
-    history: Sequence[HistoryEvent], runs: Sequence[FaultRun], expect: StreamExpectation
+def _check_unnoticed(
+    history: Sequence[HistoryEvent], runs: Sequence[FaultRun], window: Silence | None, started: DrillStarted | None
 ) -> list[str]:
-    """Return a violation message for each way in which the stream departed from the drill's expectation."""
-    if expect is StreamExpectation.UNAFFECTED:
-        return [
-            f"noticed: fault {run.run}: no flashblock for {run.silence_ms:.0f} ms"
-            for run in runs
-            if run.silence_ms > UNAFFECTED_SILENCE_S_MAX * 1000
-        ]
-    if expect is StreamExpectation.SERVES:
-        return _check_users_served(history)
-    if expect is not StreamExpectation.HALTS:
-        return []
+    """Report what clients noticed. A window counts as a whole, because its faults may overlap or be unknown."""
+    silences = {f"fault {run.run}: ": run.silence_ms for run in runs} if window is None else {"": window.ms}
+    texts = [
+        f"{place}no flashblock for {ms:.0f} ms"
+        for place, ms in silences.items()
+        if ms > UNAFFECTED_SILENCE_S_MAX * 1000
+    ]
+    drill = started.drill if started is not None and started.count else ""
+    if not any(fnmatchcase(drill, pattern) for pattern in EDGE_RESTARTING_DRILLS):
+        texts += describe_poor_service(history)
+    return [f"noticed: {text}" for text in texts]
+
+
+def _check_halted(
+    history: Sequence[HistoryEvent], runs: Sequence[FaultRun], window: Silence | None, *, is_aborted: bool
+) -> list[str]:
+    """Report flashblocks that were published without a quorum, or a window in which the stream never halted."""
+    if window is None:
+        injected = {event.run: event.at for event in history if isinstance(event, FaultInjected)}
+        lifted = {event.run: event.at for event in reversed(history) if isinstance(event, FaultLifted)}
+        losses = [(f"fault {run.run}: ", injected[run.run], lifted.get(run.run, 0.0)) for run in runs]
+    else:
+        losses = [("", since, until) for since, until in quorum_losses(history)]
+    sightings = _progress(history)
     texts = []
-    sightings = first_sightings(history)
-    for run in runs:
-        injected_at = min(event.at for event in history if isinstance(event, FaultInjected) and event.run == run.run)
-        lifted = min(
-            (event.at for event in history if isinstance(event, FaultLifted) and event.run == run.run), default=0.0
-        )
-        late = [event for event in sightings if injected_at + HALT_GRACE_S < event.at < lifted]
-        if late:
-            text = f"did not halt: fault {run.run}: {len(late)} flashblocks were published without a quorum"
-            texts.append(f"{text}, the first is {late[0].number}/{late[0].index}")
-    return texts
+    for place, since, until in losses:
+        if late := [event for event in sightings if since + HALT_GRACE_S < event.at < until]:
+            first = f"{late[0].number}/{late[0].index}"
+            texts.append(f"{place}{len(late)} flashblocks were published without a quorum, the first is {first}")
+    if window is not None and not is_aborted:  # an aborted block may not have reached its fault
+        held_s = max((until - since for _, since, until in losses), default=math.inf)
+        if window.ms < 1000 * min(HALT_GRACE_S, max(INTERRUPTION_S, held_s - INTERRUPTION_S)):
+            texts.append(f"the longest time without a flashblock was {window.ms:.0f} ms")
+    return [f"did not halt: {text}" for text in texts]
 
 
-def _check_users_served(history: Sequence[HistoryEvent]) -> list[str]:
+def _check_users_served(history: Sequence[HistoryEvent], silence: Silence | None) -> list[str]:
     """Return violation messages if the stream's cadence or users' preconfirmations suffered during the drill."""
     texts = []
     sightings = _progress(history)
     gaps_ms = sorted((after.at - before.at) * 1000 for before, after in pairwise(sightings))
     if percentile(gaps_ms, 99) > SERVING_INTERVAL_P99_MS_MAX:
-        texts.append(f"not served: p99 between two flashblocks {percentile(gaps_ms, 99):.0f} ms")
+        texts.append(f"p99 between two flashblocks {percentile(gaps_ms, 99):.0f} ms")
+    elif silence is not None and silence.ms > SERVED_WAIT_MS_MAX:
+        texts.append(f"no flashblock for {silence.ms:.0f} ms")
     shown = {
         each for event in history if isinstance(event, FlashblockSeen) and event.edge for each in event.transactions
     }
     end = sightings[-1].at - INCLUSION_DEADLINE_S if sightings else 0.0
     sent = {event.transaction for event in history if isinstance(event, TransactionSent) and event.at < end}
     if missing := sent - shown - _superseded(history):
-        texts.append(f"not served: {len(missing)} of {len(sent)} transactions were not preconfirmed")
-    return texts
+        texts.append(f"{len(missing)} of {len(sent)} transactions were not preconfirmed")
+    else:
+        texts += describe_poor_service(history)
+    return [f"not served: {text}" for text in texts]
 
 
 def _check_nothing_forgotten(history: Sequence[HistoryEvent], report: CheckReport) -> list[str]:

@@ -6,7 +6,14 @@ from collections.abc import Sequence
 from typing import Final, Literal
 
 from flashblocks.chaos.checking.preconfirmations import Tally
-from flashblocks.chaos.history import EvidenceMissing, FlashblockSeen, HistoryEvent, RecordingEnded, RewindAnnounced
+from flashblocks.chaos.history import (
+    DrillAborted,
+    EvidenceMissing,
+    FlashblockSeen,
+    HistoryEvent,
+    RecordingEnded,
+    RewindAnnounced,
+)
 
 Verdict = Literal["pass", "fail", "inconclusive"]
 PASS: Final = "pass"
@@ -30,6 +37,7 @@ class Evidence:
         """The subscribers that have received nothing new since the run ended."""
         self._newest: dict[str, tuple[int, int]] = {}  # by subscriber
         self._reasons: list[str] = []
+        self._reason_for_unread = "no node served their sealed blocks"
 
     def record(self, event: HistoryEvent) -> None:
         """Take the next event of the history."""
@@ -44,6 +52,8 @@ class Evidence:
             self.silent = set(self._newest)
         elif isinstance(event, EvidenceMissing):
             self._reasons.append(event.reason)
+        elif isinstance(event, DrillAborted):
+            self._reason_for_unread = "the run ended before their sealed blocks were read"
 
     def forget_above(self, number: int) -> None:
         """Expect the blocks after `number` to be streamed again."""
@@ -59,7 +69,7 @@ class Evidence:
         if tally.unchecked_flashblocks:
             texts.append(
                 f"{tally.unchecked_flashblocks} flashblocks with {tally.unchecked} preconfirmations were not checked, "
-                "because no node served their sealed blocks"
+                f"because {self._reason_for_unread}"
             )
         if not self._newest:
             texts.append("nothing was checked, because no flashblock was received")

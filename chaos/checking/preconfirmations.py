@@ -48,6 +48,8 @@ class Tally(msgspec.Struct, frozen=True):
     reordered: int = 0
     unchecked: int = 0
     changed: int = 0
+    unread_receipts: int = 0
+    """The preconfirmations that were streamed with a receipt, in a block whose receipts were not read."""
 
     def __add__(self, other: Tally) -> Tally:
         return Tally(*map(sum, zip(msgspec.structs.astuple(self), msgspec.structs.astuple(other), strict=True)))
@@ -99,6 +101,13 @@ def format_outcomes(seen: int, honoured: int, broken: int, unchecked: int) -> st
     return f"{seen} preconfirmation{'s' * (seen > 1)}: {honoured} honoured, {broken} broken, {unchecked} unchecked"
 
 
+def format_unread_receipts(count: int) -> str:
+    """Say what a run could not see of its preconfirmations' results."""
+    return (
+        f"{count} streamed receipts were not compared, only receipts roots: the node did not serve eth_getBlockReceipts"
+    )
+
+
 def total(outcomes: Iterable[BlockOutcome], last_block: int) -> Tally:
     """Add up the outcomes. A block after `last_block` is outside the run, and counts only if it was checked."""
     return sum((each.tally for each in outcomes if each.tally.blocks or each.number <= last_block), Tally())
@@ -137,6 +146,9 @@ def _compare_block(
     changed = (BrokenPreconfirmation(transaction, "changed", number, number) for transaction in changes)
     broken = tuple(each for each in (*(each for _, each in misplaced), *changed) if each.transaction in preconfirmed)
     counts: dict[str, int] = {fate: count for fate, count in Counter(each.fate for each in broken).items()}
+    if not block.receipts:
+        with_receipt = {each for event in flashblocks if any(event.receipts) for each in event.preconfirmed}
+        counts["unread_receipts"] = len(with_receipt)
     tally = Tally(blocks=1, flashblocks=len(indices), honoured=len(preconfirmed) - len(broken), **counts)
     return BlockOutcome(number, tally, broken, misplaced, tuple(dict.fromkeys(changes.values())))
 

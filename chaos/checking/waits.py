@@ -12,6 +12,7 @@ from flashblocks.chaos.history import (
     FlashblockSeen,
     HistoryEvent,
     RecordingEnded,
+    SendFailed,
     TransactionAcknowledged,
     TransactionIncluded,
     TransactionPreconfirmed,
@@ -20,6 +21,9 @@ from flashblocks.chaos.history import (
     WindowOpened,
 )
 from flashblocks.tracing.context import SLOW_S
+
+SERVED_WAIT_MS_MAX = 3000.0
+"""The longest wait of a user who is being served. It allows for a failover on a slow machine."""
 
 
 class Wait(NamedTuple):
@@ -61,8 +65,7 @@ def transaction_waits(history: Sequence[HistoryEvent]) -> list[Wait]:
             case _:
                 continue
         newest = max(newest, event.at)
-    since = next((event.at for event in history if isinstance(event, WindowOpened | FaultInjected)), 0.0)
-    until = next((event.at for event in history if isinstance(event, RecordingEnded)), math.inf)
+    since, until = _run_period(history)
     waits = []
     for transaction, at in sent.items():
         ended = receipts.get(transaction) or shown.get(transaction)
@@ -70,3 +73,26 @@ def transaction_waits(history: Sequence[HistoryEvent]) -> list[Wait]:
         if at < until and end >= since and (ended is not None or end - at > SLOW_S):
             waits.append(Wait(round(1000 * (end - at), 1), transaction, ended is not None))
     return sorted(waits)
+
+
+def describe_poor_service(history: Sequence[HistoryEvent]) -> list[str]:
+    """Describe the sends that failed during the run, and the transactions that waited too long."""
+    since, until = _run_period(history)
+    superseded = {event.transaction for event in history if isinstance(event, TransactionSuperseded)}
+    failed = [
+        event
+        for event in history
+        if isinstance(event, SendFailed) and since <= event.at < until and event.transaction not in superseded
+    ]
+    texts = [f"{len(failed)} sends failed, the first with {failed[0].error}"] if failed else []
+    if slow := [each for each in transaction_waits(history) if each.ms > SERVED_WAIT_MS_MAX]:
+        texts.append(
+            f"{len(slow)} transactions waited more than {SERVED_WAIT_MS_MAX:.0f} ms for a preconfirmation, "
+            f"the slowest {slow[-1].ms:.0f} ms"
+        )
+    return texts
+
+
+def _run_period(history: Sequence[HistoryEvent]) -> tuple[float, float]:
+    since = next((event.at for event in history if isinstance(event, WindowOpened | FaultInjected)), 0.0)
+    return since, next((event.at for event in history if isinstance(event, RecordingEnded)), math.inf)

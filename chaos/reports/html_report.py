@@ -20,6 +20,7 @@ from flashblocks.chaos.reports.summary import (
     format_ms,
     format_pause_figures,
     format_pauses,
+    longest_gap_ms,
     named_traces,
 )
 from flashblocks.chaos.reports.timeline_svg import TimelineChart, gap_bars, stats_row
@@ -95,7 +96,7 @@ def _overview_table(outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, Dr
             f'<td class="number">{format_ms(result.wait_ms_max)}</td>'
             f'<td class="number">{format_pause_figures(result)[0]}</td>'
             f'<td class="number">{result.gap_ms_p50:.0f}</td>'
-            f'<td class="number">{result.gap_ms_p99:.0f}</td>'
+            f'<td class="number">{longest_gap_ms(result):.0f}</td>'
             f"<td>{escape(format_bound(drill.bound if drill else None))}{_bound_mark(result.within_bound)}</td>"
             f'<td class="number">{result.lost}</td><td class="number">{result.duplicates}</td>'
             f'<td class="number">{result.gaps}</td><td class="number">{result.flashblocks}</td></tr>'
@@ -107,10 +108,10 @@ def _overview_table(outcomes: Sequence[DrillOutcome], catalogue: Mapping[str, Dr
         "longest wait, ms",
         f"{PAUSE}, p50 ms",
         "next flashblock, p50 ms",
-        "p99 ms",
+        "max ms",
     )
     more = ("lost", "duplicates", "gaps", "flashblocks")
-    header = "".join(f'<th class="number">{head}</th>' for head in heads) + "<th>bound p50 / p99</th>"
+    header = "".join(f'<th class="number">{head}</th>' for head in heads) + "<th>bound p50 / tail</th>"
     header += "".join(f'<th class="number">{head}</th>' for head in more)
     return f'<div class="table"><table><tr><th>drill</th><th>verdict</th>{header}</tr>{"".join(rows)}</table></div>'
 

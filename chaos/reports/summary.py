@@ -10,7 +10,7 @@ from flashblocks.actors.component.terminal import print_wrapped, wrap
 from flashblocks.chaos.checking.evaluation import OUTAGE, DrillResult, FaultRun, percentile
 from flashblocks.chaos.checking.failover_causes import describe_failover
 from flashblocks.chaos.checking.named_traces import NamedTrace
-from flashblocks.chaos.checking.preconfirmations import format_outcomes
+from flashblocks.chaos.checking.preconfirmations import format_outcomes, format_unread_receipts
 from flashblocks.chaos.drills.definition import DrillEntry
 from flashblocks.chaos.expectation import RecoveryBound
 from flashblocks.chaos.faults.process import ACTORS
@@ -126,7 +126,7 @@ def _format_violations(result: DrillResult) -> list[str]:
 
 
 def format_experience(result: DrillResult) -> list[str]:
-    """Return the lines on the stake, the longest silence and the transactions' waits."""
+    """Return the lines on the stake, the longest silence, the transactions' waits, and unread receipts."""
     lines = _format_stakes(result)
     if (silence_ms := result.longest_silence_ms) is not None:
         meaning = " between two flashblocks" if is_delay(silence_ms, result.interval_ms) else ""
@@ -135,6 +135,8 @@ def format_experience(result: DrillResult) -> list[str]:
         waiting = ", and still waiting" if result.slowest_transaction.is_waiting else ""
         median, longest = map(format_ms, (result.wait_ms_p50, result.wait_ms_max))
         lines.append(f"transactions waited for a preconfirmation: median {median} ms, longest {longest} ms{waiting}")
+    if result.unread_receipts:
+        lines.append(format_unread_receipts(result.unread_receipts))
     return lines
 
 
@@ -245,7 +247,7 @@ def _details(result: DrillResult, bound: RecoveryBound | None) -> list[str]:
         lines.append(f"failovers with another cause: {'; '.join(result.other_failovers)}")
     lines += format_pauses(result)
     if result.runs:
-        lines.append(f"next flashblock after the fault: p50 {result.gap_ms_p50:.0f} ms, p99 {result.gap_ms_p99:.0f} ms")
+        lines.append(format_gaps(result))
     if bound is not None and result.within_bound is not None:
         side = "within" if result.within_bound else "above"
         lines.append(f"  {side} an idle machine's bound of {format_bound(bound)} (not part of the verdict)")
@@ -253,6 +255,18 @@ def _details(result: DrillResult, bound: RecoveryBound | None) -> list[str]:
     if result.preconfirmations and (others := result.transactions - result.preconfirmations) > 0:
         lines.append(f"  {others} more transactions were deposits, or were streamed after the run")
     return [*lines, f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}"]
+
+
+def format_gaps(result: DrillResult) -> str:
+    """Format the time from each fault to the next flashblock. A drill has too few faults for a higher percentile."""
+    longest = f"{longest_gap_ms(result):.0f} ms"
+    figures = longest if len(result.runs) == 1 else f"p50 {result.gap_ms_p50:.0f} ms, max {longest}"
+    return f"next flashblock after the fault: {figures}"
+
+
+def longest_gap_ms(result: DrillResult) -> float:
+    """Return the longest time from a fault to the next flashblock, or without a timed fault, the longest silence."""
+    return max((run.gap_ms for run in result.runs), default=result.gap_ms_max)
 
 
 def format_preconfirmations(result: DrillResult) -> str:

@@ -253,7 +253,7 @@ def gap_bars(runs: Sequence[FaultRun], bound: tuple[float, float] | None) -> str
                 f'<text class="value" x="{middle:.1f}" y="{base - bar_height - 4:.1f}">{run.gap_ms:.0f}</text>'
             )
             parts.append(f'<text class="value" x="{middle:.1f}" y="{base + 14}">{run.run}</text>')
-    for name, value in zip(("p50 bound", "p99 bound"), bound or (), strict=False):
+    for name, value in zip(("p50 bound", "tail bound"), bound or (), strict=False):
         y = base - value / maximum * (base - 14)
         parts.append(f'<line class="bound" x1="{LABEL_PX}" x2="{WIDTH_PX - RIGHT_PX}" y1="{y:.1f}" y2="{y:.1f}"/>')
         parts.append(f'<text class="name" x="{LABEL_PX - 8}" y="{y + 4:.1f}">{name} {value:.0f} ms</text>')

@@ -74,7 +74,6 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
 def run(options: argparse.Namespace) -> int:
     """Run the audit. Exit with 0 if it passed, 1 if it found violations, and 2 if it is inconclusive or cannot run."""
     from flashblocks.chaos.audit.auditor import Audit
-    from flashblocks.chaos.checking.preconfirmations import format_outcomes
     from flashblocks.wire.urls import url_origin
 
     _check_options(options)
@@ -98,8 +97,7 @@ def run(options: argparse.Namespace) -> int:
         for text in figures.doubts:
             print_notice(f"flashblocks audit: {text}")
         if not options.json:
-            counts = format_outcomes(figures.preconfirmations, figures.honoured, figures.broken, figures.unchecked)
-            print_line(f"{figures.verdict.upper()}: {counts}")
+            print_line(figures.format_verdict())
     return exit_status(figures.verdict)
 
 

@@ -58,10 +58,10 @@ def statistics_table(figures: AuditStats) -> Table:
         ("  unchecked", f"{figures.unchecked}"),
         (
             "flashblock interval",
-            f"{interval.p50:.0f} ± {interval.deviation:.0f} ms, p99 {interval.p99:.0f}, longest {interval.most:.0f}",
+            f"{interval.p50:.0f} ± {interval.deviation:.0f} ms, {interval.format_tail()}",
         ),
         ("longest silence", f"{figures.longest_silence_ms:.0f} ms"),
-        ("time to seal", f"p50 {sealed.p50:.0f} ms, p99 {sealed.p99:.0f}, longest {sealed.most:.0f}"),
+        ("time to seal", f"p50 {sealed.p50:.0f} ms, {sealed.format_tail()}"),
         ("violations", ", ".join(f"{count} × {rule}" for rule, count in figures.found.items()) or "none"),
         ("connections", f"{figures.connections}, disconnected for {figures.disconnected_s:.1f} s"),
     ]

@@ -9,6 +9,7 @@ import os
 import signal
 import subprocess
 import threading
+import time
 from pathlib import Path
 
 import msgspec
@@ -16,7 +17,8 @@ import pytest
 
 from flashblocks.actors.hosts import signalling
 from flashblocks.actors.local import ray_access
-from flashblocks.chaos import recorder
+from flashblocks.chaos import chain as chain_module
+from flashblocks.chaos import fault_lifecycle, recorder
 from flashblocks.chaos.api import ClusterError, drill
 from flashblocks.chaos.checking import fault_durations
 from flashblocks.chaos.drills.definition import Drill
@@ -34,6 +36,7 @@ from tests.chaos.scripted_cluster import TICK_S, NotedFault, scripted_chain
 from tests.support.waiting import until, wait_until
 
 OUTAGE_S = 0.1
+LIMIT_S = 0.01
 
 
 @pytest.fixture
@@ -184,6 +187,109 @@ def test_exception_undoes_faults_and_stops_the_load(chain, error):
         raise error
     assert not fault.in_effect and not chain.target.load_is_running
     assert not report.passed
+
+
+def test_report_of_a_failed_assertion_counts_its_preconfirmations_as_unchecked(chain):
+    with pytest.raises(AssertionError), chain.checked(expect="halts") as report:
+        raise AssertionError("my invariant")
+    assert report.violations == ["given up: AssertionError('my invariant')"]
+    assert report.result.unchecked == report.result.preconfirmations > 0
+    assert "the run ended before their sealed blocks were read" in repr(report)
+    assert "nothing was tested" not in repr(report)
+
+
+class Outage(NotedFault):
+    """Silences the scripted cluster, and leaves it without a leader."""
+
+    def __init__(self, cluster, hold_s=math.inf):
+        super().__init__(hold_s)
+        self._cluster = cluster
+
+    async def inject(self):
+        self._cluster.silent_until = math.inf
+
+    def abandon(self):
+        self._cluster.silent_until = 0.0
+
+
+class Restart(NotedFault):
+    """Like a killed component, it recovers only on a cluster that has a leader."""
+
+    def __init__(self, cluster):
+        super().__init__(hold_s=0)
+        self._cluster = cluster
+
+    async def recovered(self, run):
+        await self._cluster.wait_for_leader(LIMIT_S)
+        return await super().recovered(run)
+
+
+@pytest.fixture
+def short_limits(chain, monkeypatch):
+    """Shorten every limit while the cluster is silent. Otherwise a slow machine could exceed them."""
+
+    class Limit(float):
+        def __radd__(self, now):
+            return now + (float(self) if chain.target.silent_until else 600)
+
+    async def active_leader():
+        return None if chain.target.silent_until else await type(chain.target).active_leader(chain.target)
+
+    monkeypatch.setattr(chain.target, "active_leader", active_leader)
+    monkeypatch.setattr(fault_lifecycle, "RETRY_S", TICK_S)
+    for module, name in (
+        (recorder, "NEXT_FLASHBLOCK_S_MAX"),
+        (recorder, "STEADY_S_MAX"),
+        (fault_lifecycle, "STEADY_S_MAX"),
+        (chain_module, "LEADER_S_MAX"),
+    ):
+        monkeypatch.setattr(module, name, Limit(LIMIT_S))
+
+
+@pytest.mark.usefixtures("short_limits")
+@pytest.mark.parametrize(
+    "meanwhile",
+    [
+        lambda chain: None,
+        lambda chain: chain.leader(),
+        lambda chain: chain.wait_until_steady(),
+        lambda chain: chain.inject(Restart(chain.target)).wait(),
+    ],
+    ids=["nothing", "leader", "steady", "another fault"],
+)
+def test_no_limit_expires_during_an_outage_that_the_test_asked_for(chain, meanwhile):
+    with chain.checked() as report:
+        chain.inject(Outage(chain.target), seconds=3 * OUTAGE_S)
+        meanwhile(chain)
+    assert report.passed and report.result.faults[0].held_ms >= 3000 * OUTAGE_S - 1, report
+
+
+def test_only_the_default_timeout_of_wait_until_healthy_outlasts_a_timed_fault(chain, monkeypatch):
+    monkeypatch.setattr(chain_module, "HEALTHY_S_MAX", 0)
+    with chain.inject(NotedFault(), seconds=600), pytest.raises(ClusterError, match="a noted is in effect"):
+        chain.wait_until_healthy(0)
+    fault = NotedFault()
+    chain.inject(fault, seconds=OUTAGE_S)
+    chain.wait_until_healthy()
+    assert not fault.in_effect
+
+
+@pytest.mark.usefixtures("short_limits")
+def test_outage_without_an_end_lasts_until_it_is_lifted_but_excuses_no_wait_of_the_test(chain):
+    with chain.checked() as report, chain.inject(Outage(chain.target)):
+        time.sleep(3 * OUTAGE_S)
+        with pytest.raises(ClusterError, match="no leader"):
+            chain.leader()
+    assert report.passed, report
+
+
+@pytest.mark.usefixtures("short_limits")
+def test_stream_that_does_not_go_on_fails_a_drill(chain):
+    stuck = Drill(name="stuck", title="", row="", fault=lambda context: Outage(context.target, hold_s=1))
+    running = DrillRunner(chain, stuck, DrillOptions(count=1), lambda text: None)
+    with pytest.raises(ClusterError, match="no flashblock within"):
+        running.run()
+    assert running.report.result.verdict == "fail"
 
 
 def test_ctrl_c_during_an_injection_undoes_it(chain):

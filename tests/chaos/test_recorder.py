@@ -16,7 +16,7 @@ from flashblocks.chaos.checking.checker import CHANGED_RESULT, check
 from flashblocks.chaos.checking.failover_causes import measured_failovers
 from flashblocks.chaos.clients.subscribers import to_seen_event
 from flashblocks.chaos.history import SealAnnounced, TransactionAcknowledged
-from flashblocks.chaos.recorder import LEADER_RETAINED_S, Recorder, StreamProgress, wait_for_backlog
+from flashblocks.chaos.recorder import LEADER_RETAINED_S, STAKE_INDEX_MIN, Recorder, StreamProgress, wait_for_backlog
 from flashblocks.chaos.target import DrillTarget
 from tests.actors.op_node.single_sequencer import SingleSequencer
 from tests.chaos.histories import drill_started, seen
@@ -105,6 +105,17 @@ async def test_a_stake_is_a_public_transaction_in_a_block_with_time_left(events,
         await asyncio.sleep(0)
     assert waiting.done() == has_stake
     recorder.history.append(seen(time.time(), 3, 1, "frames", 1))
+    await waiting
+
+
+async def test_a_checked_block_begins_with_a_stake_that_a_restarted_block_would_change(monkeypatch):
+    monkeypatch.setattr("flashblocks.chaos.recorder.STAKE_S_MAX", math.inf)
+    endpoints = SimpleNamespace(block_time_s=1e6, interval_ms=200)
+    recorder = Recorder(SimpleNamespace(endpoints=lambda: endpoints), drill_started())
+    recorder.history += [seen(0, 0, 9, "frames", 1), seen(time.time(), 1, 1, "frames", 1)]
+    waiting = asyncio.create_task(recorder.wait_for_stake(SimpleNamespace(uniform=min), STAKE_INDEX_MIN))
+    assert not (await asyncio.wait([waiting], timeout=0.03))[0]
+    recorder.history.append(seen(time.time(), 1, 2, "frames", 1))
     await waiting
 
 

@@ -1,10 +1,15 @@
 """The collector fetches the sealed blocks that the audit needs, in whatever order stream and chain advance."""
 
 import asyncio
+import re
 from pathlib import Path
+
+import pytest
 
 from flashblocks.chaos.audit.auditor import Audit
 from flashblocks.chaos.audit.collector import collect
+from flashblocks.chaos.audit.html_report import render_audit_report
+from flashblocks.chaos.clients.subscribers import to_seen_event
 from tests.actors.op_node.single_sequencer import SingleSequencer
 from tests.support.waiting import until
 
@@ -31,3 +36,36 @@ async def test_blocks_streamed_after_they_were_sealed_are_checked_while_the_head
         collecting.cancel()
         await asyncio.wait([collecting])
         await sequencer.close()
+
+
+@pytest.mark.parametrize(
+    ("has_load", "serves_receipts", "text"),
+    [
+        (True, True, "PASS: 1 preconfirmation: 1 honoured, 0 broken, 0 unchecked$"),
+        (True, False, "PASS: 1 preconfirmation: .*; 1 streamed receipts were not compared, .*eth_getBlockReceipts$"),
+        (False, True, "PASS: 2 flashblocks were checked; they had no user transaction"),
+    ],
+    ids=["everything", "no receipts", "no load"],
+)
+async def test_verdict_says_what_it_rests_on(tmp_path: Path, has_load: bool, serves_receipts: bool, text: str) -> None:
+    sequencer = SingleSequencer(tmp_path)
+    await sequencer.start()
+    sequencer.start_block()
+    sequencer.publish_flashblock(*[sequencer.forge.transfer(0, 0)] * has_load)
+    await sequencer.seal()
+    if not serves_receipts:
+        del sequencer.el.client.rpc_server.methods["eth_getBlockReceipts"]
+    audit = Audit("stream", 0.0)
+    for frame in sequencer.frames:
+        audit.record(to_seen_event(0.0, "stream", frame, True))
+    collecting = asyncio.create_task(collect(sequencer.stream_url, sequencer.rpc_url, audit))
+    try:
+        await until(lambda: audit.head == 1, "the audit has read the block")
+    finally:
+        collecting.cancel()
+        await asyncio.wait([collecting])
+        await sequencer.close()
+    audit.evaluate(0.0, final=True)
+    assert re.match(text, audit.stats(0.0).format_verdict())
+    report = render_audit_report(audit, "node", 0.0)
+    assert ("receipts were not compared" in report) != serves_receipts and "p99" not in report

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from flashblocks.chaos.checking.evaluation import evaluate
-from flashblocks.chaos.drills.catalogue import DRILLS
+from flashblocks.chaos.drills.catalogue import CATALOGUE, DRILLS
 from flashblocks.chaos.expectation import BOUND_SLOW
 from flashblocks.chaos.history import (
     ConnectionChanged,
@@ -17,6 +17,7 @@ from flashblocks.chaos.history import (
     SealAnnounced,
     TransactionSent,
 )
+from flashblocks.chaos.reports.html_report import render_report
 from flashblocks.chaos.reports.summary import catalogue_table, format_result, format_run, results_table
 from tests.chaos.histories import drill_started, failover, stream
 
@@ -158,3 +159,12 @@ def test_a_pass_explains_a_missed_bound_and_the_transactions_that_are_no_preconf
     assert text.startswith("PASS")
     assert "above an idle machine's bound of 1000 / 2000 ms (not part of the verdict)" in text
     assert "50 more transactions were deposits" in text
+
+
+def test_a_drills_few_faults_have_a_maximum_and_no_p99():
+    result = evaluate(failover())
+    assert "next flashblock after the fault: 351 ms\n" in format_result(result)
+    runs = [*result.runs, msgspec.structs.replace(result.runs[0], gap_ms=900.0)]
+    two = msgspec.structs.replace(result, runs=runs)
+    assert "next flashblock after the fault: p50 351 ms, max 900 ms\n" in format_result(two)
+    assert "p99" not in render_report([("kill-conductor", failover(), two)], CATALOGUE)

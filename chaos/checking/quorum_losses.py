@@ -1,0 +1,37 @@
+"""When the recorded faults of a history held so many conductors that the others had no quorum."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from flashblocks.chaos.checking.leader_faults import PARTITION, OpenBlock
+from flashblocks.chaos.history import FaultInjected, FaultLifted, HistoryEvent
+from flashblocks.raft.leader_loss import CONDUCTOR
+
+HANG = "hang"
+
+
+def quorum_losses(history: Sequence[HistoryEvent]) -> list[tuple[float, float]]:
+    """Return the start and the end of each period in which hangs and a partition left no side with a majority."""
+    block = OpenBlock()
+    held: dict[int, tuple[str, set[str]]] = {}  # the kind and the groups of each fault in effect
+    periods = []
+    since = None
+    for event in history:
+        block.record(event)
+        if isinstance(event, FaultInjected) and (event.actor == CONDUCTOR or event.kind == PARTITION):
+            held.setdefault(event.run, (event.kind, set()))[1].add(event.group)
+        elif isinstance(event, FaultLifted):
+            held.pop(event.run, None)
+        else:
+            continue
+        hung = {group for kind, groups in held.values() if kind == HANG for group in groups}
+        cut_off = {group for kind, groups in held.values() if kind == PARTITION for group in groups}
+        largest_side = max(len(cut_off - hung), len(block.groups - cut_off - hung))
+        is_lost = bool(block.groups) and 2 * largest_side <= len(block.groups)
+        if is_lost and since is None:
+            since = event.at
+        elif not is_lost and since is not None:
+            periods.append((since, event.at))
+            since = None
+    return periods
