@@ -338,7 +338,8 @@ class Recorder:
         """
         self._stream.update()
         block = self._stream.open_block
-        if self.header.count or self._has_faulted_leader or not block.is_leader_hit(kind, groups):
+        is_first = not self._has_faulted_leader and not block.has_restarted_leader
+        if self.header.count or not is_first or not block.is_leader_hit(kind, groups):
             return
         deadline = time.monotonic() + min(timeout_s, self._stake_timeout_s())
         while not block.unsealed and time.monotonic() < deadline:

@@ -19,6 +19,7 @@ from flashblocks.chaos.history import (
     FlashblockSeen,
     HistoryEvent,
     LeaderObserved,
+    ProcessReplaced,
     RewindAnnounced,
     SealAnnounced,
 )
@@ -49,6 +50,9 @@ class OpenBlock:
         self.unsealed: dict[str, int] = {}
         """The index of each transaction's flashblock."""
         self.groups: set[str] = set()
+        self.has_restarted_leader = False
+        """Whether a process of a group that leads, or has led, was replaced, as after `ray.kill`."""
+        self._leaders: set[str] = set()
 
     def record(self, event: HistoryEvent) -> None:
         """Take the next event of the history."""
@@ -56,6 +60,7 @@ class OpenBlock:
             case FlashblockSeen():
                 if not event.edge and event.epoch >= self.epoch:
                     self.leader = event.source.partition("/")[0]
+                    self._leaders.add(self.leader)
                 self.epoch = max(self.epoch, event.epoch)
                 if event.number > self.number:
                     self._open(event.number)
@@ -67,6 +72,8 @@ class OpenBlock:
                 self._open(event.number + 1)
             case LeaderObserved():
                 self.leader = event.group
+            case ProcessReplaced():
+                self.has_restarted_leader |= event.name.partition("/")[0] in self._leaders
             case ConnectionChanged() if event.source.endswith(f"/{CONDUCTOR}"):
                 self.groups.add(event.source.partition("/")[0])
 

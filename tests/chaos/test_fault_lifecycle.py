@@ -9,7 +9,7 @@ import pytest
 
 from flashblocks.chaos.fault_lifecycle import FaultLifecycle
 from flashblocks.chaos.faults.process import Victim
-from flashblocks.chaos.history import ConnectionChanged, SealAnnounced
+from flashblocks.chaos.history import ConnectionChanged, ProcessReplaced, SealAnnounced
 from flashblocks.chaos.recorder import Recorder
 from tests.chaos.histories import drill_started, seen
 from tests.chaos.scripted_cluster import NotedFault, NotedSpans
@@ -82,6 +82,12 @@ async def test_only_the_first_fault_of_the_leader_waits(stack):
     injector = Injector(stack)
     assert [await injector.waits("kill", 1), await injector.waits("hang", 0)] == [False, True]
     injector.recorder.record(SealAnnounced(0, LEADER, 1, 2))
+    assert not await injector.waits("kill", 0)
+
+
+async def test_no_fault_waits_after_the_leader_was_killed_by_other_means(stack):
+    injector = Injector(stack)
+    injector.recorder.record(ProcessReplaced(0, "sequencer-0/builder", 7))
     assert not await injector.waits("kill", 0)
 
 

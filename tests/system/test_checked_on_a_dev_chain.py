@@ -1,4 +1,4 @@
-"""On the fixture's development chain, `checked` seals no block, and every trace that its report names exists."""
+"""On the fixture's development chain, `checked` seals no block, names traces that exist, and sees what users see."""
 
 import pytest
 
@@ -38,6 +38,20 @@ def test_the_named_traces_exist(flashblocks):
             shown.setdefault(named.trace_id, []).extend(span["attributes"].values())
     assert result.silent_block.number in shown[result.silent_block.trace_id]
     assert result.slowest_transaction.transaction in shown[result.slowest_transaction.trace_id]
+
+
+def test_a_kill_right_after_a_seal_passes_only_with_a_stake(flashblocks):
+    with flashblocks.checked() as report:
+        flashblocks.call("evm_mine")
+        flashblocks.kill_leader()
+    assert report.passed == bool(report.at_stake)  # a stalled machine may still miss the block
+    assert report.violations == []
+
+
+def test_users_notice_a_killed_rpc_node(flashblocks):
+    with flashblocks.checked(expect="unnoticed") as report:
+        flashblocks.kill("rpc-0")
+    assert any(text.startswith("noticed: ") and "sends failed" in text for text in report.violations)
 """
 
 
@@ -46,4 +60,4 @@ def test_the_named_traces_exist(flashblocks):
 @pytest.mark.timeout(400)
 def test_checked_only_observes(tmp_path):
     (tmp_path / "test_app.py").write_text(TESTS)
-    assert "2 passed" in run_example(tmp_path / "test_app.py", tmp_path, XDG_CACHE_HOME=str(tmp_path / "cache"))
+    assert "4 passed" in run_example(tmp_path / "test_app.py", tmp_path, XDG_CACHE_HOME=str(tmp_path / "cache"))
