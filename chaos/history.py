@@ -394,19 +394,51 @@ def write(path: Path, events: Iterable[HistoryEvent]) -> None:
 
 
 def read(path: Path) -> Iterator[HistoryEvent]:
-    """Read a history file. Raises ValueError, with the line number, if a line is not an event."""
+    """Read a history file. Raises ValueError, with the cause, if it is not one."""
     return decode(read_text(path))
 
 
 def decode(text: str) -> Iterator[HistoryEvent]:
-    """Decode the text of a history, skipping a truncated last line. Raises ValueError as `read` does."""
+    """Decode the text of a history. Raises ValueError as `read` does.
+
+    A truncated last line becomes a doubt: the events before it still count, but a violation may have been cut off.
+    """
     decoder = msgspec.json.Decoder(HistoryEvent)
-    lines = text.split("\n")
+    lines = text.rstrip().split("\n")
+    at: float | None = None  # None until the first event
     for number, line in enumerate(lines, 1):
         if not line.strip():
             continue
         try:
-            yield decoder.decode(line)
-        except msgspec.DecodeError as error:
-            if number < len(lines):
-                raise ValueError(f"line {number}: {error}") from None
+            event = decoder.decode(line)
+        except (msgspec.DecodeError, RecursionError) as error:
+            if at is None:
+                raise ValueError(_describe_other_file(line, number, error)) from None
+            if number < len(lines) or not _is_truncated(line, error):
+                raise ValueError(f"line {number} is not an event of a history: {error}") from None
+            event = EvidenceMissing(at, f"the file is truncated in line {number}, so the end of the run is missing")
+        at = getattr(event, "at", at or 0.0)
+        yield event
+    if at is None:
+        raise ValueError("the file is empty")
+
+
+def _is_truncated(line: str, error: Exception) -> bool:
+    """Return whether a line is the start of an object. The decoder calls a number that was cut off malformed."""
+    return line.startswith("{") and ("truncated" in str(error) or not line.endswith("}"))
+
+
+def _describe_other_file(line: str, number: int, error: Exception) -> str:
+    """Say what a file is whose first line is not an event."""
+    start = line.strip()
+    if "\0" in line:
+        return "the file is binary, not text"
+    if start.startswith("<"):
+        return "the file is HTML or XML, such as a report, not a history"
+    if start == "{" or start.startswith("["):
+        return "the file is a JSON document, such as a result, but a history has one event on each line"
+    if isinstance(error, msgspec.ValidationError):
+        return f"line {number} is JSON, but not an event of a history: {error}"
+    if _is_truncated(start, error):
+        return f"the file is truncated in line {number}, before the end of its first event"
+    return f"line {number} is not JSON, but a history has one JSON event on each line"

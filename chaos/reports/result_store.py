@@ -85,8 +85,6 @@ def load_results(path: Path) -> list[tuple[str, list[HistoryEvent], DrillResult]
             raise DrillError(f"{file}: {error.strerror}; {HISTORY_HINT}") from None
         except ValueError as error:
             raise DrillError(f"{file}: {str(error).removeprefix(f'{file}: ')}; {HISTORY_HINT}") from None
-        if not history:
-            raise DrillError(f"{file}: the file has no events; {HISTORY_HINT}")
         name = file.name.removesuffix(HISTORY_SUFFIX)
         found.append((name, history, evaluate(history)))
     return found

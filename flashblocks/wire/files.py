@@ -77,11 +77,12 @@ def decode_text(content: bytes, name: str) -> str:
         text = raw.decode(encoding)
     except UnicodeDecodeError as error:
         kind = next((kind for magic, kind in _UNSUPPORTED_MAGIC.items() if raw.startswith(magic)), None)
-        reason = (
-            f"the file is {kind}: unpack it first"
-            if kind
-            else f"invalid text encoding at byte {error.start + 1}: save the file as UTF-8"
-        )
+        if kind:
+            reason = f"the file is {kind}: unpack it first"
+        elif encoding == "utf-8" and b"\0" in raw:
+            reason = "the file is binary, not text"
+        else:
+            reason = f"invalid text encoding at byte {error.start + 1}: save the file as UTF-8"
         raise FileError(f"{name}: {reason}") from None
     return text.replace("\r\n", "\n").replace("\r", "\n") if "\r" in text else text
 

@@ -127,7 +127,7 @@ def test_reports_missing_or_unreadable_history(tmp_path, capsys):
     ("arguments", "message"),
     [
         ("report missing.jsonl", "missing.jsonl: No such file or directory; name a file or directory that a drill"),
-        ("report empty.jsonl", "empty.jsonl: the file has no events; name a file"),
+        ("report empty.jsonl", "empty.jsonl: the file is empty; name a file"),
         ("report good.jsonl --output missing/page.html", "missing/page.html: No such file or directory\n"),
         ("kill-leader --tps nan", "--tps nan: must be a finite number, 0 or more\n"),
         ("soak --tps -1", "--tps -1: must be a finite number, 0 or more\n"),
