@@ -11,6 +11,7 @@ from flashblocks.chaos.history import (
     EvidenceMissing,
     FlashblockSeen,
     HistoryEvent,
+    PendingRead,
     RecordingEnded,
     RewindAnnounced,
 )
@@ -25,6 +26,16 @@ EXIT_STATUSES: Final[dict[str, int]] = {PASS: 0, FAIL: 1, INCONCLUSIVE: 2}
 def verdict_of(violations: object, doubts: Sequence[str]) -> Verdict:
     """Return the verdict for any collection of violations. A violation stands, whatever else is in doubt."""
     return FAIL if violations else INCONCLUSIVE if doubts else PASS
+
+
+def unobserved_guarantees(history: Sequence[HistoryEvent]) -> dict[int, str]:
+    """Return the guarantees whose rules had nothing to check, as in an audit of another chain, with the reasons."""
+    reasons = {}
+    if not any(isinstance(event, FlashblockSeen) and event.epoch for event in history):
+        reasons[4] = "no flashblock had a leader epoch"
+    if not any(isinstance(event, PendingRead) for event in history):
+        reasons[6] = "the pending block was not read"
+    return reasons
 
 
 class Evidence:

@@ -10,8 +10,9 @@ from pathlib import Path
 
 from flashblocks.chaos.checking.checker import check
 from flashblocks.chaos.checking.evaluation import DrillResult, FaultRun, guarantees_held
+from flashblocks.chaos.checking.evidence import unobserved_guarantees
 from flashblocks.chaos.drills.definition import DrillEntry
-from flashblocks.chaos.history import DrillStarted, FlashblockSeen, HistoryEvent, PendingRead
+from flashblocks.chaos.history import DrillStarted, HistoryEvent
 from flashblocks.chaos.reports.saved_traces import trace_command, traces_in
 from flashblocks.chaos.reports.summary import (
     format_bound,
@@ -164,16 +165,13 @@ def _stats_row(result: DrillResult) -> str:
 
 def _guarantee_badges(result: DrillResult, history: Sequence[HistoryEvent]) -> str:
     """Return a badge for each guarantee, except those that an audit of another chain cannot observe."""
-    is_observed = {
-        4: any(isinstance(event, FlashblockSeen) and event.epoch for event in history),
-        6: any(isinstance(event, PendingRead) for event in history),
-    }
+    unobserved = unobserved_guarantees(history)
     style, mark = ("inconclusive", "?") if result.doubts else ("pass", "✓")
     chips = [
         f'<span class="badge {style if held else "fail"}">'
         f"{mark if held else '✗'} {number} {GUARANTEE_LABELS[number]}</span>"
         for number, held in guarantees_held(result).items()
-        if not held or is_observed.get(number, True)
+        if not held or number not in unobserved
     ]
     return f'<div class="guarantees">{"".join(chips)}</div>'
 

@@ -16,7 +16,8 @@ from flashblocks.actors.cluster.endpoints import Endpoints
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.options import Group, Host, LogLevel, Name
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.http.fast_path import PostResponse
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected, RpcResponseTooLarge
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import Operators, require_token, restrict_to_operators
 from flashblocks.actors.links.jsonrpc.server import CallRules, ExtraPaths, Method
@@ -34,6 +35,7 @@ from flashblocks.page.event_log import EventLog
 from flashblocks.page.events import Event
 from flashblocks.tracing.cluster_variables import EXPORT_S
 from flashblocks.tracing.logs import Logger
+from flashblocks.wire.files import FILE_BYTES_MAX, FileError, decode_text
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 
 MONITOR_LINGER_S = 10.0
@@ -97,6 +99,7 @@ class Page:
         self._monitor_task: asyncio.Task[None] | None = None
         self._monitor_lock = asyncio.Lock()  # a cancelled monitor ends before the next one starts
         self._linger_timer: asyncio.TimerHandle | None = None
+        self._upload_lock = asyncio.Lock()  # a history takes many times its size in memory
         self._hops_lock = asyncio.Lock()
         self._hops: Any = None
         self._hops_expire_at = 0.0
@@ -121,7 +124,7 @@ class Page:
             settings.port,
             {
                 "flashblocks_status": self._status,
-                "page_replay": self._replay,
+                "page_uploadLimit": self._upload_limit,
                 "page_kept": self._saved_histories,
                 "page_trace": self._trace,
                 "page_hops": self._recent_hops,
@@ -130,7 +133,7 @@ class Page:
             rules=CallRules(session_methods={"page_follow": self._subscribe}, fallback=self._forward_to_node),
             name="page",
             log=log,
-            paths=ExtraPaths(home=serve_index, routes=ROUTES),
+            paths=ExtraPaths(home=serve_index, routes=ROUTES, posts={"/replay": self._replay}),
             limits=settings,
         )
 
@@ -244,15 +247,21 @@ class Page:
             return await asyncio.to_thread(_replay_history, self._drills.read_history(str(name)))
         except DrillError as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
+        except ValueError as error:
+            raise RpcError(SERVER_ERROR, f"{name}: {error}") from None
 
-    async def _replay(self, history: str) -> Any:
-        """Convert the text of a drill history file to replay data."""
-        if not isinstance(history, str):
-            raise RpcError(INVALID_PARAMS, "expected the text of a drill history file")
+    async def _upload_limit(self) -> int:
+        """Return the size in bytes of the largest file that `_replay` accepts."""
+        return self.settings.request_size_bytes_max
+
+    async def _replay(self, content: bytes) -> PostResponse:
+        """Convert an uploaded history file to replay data, or respond with the reason why it is not a history."""
         try:
-            return await asyncio.to_thread(_replay_history, history.encode())
-        except msgspec.MsgspecError as error:
-            raise RpcError(INVALID_PARAMS, f"not a drill history file: {error}") from None
+            async with self._upload_lock:
+                played = await asyncio.to_thread(_replay_history, content, self.settings.request_size_bytes_max)
+        except ValueError as error:
+            return PostResponse(str(error).encode(), "text/plain; charset=utf-8", status=400)
+        return PostResponse(self._encode(played), "application/json")
 
     async def _trace(self, what: str) -> Any:
         """Return the `flashblocks trace` result for any subject, or null if there is no trace yet."""
@@ -278,8 +287,10 @@ class Page:
             return await self._target.client(node.http).call(method, *params, timeout_s=NODE_CALL_S_MAX)
         except RpcRejected as error:
             raise RpcError(error.code, error.message, error.data) from None
-        except RpcNoResponse as error:
-            raise RpcError(SERVER_ERROR, str(error)) from None
+        except RpcResponseTooLarge:
+            raise RpcError(SERVER_ERROR, "the rpc-node's response is too large") from None
+        except RpcNoResponse:
+            raise RpcError(SERVER_ERROR, "the rpc-node does not respond", {"temporary": True}) from None
 
     def _on_unsubscribed(self, session: RpcSession) -> None:
         self._subscribers.discard(session)
@@ -327,15 +338,22 @@ def _read_failovers(data_dir: Path) -> list[dict[str, Any]]:
     ]
 
 
-def _replay_history(lines: bytes) -> Any:
+def _replay_history(content: bytes, bytes_max: int = FILE_BYTES_MAX) -> Any:
+    """Return the replay data of a history file. Raise ValueError with the cause; the caller adds the name."""
     from flashblocks.chaos.history import decode
     from flashblocks.cli.page.replay import replay  # imported lazily: it loads the whole drill catalogue
 
-    return msgspec.to_builtins(replay(list(decode(lines.decode()))))
+    try:
+        text = decode_text(content, "")
+    except FileError as error:
+        raise ValueError(str(error).removeprefix(": ")) from None
+    if len(text) > bytes_max:
+        raise ValueError(f"larger than the limit of {bytes_max:,} bytes when unpacked; use flashblocks drill report")
+    return msgspec.to_builtins(replay(list(decode(text))))
 
 
 def cluster_summary(endpoints: Endpoints) -> dict[str, Any]:
-    """Return the cluster description that the page needs, without keys or file paths."""
+    """Return the cluster description that the page needs, without generated keys or file paths."""
     forked = endpoints.forked
     return {
         "name": endpoints.name,
@@ -344,6 +362,7 @@ def cluster_summary(endpoints: Endpoints) -> dict[str, Any]:
         **({"forked": {"chainId": forked.chain_id, "number": forked.number}} if forked else {}),
         "rpc": msgspec.to_builtins(endpoints.rpc),
         "accounts": [account.address for account in endpoints.accounts],
+        "keys": {account.address: account.private_key for account in endpoints.without_secret_keys().accounts},
         "jaeger": endpoints.jaeger,
         "stream": endpoints.stream,
         "block_time_s": endpoints.block_time_s,

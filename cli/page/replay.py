@@ -7,7 +7,9 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from flashblocks.chaos import history as histories
+from flashblocks.chaos.checking.checker import RULES_BY_GUARANTEE
 from flashblocks.chaos.checking.evaluation import DrillResult, evaluate, first_sightings, guarantees_held
+from flashblocks.chaos.checking.evidence import unobserved_guarantees
 from flashblocks.chaos.checking.failover_causes import measured_failovers
 from flashblocks.chaos.drills.catalogue import CATALOGUE
 from flashblocks.chaos.faults.process import ACTORS, HANG, KILL
@@ -36,10 +38,11 @@ from flashblocks.page.events import (
 )
 
 LATENCY_INTERVAL_S = 2.0
+GUARANTEES_WITHOUT_RULES = (7, 8)
 
 
 def replay(history: Sequence[histories.HistoryEvent]) -> dict[str, Any]:
-    """Return the replay data for a history: title, verdict, groups, and events in chronological order."""
+    """Return the replay data for a history: title, verdict with its reasons, groups, and events in time order."""
     result = evaluate(history)
     picture = TimelineChart(history)
     nodes = {
@@ -52,6 +55,8 @@ def replay(history: Sequence[histories.HistoryEvent]) -> dict[str, Any]:
         "title": result.drill or "a history",
         "text": drill.title if drill is not None else "",
         "verdict": result.verdict,
+        "violations": result.violations,
+        "doubts": result.doubts,
         "groups": {group: list(ACTORS) for group in groups},
         "events": events,
     }
@@ -87,10 +92,22 @@ def _events(
         if isinstance(event, GapAnnounced)
     )
     yield from _latency_events(history)
-    for number, fine in guarantees_held(result).items():
-        yield GuaranteeEvent(begin, number, True, "".join(result.doubts[:1]))
-        if not fine:
-            yield GuaranteeEvent(end, number, False, "; ".join(result.violations[:3]))
+    yield from _guarantee_events(history, result, begin, end)
+
+
+def _guarantee_events(
+    history: Sequence[histories.HistoryEvent], result: DrillResult, begin: float, end: float
+) -> Iterator[GuaranteeEvent]:
+    """Yield the checker's result for each guarantee. With a doubt, none counts as checked."""
+    unobserved = unobserved_guarantees(history)
+    for number, held in guarantees_held(result).items():
+        if held:
+            yield GuaranteeEvent(begin, number, True, unobserved.get(number) or "".join(result.doubts[:1]))
+        else:
+            texts = [text for text in result.violations if text.partition(":")[0] in RULES_BY_GUARANTEE[number]]
+            yield GuaranteeEvent(end, number, False, "; ".join(texts[:3]))
+    for number in GUARANTEES_WITHOUT_RULES:
+        yield GuaranteeEvent(begin, number, True, "a history is not checked for this")
 
 
 def _fault_events(history: Sequence[histories.HistoryEvent]) -> Iterator[Event]:

@@ -7,8 +7,8 @@ from importlib.resources import files
 from aiohttp import web
 
 CONTENT_TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
-VIEW_PATHS = ("/tx/{_}", "/block/{_}", "/address/{_}", "/replay", "/replay/{_}")
-"""Routes of the page's views, following block explorer conventions. All serve index.html; routing is client-side."""
+VIEW_PATH = "/{view:tx|block|address|replay}{rest:(?:/.*)?}"
+"""The page's views, following block explorer conventions. All serve index.html; routing is client-side."""
 
 HEADERS = {
     # no third-party resources, and no framing, which prevents clickjacking
@@ -26,6 +26,13 @@ async def serve_index(request: web.Request) -> web.Response:
     return _file_response("index.html")
 
 
+async def serve_not_found(request: web.Request) -> web.Response:
+    """Serve index.html with status 404. The page says which URLs it has."""
+    response = _file_response("index.html")
+    response.set_status(404)
+    return response
+
+
 async def serve_file(request: web.Request) -> web.Response:
     """Serve one static file."""
     return _file_response(request.match_info["name"])
@@ -41,5 +48,6 @@ def _file_response(name: str) -> web.Response:
 
 ROUTES = [
     ("GET", r"/{name:[a-z0-9_/-]+\.(?:js|css|svg)}", serve_file),
-    *(("GET", path, serve_index) for path in VIEW_PATHS),
+    ("GET", VIEW_PATH, serve_index),
+    ("GET", "/{unknown:.+}", serve_not_found),
 ]

@@ -88,7 +88,7 @@ async def test_drill_is_run_and_replayed_from_the_page(cluster: Cluster) -> None
         await tab.wait_for("Boolean(document.querySelector('.progress .badge.runs'))")
         await tab.wait_for("document.querySelector('.progress .badge')?.textContent === '✓ passed'")
         await tab.click(".progress a", "view replay")
-        await tab.wait_for("document.querySelector('.player h2')?.textContent.includes('all guarantees held')")
+        await tab.wait_for("document.querySelector('.player h2')?.textContent.includes('✓ passed')")
         await tab.click(".controls button", "›")  # step to the next event
         await tab.wait_for("Boolean(document.querySelector('.lane.leader'))")
         assert tab.errors == []

@@ -1,7 +1,8 @@
 // The open block as its flashblocks arrive, and the recent blocks, coloured by the group that built them.
 
-import { html, useEffect } from './vendor/preact.js';
-import { count, gas, ms } from './format.js';
+import { html } from './vendor/preact.js';
+import { usePromise } from './polling.js';
+import { count, gas, hex, ms } from './format.js';
 
 export function cellsPerBlock(cluster) {
   return Math.round((1000 * cluster.block_time_s) / cluster.flashblock_time_ms) + 1;
@@ -131,7 +132,7 @@ function fetchEarlierBlocks(model, connection) {
   const missing = recentRanges(model).flatMap(numbersOf)
     .filter((number) => number > (model.cluster.forked?.number ?? 0) && !model.blocks.get(number)?.cells[0] && !model.earlierBlocks.has(number));
   return Promise.allSettled(missing.map(async (number) => {
-    const block = await connection.call('eth_getBlockByNumber', `0x${number.toString(16)}`, true);
+    const block = await connection.call('eth_getBlockByNumber', hex(number), true);
     if (block) model.earlierBlocks.set(number, block.transactions.filter((each) => each.type !== DEPOSIT_TYPE).length);
   }));
 }
@@ -140,7 +141,8 @@ function fetchEarlierBlocks(model, connection) {
 const transactionsIn = (model, number) => model.earlierBlocks.get(number) ?? model.blocks.get(number)?.cells.reduce((sum, cell) => sum + (cell?.transactions ?? 0), 0);
 
 export function LastBlocks({ model, connection }) {
-  useEffect(() => { if (connection && model.cluster.rpc) fetchEarlierBlocks(model, connection); }, [model, model.last?.number]);
+  // One round of calls at a time: more would pile up at a hung rpc-node, and delay the explorer's.
+  usePromise(() => connection && model.cluster.rpc && fetchEarlierBlocks(model, connection), [connection && model.cluster], Boolean);
   return html`<section class="past card" aria-label="The last blocks"><h2>Recent blocks</h2>
     <table><thead class="visually-hidden"><tr><th>block</th><th>built by</th><th>transactions</th></tr></thead><tbody>
     ${recentRanges(model).map((range) => {

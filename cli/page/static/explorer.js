@@ -4,35 +4,22 @@ import { html, useEffect, useState } from './vendor/preact.js';
 import { Strip, sizeOf } from './blocks.js';
 import { addAbi, ether, gwei, checksummed } from './decode.js';
 import { readText } from './files.js';
-import { Copy, Decoded, Properties, Hash, Name, usePromise } from './widgets.js';
+import { LoadStatus, usePromise } from './polling.js';
+import { parsePath } from './routes.js';
+import { scanBlocks } from './scan.js';
+import { Copy, Decoded, Properties, Hash, Name } from './widgets.js';
 import { Transaction } from './transaction.js';
-import { ago, count, gas, plural } from './format.js';
-
-const SCAN_BATCH_BLOCKS = 50;
-const hex = (number) => `0x${number.toString(16)}`;
-
-/** Return a pasted hash or address as JSON-RPC writes it, and any other text trimmed. */
-function normalizeHex(text) {
-  const digits = /^(?:0x)?([0-9a-f]{40}|[0-9a-f]{64})$/i.exec(text.trim())?.[1];
-  return digits ? `0x${digits.toLowerCase()}` : text.trim();
-}
-
-/** Return the URL for a search term: a block number, a block or transaction hash, or an address. */
-export async function resolveSearch(connection, text) {
-  const id = normalizeHex(text.replace(/,/g, ''));
-  if (/^\d+$/.test(id)) return `/block/${id}`;
-  if (/^0x[0-9a-f]{40}$/i.test(id)) return `/address/${id}`;
-  if (/^0x[0-9a-f]{64}$/i.test(id)) {
-    return (await connection.call('eth_getTransactionByHash', id)) || !(await connection.call('eth_getBlockByHash', id, false)) ? `/tx/${id}` : `/block/${id}`;
-  }
-  throw new Error('enter a block number, a block or transaction hash, or an address');
-}
+import { ago, count, gas, hex, plural } from './format.js';
 
 export function Explorer({ page, model, path }) {
-  const [, kind, given = ''] = path.split('/');
-  const id = normalizeHex(given.replaceAll('%20', ' '));
+  const { kind, id, problem } = parsePath(path);
+  if (problem || !model.cluster.rpc) {
+    return html`<section class="card"><h2>Nothing to show</h2><p class="bad long" role="alert">${problem ?? 'The explorer needs an rpc-node, and this cluster has none.'}</p></section>`;
+  }
   const View = { tx: Transaction, block: Block, address: Address }[kind];
-  return html`<${View} key=${path} ...${{ page, model, id }} /><${DropAbi} />`;
+  // The chain that was forked cannot change, so polling it would only use up its endpoint's quota.
+  const mayChange = (number) => !(model.cluster.forked && number && +number <= model.cluster.forked.number);
+  return html`<${View} key=${path} ...${{ page, model, id, mayChange }} /><${DropAbi} />`;
 }
 
 /** Format a block's time, with fractional seconds on chains that have several blocks per second. */
@@ -42,24 +29,38 @@ function formatBlockTime({ timestamp, timestampMs }) {
   return new Date(timestampMs === undefined ? 1000 * timestamp : +timestampMs).toLocaleString('en-GB', { ...shown, ...more });
 }
 
-function Block({ page: { connection }, model, id }) {
-  const byHash = /^0x.{64}$/.test(id);
-  const [block, error] = usePromise(() => connection.call(byHash ? 'eth_getBlockByHash' : 'eth_getBlockByNumber', byHash || /^[a-z]/i.test(id) ? id : hex(+id), true), [id], (found) => !found);
-  if (!block) return html`<section class="card"><h2>Block ${id}</h2><p class="soft">${error || 'not found (yet)'}</p></section>`;
+/** Return { block }, which is null if the node has none. The transactions are fetched only if the block has changed. */
+async function loadBlock(connection, id, before) {
+  const read = (isFull) => connection.call(id.startsWith('0x') ? 'eth_getBlockByHash' : 'eth_getBlockByNumber', /^\d+$/.test(id) ? hex(+id) : id, isFull);
+  const version = (block) => block && `${block.number} ${block.hash} ${block.transactions.length}`;
+  return before?.block && version(await read(false)) === version(before.block) ? before : { block: await read(true) };
+}
+
+function Block({ page: { connection }, model, id, mayChange }) {
+  const [found, error] = usePromise((before) => loadBlock(connection, id, before), [id], ({ block }) => !/^\d/.test(id) || mayChange(block?.number));
+  const [head] = usePromise(() => connection.call('eth_blockNumber'), [], () => true);
+  const status = html`<${LoadStatus} value=${found} error=${error} />`;
+  const block = found?.block;
+  if (!block) {
+    return html`<section class="card"><h2 class="long">Block ${/^\d+$/.test(id) ? count(+id) : id}</h2>${status}
+      ${found && !error && html`<p class="soft">The rpc-node has no such block.${head && html` Its newest is <a href=${`/block/${+head}`}>block ${count(+head)}</a>.`}</p>`}</section>`;
+  }
   const number = +block.number;
   const streamed = model.blocks.get(number);
   return html`<section class="card">
-    <div class="row"><h2>Block ${count(number)}</h2><span><a href=${`/block/${number - 1}`}>← previous</a> · <a href=${`/block/${number + 1}`}>next →</a></span></div>
+    <div class="row"><h2>Block ${count(number)}</h2><span class="neighbours">
+      ${number > 0 && html`<a href=${`/block/${number - 1}`}>← previous</a>`}${number < +head && html`<a href=${`/block/${number + 1}`}>next →</a>`}</span></div>
+    ${status}
     <${Properties} of=${{
       hash: html`<${Hash} value=${block.hash} />`,
       time: formatBlockTime(block),
       'built by': streamed && html`<${Strip} model=${model} block=${streamed} size=${sizeOf(model, streamed)} />`,
       gas: `${gas(+block.gasUsed)} used of ${gas(+block.gasLimit)}`,
       'base fee': gwei(block.baseFeePerGas),
-      parent: html`<a href=${`/block/${number - 1}`}><${Hash} value=${block.parentHash} plain /></a>`,
+      parent: number > 0 && html`<a href=${`/block/${number - 1}`}><${Hash} value=${block.parentHash} plain /></a>`,
       'state root': html`<${Hash} value=${block.stateRoot} />`,
     }} />
-    <${Copy} url=${model.cluster.rpc?.http} method="eth_getBlockByNumber" params=${[block.number, true]}
+    <${Copy} url=${model.cluster.rpc.http} method="eth_getBlockByNumber" params=${[block.number, true]}
       cast=${`cast block ${number}`} viem=${`await client.getBlock({ blockNumber: ${number}n, includeTransactions: true })`} />
     <h3>${plural(block.transactions.length, 'transaction')}</h3><${Transactions} of=${block.transactions} />
   </section>`;
@@ -76,45 +77,42 @@ function Transactions({ of, about }) {
 
 function Address({ page: { connection }, model, id: given }) {
   const id = checksummed(given);
-  const query = (method, ...more) => connection.call(method, id, ...more);
-  const [state, error] = usePromise(() => Promise.all([query('eth_getBalance', 'pending'), query('eth_getTransactionCount', 'pending'), query('eth_getCode', 'latest')]), [id]);
-  const [found, setFound] = useState([]);
-  const [scanned, setScanned] = useState(null); // the oldest block scanned so far
-  const scan = async () => {
-    const last = scanned === null ? +(await connection.call('eth_blockNumber')) : scanned - 1;
-    const numbers = Array.from({ length: Math.min(SCAN_BATCH_BLOCKS, last + 1) }, (_, index) => last - index);
-    const blocks = await Promise.all(numbers.map((number) => connection.call('eth_getBlockByNumber', hex(number), true)));
-    const involvesAddress = (each) => [each.from, each.to].some((address) => address?.toLowerCase() === id.toLowerCase());
-    setFound((before) => [...before, ...blocks.flatMap((block) => (block?.transactions ?? []).filter(involvesAddress).reverse().map((each) => ({ ...each, at: +block.timestamp })))]);
-    setScanned(numbers.at(-1));
-  };
-  useEffect(() => { scan(); }, [id]);
+  const query = (method, tag) => connection.call(method, id, tag);
+  const [state, error] = usePromise(() => Promise.all([query('eth_getBalance', 'pending'), query('eth_getTransactionCount', 'latest'), query('eth_getCode', 'latest')]), [id], () => true);
+  const [batches, setBatches] = useState(1);
+  const [scan, scanError] = usePromise((before) => scanBlocks(connection, given, before, batches, model.cluster.forked?.number ?? 0), [id, batches], () => true);
   const [balance, nonce, code] = state ?? [];
   const size = code ? (code.length - 2) / 2 : 0;
-  return html`<section class="card"><h2><${Name} address=${id} self=${id} /> ${size ? 'a contract' : 'an account'}</h2>
-    ${error && html`<p class="bad">${error}</p>`}
+  return html`<section class="card"><h2><${Name} address=${id} self=${id} /> ${state && (size ? 'a contract' : 'an account')}</h2>
+    <${LoadStatus} value=${state && scan} error=${error || scanError} />
     ${state && html`<${Properties} of=${{
       address: html`<${Hash} value=${id} whole />`,
       balance: ether(balance),
       'transactions sent': count(+nonce),
       code: size ? html`<details><summary>${count(size)} bytes</summary><code class="long">${code}</code></details>` : null,
     }} />`}
-    <${Copy} url=${model.cluster.rpc?.http} method="eth_getBalance" params=${[id, 'pending']}
+    <${Copy} url=${model.cluster.rpc.http} method="eth_getBalance" params=${[id, 'pending']}
       cast=${`cast balance ${id} --block pending`} viem=${`await client.getBalance({ address: '${id}', blockTag: 'pending' })`} />
-    <h3>Transactions, newest first</h3>
-    ${found.length > 0 ? html`<${Transactions} of=${found} about=${id} />` : html`<p class="soft">none in the scanned blocks</p>`}
-    ${scanned !== null && html`<p class="soft small">scanned back to block ${count(scanned)}${scanned > 0 && html` <button class="quiet" onClick=${scan}>scan more</button>`}</p>`}
+    ${scan && html`<${Scan} scan=${scan} address=${id} isBusy=${scan.batches < batches} onMore=${() => setBatches(batches + 1)} />`}
   </section>`;
+}
+
+function Scan({ scan: { found, oldest, newest, lacksOlder }, address, isBusy, onMore }) {
+  return html`<h3>Transactions, newest first</h3>
+    <p class="soft scan">${found.length ? count(found.length) : 'None'} in blocks ${count(oldest)} to ${count(newest)}.${lacksOlder && ` The rpc-node lacks block ${count(oldest - 1)}.`}${' '}
+      ${oldest > 0 && html`<button class="quiet" disabled=${isBusy} onClick=${onMore}>scan more</button>`}</p>
+    ${found.length > 0 && html`<${Transactions} of=${found} about=${address} />`}`;
 }
 
 function DropAbi() {
   const [text, setText] = useState('');
   const loadAbi = async (file) => {
+    if (!file) return;
     try { setText(`loaded ${addAbi(await readText(file))} ABI entries from ${file.name}`); } catch (reason) { setText(`${file.name}: ${reason.message}`); }
   };
   useEffect(() => {
     const over = (event) => event.preventDefault();
-    const drop = (event) => { event.preventDefault(); if (event.dataTransfer.files[0]) loadAbi(event.dataTransfer.files[0]); };
+    const drop = (event) => { event.preventDefault(); loadAbi(event.dataTransfer.files[0]); };
     addEventListener('dragover', over);
     addEventListener('drop', drop);
     return () => { removeEventListener('dragover', over); removeEventListener('drop', drop); };

@@ -1,6 +1,7 @@
 // Formatting of numbers, times and component states for display.
 
 export const count = (value) => value.toLocaleString('en');
+export const hex = (number) => `0x${number.toString(16)}`;
 export const ms = (seconds) => (seconds >= 10 ? `${seconds.toFixed(0)} s` : seconds >= 1 ? `${seconds.toFixed(1)} s` : `${Math.round(seconds * 1000)} ms`);
 /** Format the pause that a failover's leader measured, as the commands do. Without that, format the one seen here. */
 export const pause = (model, { epoch, idleS }) => {

@@ -23,7 +23,7 @@ export function Guarantees({ model }) {
   const since = Math.max(0, ...reported.map((each) => each.since ?? each.at));
   const summary = () => {
     if (violated.length) return html`<strong class="bad">${violated.length} of ${TOTAL} guarantees violated</strong>`;
-    if (!holding.length) return 'The guarantees are not being checked';
+    if (!reported.length) return 'The guarantees are not being checked';
     if (holding.length < TOTAL) return `No guarantee is violated, but ${TOTAL - holding.length} of ${TOTAL} cannot be checked`;
     return `All guarantees have held since ${clock(since)}`;
   };

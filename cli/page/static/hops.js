@@ -1,7 +1,7 @@
 // Where recent transactions spent their time: one bar, divided by the p50 of each hop.
 
 import { html } from './vendor/preact.js';
-import { usePromise } from './widgets.js';
+import { usePromise } from './polling.js';
 import { count, ms, plural } from './format.js';
 
 const REFRESH_S = 4;

@@ -1,29 +1,28 @@
 // Entry point: opens the connection, keeps the cluster model, and renders the view for the current URL.
 
 import { html, render, useEffect, useState } from './vendor/preact.js';
-import { Explorer, resolveSearch } from './explorer.js';
+import { Explorer } from './explorer.js';
 import { Connection } from './connection.js';
 import { Live } from './live.js';
 import { Replay } from './replay.js';
 import { ClusterModel } from './model.js';
-import { Properties } from './widgets.js';
+import { Endpoints } from './endpoints.js';
+import { navigate, resolveSearch } from './routes.js';
 import { count } from './format.js';
 
 const REDRAW_INTERVAL_MS = 200;
 const RETRY_MS = 1000;
 const VIEWS = { Live: '/', Replay: '/replay' };
 
-const view = (path) => (path.startsWith('/replay') ? Replay : path === '/' ? Live : Explorer);
+const view = (path) => (path.split('/')[1] === 'replay' ? Replay : path === '/' ? Live : Explorer);
 
-function Search({ connection }) {
+function Search() {
   const [error, setError] = useState('');
-  const search = async (event) => {
+  const search = (event) => {
     event.preventDefault();
     try {
-      const where = await resolveSearch(connection, event.target.elements.what.value);
+      navigate(resolveSearch(event.target.elements.what.value));
       setError('');
-      history.pushState(null, '', where);
-      dispatchEvent(new Event('popstate'));
     } catch (reason) { setError(reason.message); }
   };
   return html`<form role="search" onSubmit=${search}><input name="what" type="search" placeholder="block, transaction or address" aria-label="search the chain" spellcheck="false" autocomplete="off" />
@@ -80,24 +79,13 @@ function App() {
     <header><a class="brand" href="/"><img src="/icon.svg" alt="" width="22" height="22" />flashblocks</a>
       ${model && html`<span class="soft">chain ${model.cluster.chain_id}${model.cluster.forked && html`<${Forked} of=${model.cluster.forked} chain=${model.cluster.chain_id} />`}</span>`}
       ${model && html`<${Endpoints} cluster=${model.cluster} />`}
-      ${model && html`<${Search} connection=${page.connection} />`}
+      ${model && html`<${Search} />`}
       <nav>${Object.entries(VIEWS).map(([text, where]) => html`<a href=${where} aria-current=${path === where ? 'page' : undefined}>${text}</a>`)}</nav>
       ${page.link === 'connecting' && html`<span class="badge" role="status">connecting …</span>`}
       ${page.link === 'lost' && html`<span class="badge fail" role="status">disconnected: is the cluster still running?</span>`}
       ${page.link === 'open' && page.isStopped && html`<span class="badge fail" role="status">the cluster is not running</span>`}
     </header>
     <main>${model ? html`<${view(path)} key=${view(path) === Replay || model.cluster.genesis_hash} ...${{ model, now, page, path }} />` : html`<p class="soft">Connecting …</p>`}</main>`;
-}
-
-/** The RPC URL, and a menu with the other URLs and the funded accounts. */
-function Endpoints({ cluster: { rpc, stream, accounts } }) {
-  const close = (event) => { if (event.target.closest('a')) event.currentTarget.open = false; };
-  return html`${rpc && html`<span class="rpc"><span class="soft">RPC</span> <code>${rpc.http}</code></span>`}
-    <details class="endpoints" onClick=${close}><summary>accounts and URLs</summary><div class="card"><${Properties} of=${{
-      WebSocket: rpc && html`<code>${rpc.ws}</code>`,
-      stream: stream.map((url) => html`<div key=${url}><code>${url}</code></div>`),
-      accounts: accounts.map((address) => html`<div key=${address}><a href=${`/address/${address}`}><code class="long">${address}</code></a></div>`),
-    }} /></div></details>`;
 }
 
 /** The block at which this chain was forked from a live chain. */

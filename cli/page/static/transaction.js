@@ -1,27 +1,57 @@
 // Transaction view: status and position, trace, internal calls and logs.
 
-import { html } from './vendor/preact.js';
+import { html, useEffect } from './vendor/preact.js';
 import { error as decodeError, ether, gwei, log } from './decode.js';
-import { Copy, Decoded, Properties, Hash, Name, usePromise } from './widgets.js';
+import { LoadStatus, usePromise } from './polling.js';
+import { navigate } from './routes.js';
+import { Copy, Decoded, Properties, Hash, Name } from './widgets.js';
 import { count } from './format.js';
 
 const TRACE_WAIT_S_MAX = 6; // spans are exported with a delay of a second or two
 
-export function Transaction({ page: { connection }, model, id: hash }) {
-  const [found, error] = usePromise(async () => {
-    const [transaction, receipt, latest] = await Promise.all([
-      connection.call('eth_getTransactionByHash', hash), connection.call('eth_getTransactionReceipt', hash), connection.call('eth_getBlockByNumber', 'latest', false)]);
-    return { transaction, receipt, sealed: receipt && +receipt.blockNumber <= +latest.number };
-  }, [hash], ({ sealed }) => !sealed);
-  const since = usePromise(async () => Date.now(), [hash])[0];
-  const [trace] = usePromise(() => connection.call('page_trace', hash).catch(() => null), [hash, found?.sealed], (value) => !value?.complete && Date.now() - (since ?? Date.now()) < 1000 * TRACE_WAIT_S_MAX);
-  const [calls] = usePromise(() => (found?.receipt ? connection.call('debug_traceTransaction', hash, { tracer: 'callTracer' }).catch(() => null) : null), [hash, Boolean(found?.receipt)]);
-  if (!found?.transaction) return html`<section class="card"><h2>Transaction</h2><p><${Hash} value=${hash} whole /></p><p class="soft">${error || 'not found (yet)'}</p></section>`;
-  const { transaction, receipt, sealed } = found;
+/**
+ * Return { stage, transaction, receipt }. A transaction that has disappeared since `before` is kept, with the reason.
+ * The stage comes from the block hash, which is zero until the seal: a read of `latest` would wait for that seal.
+ */
+async function loadTransaction(connection, hash, before) {
+  const transaction = await connection.call('eth_getTransactionByHash', hash);
+  if (!transaction) {
+    if (before?.transaction) return { stage: 'gone', transaction: before.transaction, reason: await explainLoss(connection, before.transaction) };
+    return { stage: 'unknown', isBlock: before?.isBlock ?? Boolean(await connection.call('eth_getBlockByHash', hash, false)) };
+  }
+  if (before?.stage === 'sealed' && before.receipt.blockHash === transaction.blockHash) return before;
+  const receipt = transaction.blockNumber && await connection.call('eth_getTransactionReceipt', hash);
+  if (!receipt) return { stage: 'waiting', transaction };
+  return { stage: BigInt(receipt.blockHash ?? 0) ? 'sealed' : 'preconfirmed', transaction, receipt };
+}
+
+async function explainLoss(connection, { from, nonce, blockNumber }) {
+  if (blockNumber) return `It was in block ${count(+blockNumber)}. Either the chain was rewound, or the rpc-node is catching up.`;
+  const isNonceUsed = +(await connection.call('eth_getTransactionCount', from, 'latest')) > +nonce;
+  return isNonceUsed ? `It was replaced: another transaction has used the sender's nonce ${count(+nonce)}.` : 'It was dropped or replaced while it waited.';
+}
+
+function Badge({ stage, receipt }) {
+  const [style, text] = stage === 'gone' ? ['fail', '✕ no longer known'] : !receipt ? ['', '… waiting'] : +receipt.status ? ['pass', `✓ ${stage}`] : ['fail', `✕ reverted, ${stage}`];
+  return html`<span class=${`badge ${style}`}>${text}</span>`;
+}
+
+export function Transaction({ page: { connection }, model, id: hash, mayChange }) {
+  const [found, error] = usePromise((before) => loadTransaction(connection, hash, before), [hash], ({ receipt }) => mayChange(receipt?.blockNumber));
+  const { stage, transaction, receipt, reason, isBlock } = found ?? {};
+  useEffect(() => { if (isBlock) navigate(`/block/${hash}`, { replace: true }); }, [isBlock]);
+  const traceDeadline = Date.now() + 1000 * TRACE_WAIT_S_MAX; // the hook keeps the one from the last change of stage
+  const [trace] = usePromise(() => connection.call('page_trace', hash), [stage], (value) => !value?.complete && Date.now() < traceDeadline);
+  const [calls] = usePromise(() => receipt && connection.call('debug_traceTransaction', hash, { tracer: 'callTracer' }).catch(unlessTemporary), [receipt?.blockHash]);
+  const status = html`<${LoadStatus} value=${found} error=${error} />`;
+  if (!transaction) {
+    return html`<section class="card"><h2>Transaction</h2><p><${Hash} value=${hash} whole /></p>${status}
+      ${found && !error && !isBlock && html`<p class="soft">The rpc-node knows no such transaction. It may not have been sent yet, or have been dropped, replaced or rewound.</p>`}</section>`;
+  }
   const index = trace?.spans[0]?.attributes['flashblock.index'];
-  const state = !receipt ? ['', '… pending'] : +receipt.status ? ['pass', sealed ? '✓ sealed' : '✓ preconfirmed'] : ['fail', '✕ reverted'];
   return html`<section class="card">
-    <div class="row"><h2>Transaction <span class=${`badge ${state[0]}`}>${state[1]}</span></h2></div>
+    <div class="row"><h2>Transaction <${Badge} stage=${stage} receipt=${receipt} /></h2></div>
+    ${status}${reason && html`<p class="reason">${reason}</p>`}
     <${Properties} of=${{
       hash: html`<${Hash} value=${hash} whole />`,
       position: receipt && html`<a href=${`/block/${+receipt.blockNumber}`}>block ${count(+receipt.blockNumber)}</a>${index === undefined ? '' : `, flashblock ${index}`}, transaction index ${+receipt.transactionIndex}`,
@@ -32,11 +62,17 @@ export function Transaction({ page: { connection }, model, id: hash }) {
       nonce: count(+transaction.nonce),
       input: transaction.input !== '0x' && html`<${Decoded} input=${transaction.input} />`,
     }} />
-    <${Copy} url=${model.cluster.rpc?.http} method="eth_getTransactionReceipt" params=${[hash]} cast=${`cast receipt ${hash}`} viem=${`await client.getTransactionReceipt({ hash: '${hash}' })`} />
+    <${Copy} url=${model.cluster.rpc.http} method="eth_getTransactionReceipt" params=${[hash]} cast=${`cast receipt ${hash}`} viem=${`await client.getTransactionReceipt({ hash: '${hash}' })`} />
     ${trace && html`<${Waterfall} trace=${trace} />`}
     ${calls?.calls?.length > 0 && html`<h3>Internal calls</h3><ul class="calls"><${Call} of=${calls} /></ul>`}
     ${receipt?.logs.length > 0 && html`<h3>Logs</h3>${receipt.logs.map((each) => html`<div key=${each.logIndex} class="log"><${Name} address=${each.address} /> <${Log} of=${each} /></div>`)}`}
   </section>`;
+}
+
+/** Go without the internal calls if the rpc-node refuses to trace them, but try again if it did not respond. */
+function unlessTemporary(reason) {
+  if (reason.data?.temporary) throw reason;
+  return null;
 }
 
 function Log({ of }) {

@@ -1,28 +1,8 @@
-// Small components and hooks shared by the explorer's views.
+// Small components shared by the explorer's views.
 
-import { html, useEffect, useState } from './vendor/preact.js';
+import { html, useState } from './vendor/preact.js';
+import { copyText } from './clipboard.js';
 import { NAMES, call, checksummed } from './decode.js';
-
-const POLL_INTERVAL_MS = 700;
-
-/** Return [value, error] of `load()`. Reload when `dependencies` change, and poll while `shouldPoll(value)` is true. */
-export function usePromise(load, dependencies, shouldPoll = () => false) {
-  const [state, setState] = useState([null, '']);
-  useEffect(() => {
-    let cancelled = false;
-    const refresh = async () => {
-      try {
-        const value = await load();
-        if (cancelled) return;
-        setState([value, '']);
-        if (shouldPoll(value)) setTimeout(() => cancelled || refresh(), POLL_INTERVAL_MS);
-      } catch (reason) { if (!cancelled) setState([null, reason.message]); }
-    };
-    refresh();
-    return () => { cancelled = true; };
-  }, dependencies);
-  return state;
-}
 
 export const short = (value) => (value.length > 20 ? `${value.slice(0, 10)}…${value.slice(-6)}` : value);
 
@@ -63,7 +43,7 @@ export function Copy({ url, method, params, cast, viem }) {
     cast: `${cast} --rpc-url ${url}`,
     viem: `import { createPublicClient, http } from 'viem'\nconst client = createPublicClient({ transport: http('${url}') })\nconsole.log(${viem})`,
   };
-  const copy = (name) => { setShown(name); navigator.clipboard?.writeText(texts[name]).catch(() => {}); };
+  const copy = (name) => { setShown(name); copyText(texts[name]); };
   return html`<div class="copy"><span class="soft small">copy as</span> ${Object.keys(texts).map((name) => html`<button key=${name} class="quiet" aria-pressed=${shown === name} onClick=${() => copy(name)}>${name}</button>`)}
     ${shown && html`<pre>${texts[shown]}</pre>`}</div>`;
 }

@@ -43,7 +43,7 @@ async def get(page: Page, path: str, **headers: str) -> tuple[int, str, Any]:
         return response.status, await response.text(), response.headers
 
 
-@pytest.mark.parametrize("path", ["/", "/replay", "/tx/0x01", "/block/7", "/address/0x02"])
+@pytest.mark.parametrize("path", ["/", "/replay", "/tx/0x01", "/block/7", "/address/0x02", "/block/7/", "/tx"])
 async def test_every_view_path_serves_the_index_page(page: Page, path: str) -> None:
     status, text, headers = await get(page, path)
     assert (status, headers["Content-Type"]) == (200, "text/html; charset=utf-8")
@@ -59,7 +59,7 @@ async def test_static_files_are_served_and_reference_no_external_server(page: Pa
             assert status == 200
             assert text == path.read_text()
             assert not [word for word in ("import", "src=", "url(") if f"{word} 'http" in text or f"{word}http" in text]
-    for path in ("/nothing.js", "/%2e%2e/actor.js", "/vendor/../../actor.js"):
+    for path in ("/nothing.js", "/%2e%2e/actor.js", "/vendor/../../actor.js", "/blocks"):
         assert (await get(page, path))[0] == 404
 
 

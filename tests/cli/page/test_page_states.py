@@ -71,21 +71,6 @@ async def test_connecting_then_load_without_effect_then_disconnected(page: Page)
         await page.close()
 
 
-@pytest.mark.extended
-async def test_search_and_routes_accept_a_pasted_hash(page: Page) -> None:
-    await page.start()
-    try:
-        async with browser() as tab:
-            await tab.open(f"{page.server.url}/block/{'1' * 64}")
-            await tab.wait_for(f"document.querySelector('h2')?.textContent === 'Block 0x{'1' * 64}'")
-            await tab.evaluate("document.querySelector('[name=what]').focus()")
-            await tab.call("Input.insertText", text=f" {'AB' * 20} ")
-            await tab.press("Enter", "\r")
-            await tab.wait_for(f"location.pathname === '/address/0x{'ab' * 20}'")
-    finally:
-        await page.close()
-
-
 RECORD_WEBSOCKETS = """
 window.sent = [];
 window.WebSocket = class extends WebSocket {
