@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import site
 import subprocess
 import sys
 import tempfile
@@ -84,7 +85,8 @@ class ObserverProcess:
             self._process = subprocess.Popen(
                 [own_python(), "-P", "-m", __name__],
                 cwd=ROOT,
-                env=with_absolute_paths(os.environ),
+                # A test may have changed HOME, under which `pip install --user` has put this package.
+                env=with_absolute_paths({**os.environ, "PYTHONUSERBASE": site.getuserbase()}),
                 stdin=subprocess.PIPE,
                 stdout=self._events,
                 stderr=self._errors,

@@ -6,7 +6,9 @@ import signal
 import socket
 import subprocess
 import sys
+import sysconfig
 import time
+from pathlib import Path
 
 import psutil
 import pytest
@@ -26,6 +28,7 @@ from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.chaos.observer_process import ObserverProcess, Plan
 
 signal.signal(signal.SIGINT, lambda *_: None)
+os.environ["HOME"] = "/nonexistent"
 observers = ObserverProcess()
 observers.begin(Plan(read_endpoints(Path(sys.argv[1])), {}, tps=0))
 os.fork()
@@ -49,6 +52,14 @@ def find_observers(parent):
     return found
 
 
+def install_for_user(home):
+    """Return an interpreter that finds the packages only through `home`, as after ``pip install --user``."""
+    packages = Path(sysconfig.get_path("purelib", "posix_user", {"userbase": home / ".local"}))
+    packages.mkdir(parents=True)
+    (packages / "packages.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})")
+    return Path(sys.executable).resolve()
+
+
 def has_ended(process):
     with contextlib.suppress(psutil.NoSuchProcess):
         return process.status() == psutil.STATUS_ZOMBIE
@@ -56,8 +67,9 @@ def has_ended(process):
 
 
 def test_process_outlasts_the_terminals_signals_but_not_its_parent(proxy, tmp_path):
-    command = [sys.executable, "-c", PARENT, write_endpoints(tmp_path / "endpoints.json", stream=streams(proxy))]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True) as parent:
+    python = install_for_user(tmp_path)
+    command = [python, "-P", "-c", PARENT, write_endpoints(tmp_path / "endpoints.json", stream=streams(proxy))]
+    with subprocess.Popen(command, env={"HOME": tmp_path}, stdin=subprocess.PIPE, start_new_session=True) as parent:
         try:
             proxy.accept()[0].close()
             observers = find_observers(psutil.Process(parent.pid))
