@@ -3,29 +3,36 @@
 import { hex } from './format.js';
 
 const BATCH_BLOCKS = 50;
+const CONCURRENT_BLOCKS_MAX = 5; // more full blocks would exceed what the server buffers for one connection
 const FOLLOWED_TRANSACTIONS_MAX = 1000; // with more, the range no longer grows with the chain
 
-const descending = (first, last) => Array.from({ length: Math.max(0, last - first + 1) }, (_, index) => last - index);
+const descending = (first, last) => Array.from({ length: last - first + 1 }, (_, index) => last - index);
 
-/** Read the blocks from `last` down to `first`, and stop at one that the node lacks. */
-async function readBlocks(connection, first, last) {
-  const blocks = await Promise.all(descending(first, last).map((number) => connection.call('eth_getBlockByNumber', hex(number), true)));
-  return blocks.includes(null) ? blocks.slice(0, blocks.indexOf(null)) : blocks;
-}
-
-function transactionsOf(address, blocks) {
+/** Read the blocks from `last` down to `first`, and stop at one that the node lacks. Keep the address's transactions. */
+async function readBlocks(connection, address, first, last) {
   const involvesAddress = (each) => [each.from, each.to].some((other) => other?.toLowerCase() === address);
-  return blocks.flatMap((block) => block.transactions.filter(involvesAddress).reverse().map((each) => ({ ...each, at: +block.timestamp })));
+  const blocks = [];
+  for (let top = last; top >= first; top -= CONCURRENT_BLOCKS_MAX) {
+    const numbers = descending(Math.max(first, top - CONCURRENT_BLOCKS_MAX + 1), top);
+    for (const block of await Promise.all(numbers.map((number) => connection.call('eth_getBlockByNumber', hex(number), true)))) {
+      if (!block) return blocks;
+      const found = block.transactions.filter(involvesAddress).reverse().map((each) => ({ ...each, at: +block.timestamp }));
+      blocks.push({ hash: block.hash, parentHash: block.parentHash, found });
+    }
+  }
+  return blocks;
 }
+
+const foundIn = (blocks) => blocks.flatMap((block) => block.found);
 
 /** Return `scan` extended to the head, or null if it has to start again, as after a rewind. */
 async function followChain(connection, address, scan, head) {
   const newest = scan.found.length < FOLLOWED_TRANSACTIONS_MAX ? head : Math.min(head, scan.newest);
   if (newest - scan.newest > BATCH_BLOCKS) return null;
-  const blocks = await readBlocks(connection, scan.newest + 1, newest);
+  const blocks = await readBlocks(connection, address, scan.newest + 1, newest);
   const hash = blocks.at(-1)?.parentHash ?? (await connection.call('eth_getBlockByNumber', hex(scan.newest), false))?.hash;
   if (hash !== scan.hash) return null;
-  return blocks.length ? { ...scan, newest, hash: blocks[0].hash, found: [...transactionsOf(address, blocks), ...scan.found] } : scan;
+  return blocks.length ? { ...scan, newest, hash: blocks[0].hash, found: [...foundIn(blocks), ...scan.found] } : scan;
 }
 
 /**
@@ -38,9 +45,9 @@ export async function scanBlocks(connection, address, before, batches, firstBloc
   if (scan?.batches === batches) return scan;
   const last = scan ? scan.oldest - 1 : head;
   const first = Math.max(scan ? 0 : firstBlock, last - BATCH_BLOCKS + 1);
-  const blocks = await readBlocks(connection, first, last);
+  const blocks = await readBlocks(connection, address, first, last);
   if (!scan && !blocks.length) throw new Error(`the rpc-node lacks block ${head}`);
   const { newest, hash, found } = scan || { newest: head, hash: blocks[0].hash, found: [] };
   const oldest = last - blocks.length + 1;
-  return { newest, hash, oldest, batches, lacksOlder: oldest > first, found: [...found, ...transactionsOf(address, blocks)] };
+  return { newest, hash, oldest, batches, lacksOlder: oldest > first, found: [...found, ...foundIn(blocks)] };
 }
