@@ -19,7 +19,6 @@ import math
 import os
 import re
 import subprocess
-import sys
 import tempfile
 import time
 from collections import Counter
@@ -33,10 +32,11 @@ from helpers import CpuSpeedProbe, Durations, cpu_s
 from flashblocks.actors.cluster.progress import ProgressReader
 from flashblocks.actors.cluster.reaper import marked_processes
 from flashblocks.actors.cluster.run_directory import MARKER_VARIABLE
+from flashblocks.actors.component.own_programs import find_program
 from flashblocks.tracing.cluster_variables import EXPORT_S
 from flashblocks.tracing.reader import Span, read_files
 
-FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
+FLASHBLOCKS = find_program("flashblocks")
 NAME = "cost"
 STARTUP_SETTLE_S = 25  # after 20 s the rpc-node and a fallback EL load the interpreter, which takes a second
 SETTLE_S = 10  # long enough for every process to execute a transaction

@@ -42,6 +42,7 @@ from msgspec.structs import replace
 from websockets.asyncio.client import connect
 from websockets.asyncio.server import Server, broadcast, serve
 
+from flashblocks.actors.component.own_programs import find_program
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.replicated_state.state import RECOVERABLE_BLOCKS
@@ -62,7 +63,7 @@ from flashblocks.wire.keccak import keccak256
 from tests.support.ports import free_ports
 
 HOST = "127.0.0.1"
-FLASHBLOCKS = str(Path(sys.executable).with_name("flashblocks"))
+FLASHBLOCKS = str(find_program("flashblocks"))
 GROUPS = "abcde"
 BLOCK_TIME_S = 2
 INTERVAL_S = 0.2

@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+from flashblocks.actors.component.own_programs import find_program
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -28,7 +29,7 @@ from tests.fork.exchange import BOB, Exchange, address_of, live_exchange
 from tests.fork.in_process_cluster import eventually
 from tests.support.ports import free_ports
 
-FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
+FLASHBLOCKS = find_program("flashblocks")
 NAME = "fork-bench"
 RECEIPT_S_MAX = 60.0
 START_S_MAX = 120.0

@@ -16,7 +16,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 import tempfile
 import time
 from collections import Counter, defaultdict
@@ -28,8 +27,9 @@ from helpers import CpuSpeedProbe, cpu_s
 
 from flashblocks.actors.cluster.reaper import descendants
 from flashblocks.actors.cluster.run_directory import STATE_FILE
+from flashblocks.actors.component.own_programs import find_program
 
-FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
+FLASHBLOCKS = find_program("flashblocks")
 NAME = "idle"
 COMMAND_S_MAX = 300.0
 WARM_UP_S = 25  # after 20 s the rpc-node and a fallback EL load the interpreter, which takes a second

@@ -21,7 +21,6 @@ import math
 import os
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 from collections import deque
@@ -34,12 +33,13 @@ import aiohttp
 import orjson
 from eth_account import Account
 
+from flashblocks.actors.component.own_programs import find_program
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data, to_bytes
 
-FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
+FLASHBLOCKS = find_program("flashblocks")
 NAME = "overload"
 TIMEOUT_S = 10.0
 RETRY_DELAYS_S = (0.0, 0.15, 0.3, 0.6)

@@ -21,11 +21,12 @@ from proxy_fanout import WARM_UP_ROUNDS, SubscriberProcess, make_frames
 from websockets.asyncio.server import broadcast, serve
 
 from flashblocks.actors.component.open_files import raise_open_files_limit
+from flashblocks.actors.component.own_programs import find_program
 from flashblocks.wire.flashblock import decode_body
 from flashblocks.wire.flashblock_json import encode_json
 from tests.support.ports import free_ports
 
-PROXY_COMMAND = [str(Path(sys.executable).with_name("flashblocks")), "run", "websocket-proxy"]
+PROXY_COMMAND = [str(find_program("flashblocks")), "run", "websocket-proxy"]
 INTERVAL_S = 0.2
 START_S_MAX = 30.0
 

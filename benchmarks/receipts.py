@@ -30,7 +30,9 @@ from cluster_cost import STARTUP_SETTLE_S
 from eth_account import Account
 from helpers import Durations, Figures, print_rows
 
-FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
+from flashblocks.actors.component.own_programs import find_program
+
+FLASHBLOCKS = find_program("flashblocks")
 ROOT = Path(__file__).parents[1]
 NODE_CLIENTS = ROOT / "tests" / "clients" / "node" / "waits.mjs"
 NAME = "receipts"

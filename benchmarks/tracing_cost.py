@@ -16,7 +16,6 @@ import json
 import os
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -25,6 +24,7 @@ from typing import Any
 
 import psutil
 
+from flashblocks.actors.component.own_programs import find_program
 from flashblocks.tracing import names
 from flashblocks.tracing.builder_spans import BuildTrace
 from flashblocks.tracing.context import transaction_root
@@ -42,7 +42,7 @@ CHAIN_ID = 901
 NAME = "tracing-cost"
 COMMAND_S_MAX = 300.0
 WARM_UP_S = 10
-FLASHBLOCKS = Path(sys.executable).with_name("flashblocks")
+FLASHBLOCKS = find_program("flashblocks")
 
 
 def cost_per_span_us(tracer: Tracer) -> float:

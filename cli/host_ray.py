@@ -26,8 +26,8 @@ from flashblocks.actors.cluster.ray_environment import (
 )
 from flashblocks.actors.cluster.ray_nodes import TLS_VARIABLE, watched_addresses, without_generated_tls
 from flashblocks.actors.component.command_line import ArgumentParser, StoreList
-from flashblocks.actors.component.own_programs import own_program
-from flashblocks.actors.component.start_directory import ROOT, absolute_path, detached_environment, own_python
+from flashblocks.actors.component.own_programs import find_program, own_program
+from flashblocks.actors.component.start_directory import ROOT, absolute_path, detached_environment
 from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts import ray_options, ray_watchdog
 from flashblocks.actors.hosts.aws_head import protect_head
@@ -178,7 +178,7 @@ def _start(options: argparse.Namespace) -> int:
     wanted = _ray_options(options)
     try:
         config = ray_watchdog.WatchdogConfig(
-            command=ray_options.ray_start_command(wanted, _ray_program()),
+            command=ray_options.ray_start_command(wanted, str(find_program("ray"))),
             # Stored in the config, so that a restart has it too.
             environment=ray_options.ray_start_environment(wanted) | _launcher_environment(),
             again=not wanted.head or bool(wanted.gcs_storage),
@@ -374,10 +374,6 @@ def _only_address() -> str:
     if len(found) != 1:
         raise CommandError(f"this host has {len(found)} addresses ({', '.join(found)}); specify --node-address")
     return found[0]
-
-
-def _ray_program() -> str:
-    return str(Path(own_python()).with_name("ray"))
 
 
 def _stop(options: argparse.Namespace) -> int:
