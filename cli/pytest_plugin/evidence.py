@@ -63,7 +63,7 @@ class _Test:
     @property
     def is_failing(self) -> bool:
         """Whether the test has failed, or an exception is on its way out of it."""
-        return self.has_failed or isinstance(sys.exception(), Exception)
+        return self.has_failed or isinstance(sys.exception(), (Exception, pytest.fail.Exception))
 
 
 class EvidencePlugin(ChainObserver):

@@ -135,6 +135,26 @@ def test_own_cluster():
 def test_one_too_many(shared):
     assert False
 """
+LATE_FAILOVER = """
+import time
+from pathlib import Path
+
+import pytest
+
+from conftest import connect
+from tests.tracing.tracer_harness import write_failover
+
+
+def test_fail():
+    with connect() as chain:
+
+        async def take_over(timeout_s):
+            write_failover(Path(chain.endpoints["data_dir"]), 2, time.time() - 0.5)
+
+        chain.target.wait_for_established_leader = take_over
+        with pytest.raises(ValueError):
+            pass
+"""
 REAL_TESTS = """
 import ray
 
@@ -210,6 +230,13 @@ def test_each_kind_of_failure_keeps_its_own_evidence(options, tmp_path, capsys):
         assert (kept / "report.html").exists() == texts[name].startswith(("PASS", "FAIL"))
     (only,) = (tmp_path / "temporary files").iterdir()
     assert len([path for path in only.glob("**/test_*-flashblocks[0-9]") if not path.is_symlink()]) == 6
+
+
+@pytest.mark.extended
+def test_pytests_own_failure_waits_for_the_failover_in_progress(tmp_path):
+    (tmp_path / "conftest.py").write_text(SCRIPTED_FIXTURE)
+    (tmp_path / "test_app.py").write_text(LATE_FAILOVER)
+    assert "to open the failover to epoch 2" in run_pytest(tmp_path)[1]["test_fail"]
 
 
 @pytest.mark.release
