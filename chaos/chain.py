@@ -8,6 +8,7 @@ import itertools
 import math
 import random
 import secrets
+import sys
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
@@ -33,6 +34,7 @@ from flashblocks.chaos.observers import ChainObserver
 from flashblocks.chaos.recorder import STAKE_INDEX_MIN, Recorder
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.target import DrillError, DrillTarget, remote_hosts_skip_reason
+from flashblocks.chaos.turns import Handover, Turn
 from flashblocks.network_faults.rpc import RPC_FAULTS
 from flashblocks.network_faults.selection import RATE_DEFAULT, parse_selection
 from flashblocks.wire.jsonrpc import request_object
@@ -43,6 +45,7 @@ HEALTHY_S_MAX = 90.0
 START_S_MAX = 150.0
 TPS_DEFAULT = 10.0
 POLL_S = 0.05
+TEST_METHOD_PREFIXES = ("evm_", "anvil_", "hardhat_", "flashblocks_restoreSnapshot")
 
 T = TypeVar("T")
 Component = Literal["conductor", "op-node", "rollup-boost", "builder", "fallback-el"]
@@ -157,6 +160,7 @@ class Chain:
         endpoints: dict[str, Any],
         target: DrillTarget | None = None,
         observers: Sequence[ChainObserver] = (),
+        turn: Turn | None = None,
     ) -> None:
         self.name = name
         self.endpoints = endpoints
@@ -168,6 +172,10 @@ class Chain:
         self.accounts = [Account(each["address"], each["private_key"]) for each in endpoints["accounts"]]
         self.target = target or DrillTarget(RunDirectory(name).endpoints)
         """The asynchronous client that faults use. It belongs to `loop`."""
+        self.turn = turn
+        """This chain's claim on a cluster that other tests and drills may use too."""
+        self._last_leader: Group | None = None
+        self._stays_unhealthy = False
         self._observers = observers
         self._faults: list[FaultLifecycle] = []
         self._fault_numbers = itertools.count(1)
@@ -187,10 +195,46 @@ class Chain:
     def close(self) -> None:
         """Undo all faults and close the connections. The cluster keeps running."""
         with self._on_close:
+            if self.turn is not None:
+                self._on_close.callback(self.turn.release)
             if not self._shares_ray_connection and ray_access.is_connected_to(self.name):
                 self._on_close.callback(ray_access.disconnect)
             self.abandon_faults(self._faults)
             self._notify(lambda observer: observer.on_closing(self))
+
+    def take_turn(self, holder: str = "", say: Callable[[str], None] | None = None) -> None:
+        """Wait until no other test or drill uses the cluster, and it has recovered from them. `close` ends the turn."""
+        if self.turn is not None:
+            say = say or partial(print, file=sys.stderr, flush=True)
+            self.turn.take(holder, say, partial(self._recover_from_others, say, is_script=not holder))
+
+    def _recover_from_others(self, say: Callable[[str], None], handover: Handover, *, is_script: bool) -> None:
+        if handover.is_shared:
+            return
+        is_doubtful = handover.has_waited and not self._stays_unhealthy
+        if handover.is_unrecovered or (is_doubtful and not self.loop.run(self.target.is_healthy())):
+            say(f"waiting for the cluster {self.name} to recover from its last user")
+            try:
+                self.wait_until_healthy()
+            except DrillError as error:
+                self._stays_unhealthy = True  # an operator may have degraded a group
+                say(f"continuing without a healthy cluster: {error}")
+                return
+        # A script chooses its victims before its first fault takes the turn, as in `kill(leader())`.
+        if is_script and handover.has_waited and self._last_leader is not None:
+            self.transfer(self._last_leader)
+
+    def _begin_call(self, *, needs_turn: bool = False, disturbs: bool = False) -> None:
+        """Let pytest take the turn for a test. A script that only reads or sends transactions needs none."""
+        self._notify(lambda observer: observer.on_call(self))
+        if needs_turn or disturbs:
+            self.take_turn()
+        if disturbs and self.turn is not None:
+            self.turn.is_disturbed = True
+
+    def _on_recovered(self) -> None:
+        if self.turn is not None and not ray_access.is_connected_to(self.name):  # a handle allows `ray.kill`
+            self.turn.is_disturbed = False
 
     def public_url(self, faults: str | Sequence[str] = (), *, seed: int = 0, rate: float = RATE_DEFAULT) -> str:
         """Return an RPC URL that behaves like a public endpoint, with these faults at this share of their chances.
@@ -210,6 +254,7 @@ class Chain:
         """Make a JSON-RPC call and return its result. Raise RuntimeError with the node's message on error."""
         from flashblocks.http_session import create_session
 
+        self._begin_call(needs_turn=method.startswith(TEST_METHOD_PREFIXES))
         with create_session() as session:
             response = session.post(self.url, json=request_object(method, *params), timeout=CALL_S_MAX)
         response.raise_for_status()
@@ -224,6 +269,7 @@ class Chain:
 
     def leader(self, timeout_s: float | None = None, *, other_than: Group | str | None = None) -> Group:
         """Return the group that is sequencing, waiting for one if a failover is under way or it is `other_than`."""
+        self._begin_call()
         excluded = None if other_than is None else self._entry(other_than).name
 
         async def find(limit_s: float) -> Group:
@@ -234,7 +280,9 @@ class Chain:
                 await asyncio.sleep(POLL_S)
             return Group(name, self)
 
-        return self._wait(partial(find, LEADER_S_MAX)) if timeout_s is None else self.loop.run(find(timeout_s))
+        found = self._wait(partial(find, LEADER_S_MAX)) if timeout_s is None else self.loop.run(find(timeout_s))
+        self._last_leader = found
+        return found
 
     def followers(self) -> list[Group]:
         """Return all groups except the leader."""
@@ -251,6 +299,7 @@ class Chain:
             name, *others = self._actor_names(name, ())
             if others:
                 raise ValueError(f"a group has several actors; choose from {', '.join([name, *others])}")
+        self._begin_call(disturbs=True)
         self._notify(lambda observer: observer.on_actor(self))
         try:
             handle = ray_access.get_actor(RunDirectory(self.name), name)
@@ -277,6 +326,7 @@ class Chain:
 
         This needs root and nftables, and a cluster on this machine.
         """
+        self._begin_call(needs_turn=True)
         inside = [self._entry(group) for group in _flatten(groups)]
         names = {entry.name for entry in inside}
         outside = [entry for entry in self.target.groups() if entry.name not in names]
@@ -291,6 +341,7 @@ class Chain:
     def transfer(self, to: Group | str | None = None) -> Group:
         """Transfer leadership to a group, by default one that the leader chooses, and return the new leader."""
         successor = None if to is None else self._entry(to).name
+        self._begin_call(needs_turn=True)
         if self.leader().name == successor:
             return Group(successor, self)
         new = self._replace_leader(lambda leader: self.inject(LeadershipTransfer(self.target, leader, successor)))
@@ -306,6 +357,7 @@ class Chain:
         Inside `checked`, the first fault of the leader waits while no preconfirmed transaction is unsealed.
         """
         _validate_seconds(seconds)
+        self._begin_call(disturbs=True)
         self._notify(lambda observer: observer.on_used(self))
 
         def warn(text: str) -> None:
@@ -331,6 +383,7 @@ class Chain:
             self._wait(partial(self.target.wait_until_healthy, HEALTHY_S_MAX, self._faults_in_effect))
         else:
             self.loop.run(self.target.wait_until_healthy(timeout_s, self._faults_in_effect))
+        self._on_recovered()
 
     def _wait(self, wait: Callable[[], Awaitable[T]]) -> T:
         """Run a wait whose limit the caller did not choose. It does not expire while a timed fault holds."""
@@ -398,6 +451,7 @@ class Chain:
             raise ValueError(f"tps must be 0 or more, not {tps}")
         if gap_ms_max is not None and not 0 < gap_ms_max < math.inf:
             raise ValueError(f"gap_ms_max must be greater than 0, not {gap_ms_max}")
+        self._begin_call(needs_turn=True)
         senders = self.accounts[len(self.accounts) // 2 :] if accounts is None else accounts
         endpoints = self.target.endpoints()
         header = DrillStarted(
@@ -464,6 +518,8 @@ class Chain:
         if not recorder.header.count:
             recorder.record(WindowClosed(time.time()))
         self.loop.run(recorder.finish())
+        if recorder.header.count:  # each of its faults has waited for its victims
+            self._on_recovered()
 
     def _notify(self, tell: Callable[[ChainObserver], None]) -> None:
         for observer in self._observers:
@@ -477,6 +533,7 @@ class Chain:
         names = dict.fromkeys(name for target in _flatten([targets]) for name in self._actor_names(target, chosen))
         if not names or (components and not chosen):
             raise ValueError(f"there is nothing to {kind}: the list is empty")
+        self._begin_call(needs_turn=True)  # first, because another's turn may replace the processes
         entries = self._wait(partial(self.target.wait_for_processes, list(names), HEALTHY_S_MAX))
         victims = [Victim(each.instance, each.component, each.process.pid) for each in entries]
         return self.inject(SignalFault(self.target, kind, victims, math.inf), seconds)
@@ -498,6 +555,7 @@ class Chain:
         return [entry.actor_name]
 
     def _replace_leader(self, depose: Callable[[GroupEntry], ActiveFault]) -> dict[str, Any]:
+        self._begin_call(needs_turn=True)
         leader, status = self._wait(partial(self.target.wait_for_leader, LEADER_S_MAX))
         started = self.loop.time()
         started += depose(leader).waited_s

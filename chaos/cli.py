@@ -329,6 +329,7 @@ def _run_drills(
     dev = all(drill.needs_dev_chain for drill in drills)
     fork = getattr(options, "fork", "")
     with drill_cluster(options.name, print_progress, options.block_time, fork, pruned, dev) as chain:
+        chain.take_turn("flashblocks drill", print_progress)
         started_at = time.time()
         try:
             for drill in drills:

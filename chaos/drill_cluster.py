@@ -28,6 +28,7 @@ from flashblocks.chaos.faults.full_disk import mount_group_disks
 from flashblocks.chaos.observers import OBSERVERS
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.chaos.temporary_directory import DATA_DIRECTORY, temporary_directory
+from flashblocks.chaos.turns import Turn
 
 TEMPORARY_CLUSTER_NAME = "drill"
 FAR_FUTURE_S = 365 * 86_400
@@ -63,6 +64,8 @@ def drill_cluster(
         else _temporary_cluster(print_progress, block_time_s, fork, pruned, dev) as directory,
         open_chain(directory) as chain,
     ):
+        if chosen is None:  # until its first flashblock, a killed leader's successor is traced as the chain's start
+            chain.wait_until_healthy(START_S_MAX)
         yield chain
 
 
@@ -94,7 +97,8 @@ def open_chain(directory: RunDirectory) -> Iterator[Chain]:
     with connect_to_hosts(directory) as reached:
         target = DrillTarget(reached.endpoints)
         endpoints = DrillTarget(directory.endpoints).endpoints()  # with the hosts' own pids
-        with contextlib.closing(Chain(directory.name, msgspec.to_builtins(endpoints), target, OBSERVERS)) as chain:
+        chain = Chain(directory.name, msgspec.to_builtins(endpoints), target, OBSERVERS, Turn(directory))
+        with contextlib.closing(chain):
             yield chain
 
 

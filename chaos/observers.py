@@ -14,6 +14,9 @@ class ChainObserver:
     def on_used(self, chain: Any) -> None:
         """Note that a chain was opened, or that a fault was injected into it."""
 
+    def on_call(self, chain: Any) -> None:
+        """Note that a chain is about to be queried or changed."""
+
     def on_injected(self, chain: Any, fault: Any) -> None:
         """Note that a fault, given as its `FaultLifecycle`, is in effect."""
 

@@ -148,6 +148,7 @@ def run(options: argparse.Namespace, print_progress: Callable[[str], None]) -> i
     """Run the soak command. Return the verdict's exit status, or raise DrillError if it cannot complete."""
     drill_options = DrillOptions(count=options.count, seed=options.seed, tps=options.tps)
     with drill_cluster(options.name, print_progress) as chain:
+        chain.take_turn("flashblocks drill soak", print_progress)
         soak_result, report = soak(chain, drill_options, print_progress)
         if not report.passed:
             store = ResultStore(Path(f"soak-{os.getpid()}").absolute())

@@ -106,6 +106,10 @@ class DrillTarget(ClusterClient):
                 return
             await asyncio.sleep(HEALTH_POLL_S)
 
+    async def is_healthy(self) -> bool:
+        """Return whether the cluster has no problem at this moment."""
+        return not await self._problems()
+
     async def _problems(self) -> list[str]:
         """Describe what keeps the cluster from being healthy."""
         problems = [] if await self.active_leader() is not None else ["no leader is sequencing"]

@@ -17,7 +17,7 @@ ATTACHED_VARIABLE = "FLASHBLOCKS_ATTACHED"
 
 
 def become_owner() -> str:
-    """Return this process's identity for `RunState.owner`, and pass it on to the processes that it starts."""
+    """Return this process's identity as the owner of a cluster or a turn, and pass it on to its children."""
     owner = identify_process(os.getpid())
     os.putenv(JOBS_VARIABLE, f"{os.environ.get(JOBS_VARIABLE, '')} {owner}")  # leaves the caller's `os.environ` alone
     return owner
@@ -32,12 +32,17 @@ def read_owner(directory: RunDirectory) -> str:
 def is_of_another_job(directory: RunDirectory) -> bool:
     """Return whether this is the temporary cluster of a job that this process is no part of."""
     owner = read_owner(directory)
-    if not owner or owner in os.environ.get(JOBS_VARIABLE, "").split():
-        return False
+    return bool(owner) and owner not in read_ancestry()
+
+
+def read_ancestry() -> frozenset[str]:
+    """Return the identities of this process, of its ancestors, and of the owners among those that have started it."""
+    found = set(os.environ.get(JOBS_VARIABLE, "").split())
     pid = os.getpid()
-    while pid and identify_process(pid) != owner:
+    while pid:
+        found.add(identify_process(pid))
         pid = read_parent_pid(pid)
-    return not pid
+    return frozenset(found)
 
 
 def find_own_cluster(running: Iterable[RunDirectory]) -> RunDirectory | None:

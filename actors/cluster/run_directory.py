@@ -81,6 +81,7 @@ class RunDirectory:
         self.pid_dir = self.path / PID_FILES_DIRECTORY
         self.requests = self.path / "requests"
         self.operation_lock = self.path / "operation"
+        self.turns = self.path / "turns"  # a file for each test or drill that uses the cluster, or waits to
         self.unfinished = self.path / "unfinished"  # a file for each unfinished operation, with its command line
         self.warnings = self.path / "warnings"  # the supervisor's, one on each line
         self.ray = self.path / "r"

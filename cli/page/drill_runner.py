@@ -20,6 +20,7 @@ from flashblocks.chaos.reports.result_store import HISTORY_SUFFIX, LOG_DIRECTORY
 from flashblocks.chaos.reports.saved_traces import TRACE_DIRECTORY
 from flashblocks.chaos.reports.summary import catalogue_json
 from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.chaos.turns import WAIT_VARIABLE
 from flashblocks.page.events import DrillEvent
 from flashblocks.tracing.pause import format_cost
 
@@ -29,6 +30,8 @@ RUNNING = "runs"
 ABORTED = "given up"
 LINE_BYTES_MAX = 1 << 20
 STOP_S_MAX = 2.0
+TURN_WAIT_S_MAX = 60.0
+"""The test that has the turn may be the one that has pressed the button, and waits for this drill."""
 
 
 class DrillRunner:
@@ -110,7 +113,7 @@ class DrillRunner:
             stdout=output,
             stderr=output,
             limit=LINE_BYTES_MAX,
-            env={**os.environ, "PYTHONUNBUFFERED": "1"},
+            env={**os.environ, "PYTHONUNBUFFERED": "1", WAIT_VARIABLE: str(TURN_WAIT_S_MAX)},
         )
         return self._processes[slot]
 

@@ -4,6 +4,7 @@ The fixture `flashblocks` is the running chain, started once per session. `flash
 after each test. The ini option `flashblocks_up` holds options for ``flashblocks up``, which add to `UP_DEFAULT`.
 With ``--flashblocks-cluster NAME``, the fixtures use that running cluster instead.
 `cleanup` undoes what tests and fixtures leave behind, and `evidence` reports on the tests that fail.
+`turns` keeps the tests from disturbing other users of a running cluster.
 """
 
 from __future__ import annotations
@@ -12,10 +13,9 @@ import os
 import shlex
 import signal
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
-from pathlib import Path
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, TextIO
 
 import pytest
@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 UP_DEFAULT = "--groups 3 --dev --no-page"
 STOP_S_MAX = 40.0
 
-_COMMAND = (str(Path(sys.executable).with_name("flashblocks")),)
 _CLUSTER_OPTION = "--flashblocks-cluster"
 _CLEANUP_PLUGIN = "flashblocks-cleanup"
 _EVIDENCE_PLUGIN = "flashblocks-evidence"
+_TURN_PLUGIN = "flashblocks-turns"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -46,8 +46,11 @@ def pytest_configure(config: pytest.Config) -> None:
     """Clean up after tests, and keep the evidence of those that fail."""
     from flashblocks.cli.pytest_plugin.cleanup import CleanupPlugin
     from flashblocks.cli.pytest_plugin.evidence import EvidencePlugin
+    from flashblocks.cli.pytest_plugin.turns import TurnPlugin
 
-    config.pluginmanager.register(CleanupPlugin(config), _CLEANUP_PLUGIN)
+    cleanup = CleanupPlugin(config)
+    config.pluginmanager.register(cleanup, _CLEANUP_PLUGIN)
+    config.pluginmanager.register(TurnPlugin(config, cleanup), _TURN_PLUGIN)
     config.pluginmanager.register(EvidencePlugin(config), _EVIDENCE_PLUGIN)
     if (name := config.getoption(_CLUSTER_OPTION)) is not None:
         from flashblocks.actors.cluster.ownership import ATTACHED_VARIABLE
@@ -100,10 +103,19 @@ def _attach(config: pytest.Config, name: str) -> Iterator[Chain]:
         raise pytest.fail.Exception(message, pytrace=False) from None
     assert directory is not None
     cleanup = config.pluginmanager.get_plugin(_CLEANUP_PLUGIN)
+    turns = config.pluginmanager.get_plugin(_TURN_PLUGIN)
     assert cleanup is not None
-    with open_chain(directory) as chain:
+    assert turns is not None
+    with ExitStack() as stack:
+        with turns.attaching():
+            chain = stack.enter_context(open_chain(directory))
         yield chain
-        cleanup.wait_for_recovery(chain)
+        assert chain.turn is not None
+        if not chain.turn.is_needed:  # otherwise the faults may be another's
+            with turns.timeout_paused():
+                cleanup.wait_for_recovery(chain)
+        if chain in turns.unrecovered:
+            chain.wait_until_healthy()
 
 
 def _start_chain(config: pytest.Config) -> Iterator[Chain]:
@@ -112,9 +124,10 @@ def _start_chain(config: pytest.Config) -> Iterator[Chain]:
     from flashblocks.actors.cluster.undo import Undo
     from flashblocks.actors.hosts.signalling import arm_signal
     from flashblocks.chaos.drill_cluster import open_chain
+    from flashblocks.chaos.drills.commands import PROGRAM
 
     name = f"test-{os.getpid()}"
-    command = [*_COMMAND, "up", "--name", name, "--json", *up_arguments(config.getini("flashblocks_up"))]
+    command = [*PROGRAM, "up", "--name", name, "--json", *up_arguments(config.getini("flashblocks_up"))]
     environment = {**os.environ, OWNER_VARIABLE: become_owner()}
     stop = Undo()
     with (

@@ -25,6 +25,17 @@ def test_blocks_stay_open_although_the_load_and_the_test_have_receipts(flashbloc
     assert {later - earlier for earlier, later in zip(times, times[1:])} == {2}
 
 
+def test_the_load_goes_on_after_reverts(flashblocks):
+    with flashblocks.checked() as report:
+        flashblocks.call("anvil_mine", 100)
+        flashblocks.call("anvil_reset")
+        snapshot = flashblocks.call("evm_snapshot")
+        time.sleep(1)
+        assert flashblocks.call("evm_revert", snapshot)
+        flashblocks.kill_leader()
+    assert report.passed and report.at_stake
+
+
 def test_the_named_traces_exist(flashblocks):
     with flashblocks.checked(gap_ms_max=1) as report:
         flashblocks.kill(flashblocks.leader(), "conductor")
@@ -60,4 +71,4 @@ def test_users_notice_a_killed_rpc_node(flashblocks):
 @pytest.mark.timeout(400)
 def test_checked_only_observes(tmp_path):
     (tmp_path / "test_app.py").write_text(TESTS)
-    assert "4 passed" in run_example(tmp_path / "test_app.py", tmp_path, XDG_CACHE_HOME=str(tmp_path / "cache"))
+    assert "5 passed" in run_example(tmp_path / "test_app.py", tmp_path, XDG_CACHE_HOME=str(tmp_path / "cache"))

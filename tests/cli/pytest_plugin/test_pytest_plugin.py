@@ -4,6 +4,8 @@ import os
 import shutil
 import subprocess
 import sys
+import sysconfig
+import venv
 from pathlib import Path
 
 import pytest
@@ -28,6 +30,18 @@ def test_the_chaos_examples_pass(tmp_path: Path) -> None:
     """The limit on the gap is raised, because no test may depend on the machine's speed."""
     expected = "3 passed" if os.geteuid() == 0 and shutil.which("nft") else "2 passed, 1 skipped"
     assert expected in run_example(EXAMPLES / "chaos", tmp_path, GAP_MS_MAX="60000")
+
+
+@pytest.mark.release
+@pytest.mark.cluster
+@pytest.mark.timeout(400)
+def test_fixture_needs_no_script_beside_the_interpreter(tmp_path: Path) -> None:
+    """An environment that inherits its packages has none, as after `pip install --user`."""
+    venv.create(tmp_path / "env", symlinks=True)
+    (site,) = tmp_path.glob("env/lib/*/site-packages")
+    (site / "inherited.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
+    (tmp_path / "test_app.py").write_text("def test_app(flashblocks): assert flashblocks.call('eth_chainId')")
+    subprocess.run([tmp_path / "env/bin/python", "-m", "pytest", "-q", "test_app.py"], cwd=tmp_path, check=True)
 
 
 def test_loading_the_plugin_does_not_import_the_chaos_api() -> None:
