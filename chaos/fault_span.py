@@ -8,7 +8,6 @@ from collections import defaultdict
 from typing import Any
 
 from flashblocks.actors.component import real_time as time
-from flashblocks.chaos.faults.network import NetworkPartition
 from flashblocks.chaos.faults.process import ACTORS, Fault
 from flashblocks.chaos.target import DrillTarget
 from flashblocks.tracing.fault_spans import ABANDONED, FAILED, OK, TEXT_CHARACTERS_MAX, FaultRecord
@@ -71,8 +70,6 @@ def _describe_target(fault: Fault) -> str:
         by_instance[each.group][each.actor] = None
     names = []
     for instance, actors in by_instance.items():
-        is_whole = (
-            isinstance(fault, NetworkPartition) or actors.keys() >= set(ACTORS) or actors.keys().isdisjoint(ACTORS)
-        )
+        is_whole = actors.keys() >= set(ACTORS) or actors.keys().isdisjoint(ACTORS)
         names += [instance] if is_whole else [f"{instance}/{actor}" for actor in actors]
     return ", ".join(names) or WHOLE_CLUSTER

@@ -266,7 +266,7 @@ class FailoverTraced(msgspec.Struct, frozen=True, tag="failover"):
 
 
 class FaultInjected(msgspec.Struct, frozen=True, tag="fault"):
-    """The drill injected a fault into an actor. `pid` is 0 if the fault targets no single process."""
+    """The drill injected a fault into an actor. If it targets no process, `pid` is 0; a partition has no `actor`."""
 
     at: float
     run: int

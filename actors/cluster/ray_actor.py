@@ -70,6 +70,8 @@ class ComponentActor:
         self._stopping: asyncio.Event | None = None
         if PROGRAM not in settings:  # for an external binary, the pid file is written once its process exists
             self._write_pid_file()
+        else:
+            self._write_atomically(worker_pid_path(self._pid_file), str(os.getpid()))
         threading.Thread(target=self._run_thread, name=component, daemon=True).start()
 
     def info(self) -> dict[str, Any]:
@@ -246,6 +248,11 @@ def settings_digest(settings: dict[str, Any]) -> str:
 def format_pid_file(pid: int, serving: bool) -> str:
     """Return the content of an actor's pid file: the pid, and whether the component is serving."""
     return f"{pid} {'serving' if serving else 'starting'}"
+
+
+def worker_pid_path(pid_file: Path) -> Path:
+    """Return the path of the file with the pid of an external binary's parent, by which a partition finds it."""
+    return pid_file.with_name(f"{pid_file.name}.worker")
 
 
 def start_error_path(pid_file: Path) -> Path:

@@ -43,7 +43,7 @@ def delete_table(name: str) -> None:
 def remove_stale_tables() -> None:
     """Remove the tables whose process has exited without removing them.
 
-    They block the Raft ports that the next cluster gets. Without root or nft, this does nothing.
+    They block the ports that the next cluster gets. Without root or nft, this does nothing.
     """
     with suppress(ClusterError):
         for name, pid in re.findall(rf"table inet ({TABLE}_(\d+)\w*)", run_nft("list tables\n")):

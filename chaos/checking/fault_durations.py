@@ -36,7 +36,7 @@ def fault_durations(history: Sequence[HistoryEvent]) -> list[FaultDuration]:
     for event in history:
         if isinstance(event, FaultInjected):
             faults.setdefault(event.run, []).append(event)
-    return [FaultDuration(run, _describe(victims), held_ms.get(run)) for run, victims in faults.items()]
+    return [FaultDuration(run, describe_fault(victims), held_ms.get(run)) for run, victims in faults.items()]
 
 
 def warn_of_brief_faults(history: Sequence[HistoryEvent]) -> list[str]:
@@ -60,7 +60,8 @@ def check_fault_durations(history: Sequence[HistoryEvent]) -> list[str]:
     ]
 
 
-def _describe(victims: Sequence[FaultInjected]) -> str:
+def describe_fault(victims: Sequence[FaultInjected]) -> str:
+    """Return a fault's kind and targets, such as ``partition sequencer-0`` or ``kill sequencer-1/builder``."""
     actors: dict[str, list[str]] = {}
     for each in victims:
         actors.setdefault(each.group, []).append(each.actor)

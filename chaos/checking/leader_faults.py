@@ -108,7 +108,7 @@ def find_leader_faults(history: Sequence[HistoryEvent]) -> list[LeaderFault]:
         kind = victims[0].kind
         if block.is_leader_hit(kind, {each.group for each in victims if each.group}):
             own = {each.actor for each in victims if each.group == block.leader}
-            stops_conductor = kind == PARTITION or (kind != TRANSFER and CONDUCTOR in own)
+            stops_conductor = kind == PARTITION or (kind != TRANSFER and not own.isdisjoint({CONDUCTOR, ""}))
             faults.append(LeaderFault(kind, block.epoch, len(block.unsealed), stops_conductor))
     return faults
 

@@ -1,69 +1,43 @@
 """Network partitions on one machine, made by dropping the packets of selected connections.
 
-Each group is five processes on loopback. The connections between the two sides are read from the kernel's socket
-tables, and nftables drops their packets in one or both directions without a reset, like a failed switch. New Raft
-connections are blocked during the partition; other new connections are detected and cut every 100 ms. This requires
-root and `nft`.
+Each group is five processes on loopback. The connections between the sides are read from the kernel's socket tables,
+and nftables drops their packets in one or both directions without a reset, like a failed switch. A handshake needs both
+directions, so no new connection crosses any kind of partition; `connection_gate` passes the others. This requires root
+and `nft`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
+import json
 import os
-import re
 import shutil
+import socket
+import subprocess
 from collections.abc import Iterable, Sequence
-from pathlib import Path
 from urllib.parse import urlsplit
 
-import msgspec
-
-from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.endpoints import ComponentEntry, Group
 from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.ray_actor import worker_pid_path
+from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
 from flashblocks.actors.cluster.undo import Undo
+from flashblocks.actors.component.start_directory import ROOT, own_python, with_absolute_paths
 from flashblocks.actors.hosts.signalling import record_process_fault
 from flashblocks.actors.local.firewall import delete_table, new_table_name, remove_stale_tables, run_nft
-from flashblocks.chaos.faults.process import ACTORS, HANG_S, Fault, Victim, select_victims, wait_until_restored
+from flashblocks.chaos.faults import connection_gate
+from flashblocks.chaos.faults.process import HANG_S, Fault, Victim, select_victims, wait_until_restored
+from flashblocks.chaos.faults.sockets import Member, connections_between, current_pids, listening_ports, read_sockets
 from flashblocks.chaos.history import HistoryEvent
-from flashblocks.chaos.target import DrillTarget
+from flashblocks.chaos.target import DrillError, DrillTarget
 
-RESCAN_S = 0.1
-ESTABLISHED = 0x01
+RESCAN_S = 0.2
+GATE_EXIT_S_MAX = 0.2
 BOTH = "partition"
 INTO = "deaf"
 OUT_OF = "mute"
-
-
-class Socket(msgspec.Struct, frozen=True):
-    """One line of /proc/net/tcp."""
-
-    local_port: int
-    remote_port: int
-    state: int
-    inode: int
-
-
-def parse_sockets(text: str) -> list[Socket]:
-    """Parse the contents of /proc/net/tcp."""
-    found = []
-    for line in text.splitlines()[1:]:
-        fields = line.split()
-        ports = [int(address.rpartition(":")[2], 16) for address in fields[1:3]]
-        found.append(Socket(ports[0], ports[1], int(fields[3], 16), int(fields[9])))
-    return found
-
-
-def read_sockets() -> dict[int, Socket]:
-    """Return the machine's TCP sockets by inode. An IPv4 connection to a dual-stack listener is in `tcp6`."""
-    return {one.inode: one for table in Path("/proc/net").glob("tcp*") for one in parse_sockets(table.read_text())}
-
-
-def connections_between(left: Iterable[Socket], right: Iterable[Socket]) -> set[tuple[int, int]]:
-    """Return (left port, right port) for every established connection between two sets of sockets."""
-    right_ends = {(one.remote_port, one.local_port) for one in right if one.state == ESTABLISHED}
-    left_ends = {(one.local_port, one.remote_port) for one in left if one.state == ESTABLISHED}
-    return left_ends & right_ends
 
 
 def flows_to_drop(pairs: Iterable[tuple[int, int]], direction: str) -> set[tuple[int, int]]:
@@ -74,26 +48,21 @@ def flows_to_drop(pairs: Iterable[tuple[int, int]], direction: str) -> set[tuple
     return {BOTH: outgoing | incoming, INTO: incoming, OUT_OF: outgoing}[direction]
 
 
-def nft_ruleset(table: str, closed_ports: Iterable[int], dropped: Iterable[tuple[int, int]]) -> str:
-    """Return the `nft -f` script that starts a partition. No new connection reaches `closed_ports`."""
-    ports = ", ".join(str(port) for port in sorted(set(closed_ports)))
+def nft_table(table: str, gate: int, sides: int) -> str:
+    """Return the `nft -f` script that creates a partition's rules, with empty sets."""
     lines = [
         f"table inet {table} {{",
         "  set cut { type inet_service . inet_service; }",
+        *(f"  set ports{side} {{ type inet_service; }}" for side in range(sides)),
         "  chain input {",
-        "    type filter hook input priority 0; policy accept;",
+        f"    type filter hook input priority {gate}; policy accept;",
+        "    iif != lo accept",
         "    tcp sport . tcp dport @cut drop",
+        *(f"    {connection_gate.gate_rule(gate, side, f'@ports{side}')}" for side in range(sides)),
+        "  }",
+        "}",
     ]
-    if ports:
-        lines.append(f"    tcp dport {{ {ports} }} tcp flags & (syn | ack) == syn drop")
-    lines += ["  }", "}"]
-    return "\n".join([*lines, nft_add_elements(table, dropped)]) + "\n"
-
-
-def nft_add_elements(table: str, dropped: Iterable[tuple[int, int]]) -> str:
-    """Return the nft command that adds port pairs to the drop set, or an empty string if there are none."""
-    listed = ", ".join(f"{source} . {destination}" for source, destination in sorted(set(dropped)))
-    return f"add element inet {table} cut {{ {listed} }}" if listed else ""
+    return "\n".join(lines) + "\n"
 
 
 class NetworkPartition(Fault):
@@ -109,64 +78,129 @@ class NetworkPartition(Fault):
     ) -> None:
         self.kind = direction
         self.hold_s = hold_s
-        self.victims: list[Victim] = select_victims(left, ["conductor"])
+        self.victims = [Victim(group.name, "", 0) for group in left]
         self._target = target
-        self._sides = [[one.pid for one in select_victims(side, ACTORS)] for side in (left, right)]
+        self._left = left
         self._groups = [*left, *right]
+        self._components = [_components_of(left), _components_of(right)]
+        self._sides: list[list[int]] = []  # the pids of `_components` at the last scan
         self._table = new_table_name()
-        self._dropped: set[tuple[int, int]] = set()
+        self._elements: set[tuple[str, str]] = set()
+        self._gate: subprocess.Popen[str] | None = None
+        self._gate_number = 0
         self._rescan_task: asyncio.Task[None] | None = None
         self._heal = Undo()
 
+    async def prepare(self) -> None:
+        """Start the gate, unless it runs. Raises DrillError if it fails."""
+        if self._gate is not None:
+            return
+        if self._target.endpoints().hosts:
+            raise DrillError("a partition needs a cluster on this machine, but this one runs on several hosts")
+        remove_stale_tables()
+        self._gate = subprocess.Popen(  # noqa: ASYNC220 – `abandon` must stop it without an event loop
+            [own_python(), "-P", "-m", connection_gate.__name__, json.dumps(self._members())],
+            cwd=ROOT,
+            env=with_absolute_paths(os.environ),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            start_new_session=True,
+        )
+        assert self._gate.stdout is not None
+        if not (number := await asyncio.to_thread(self._gate.stdout.readline)):
+            raise DrillError(f"cannot filter new connections: {self._stop_gate()}")
+        self._gate_number = int(number)
+
     async def inject(self) -> None:
         """Install the drop rules. Raises DrillError if nft fails."""
-        remove_stale_tables()
+        await self.prepare()
         self._heal.arm(delete_table, self._table)
-        self._dropped = self._scan_flows()
-        run_nft(nft_ruleset(self._table, self._closed_ports(), self._dropped))
+        self._extend_table(nft_table(self._table, self._gate_number, len(self._components)))
         for group in self._groups:
             record_process_fault(group.conductor.pid)
+        self._extend_table()  # with the connections that opened during the first scan
         self._rescan_task = asyncio.create_task(self._rescan_forever())
 
     async def lift(self) -> None:
-        """Heal the partition."""
+        """Heal the partition. Raises DrillError if it has cut more than it should."""
         if self._rescan_task is not None:
             self._rescan_task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await self._rescan_task
-        self.abandon()
+        has_gate_failed = self._gate is not None and self._gate.poll() is not None
+        self._heal.run()
+        output = self._stop_gate()
+        if has_gate_failed:
+            raise DrillError(f"the partition has blocked all new connections, because its gate has exited: {output}")
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the groups on the left side are in sync again."""
-        return await wait_until_restored(self._target, dict.fromkeys(self.victims, 0), run)
+        return await wait_until_restored(self._target, dict.fromkeys(select_victims(self._left, ["conductor"]), 0), run)
 
     def abandon(self) -> None:
         """Remove the drop rules."""
         if self._rescan_task is not None:
             self._rescan_task.cancel()
-        self._heal.run()
+        try:
+            self._heal.run()
+        finally:
+            self._stop_gate()
 
     def whole_undo(self) -> Undo:
         """Return what removes the drop rules."""
         return self._heal
 
-    def _closed_ports(self) -> list[int]:
-        """Return the ports on which a new connection would bridge the partition until the next scan."""
-        return raft_ports(self._groups)
+    def _stop_gate(self) -> str:
+        """Let the gate pass the packets that it still has, end it, and return the last line of its error."""
+        gate, self._gate = self._gate, None
+        if gate is None:
+            return ""
+        try:
+            _, error = gate.communicate("\n", GATE_EXIT_S_MAX)
+        except subprocess.TimeoutExpired:
+            gate.kill()
+            _, error = gate.communicate()
+        return error.strip().rpartition("\n")[2] or f"exit status {gate.returncode}"
+
+    def _members(self) -> list[list[Member]]:
+        directory = self._target.endpoints_path.absolute().with_name(PID_FILES_DIRECTORY)
+
+        def describe(entry: ComponentEntry) -> Member:
+            pid_file = directory / f"{entry.instance}.{entry.component}"
+            return Member(entry.process.pid, str(pid_file), str(worker_pid_path(pid_file)))
+
+        return [list(map(describe, side)) for side in self._components]
+
+    def _extend_table(self, creation: str = "") -> None:
+        """Add the sides' ports and the connections between them to the table, in one transaction with `creation`."""
+        self._sides = list(map(current_pids, self._members()))
+        found = {(f"ports{side}", str(port)) for side, ports in enumerate(self._scan_ports()) for port in ports}
+        found |= {("cut", f"{source} . {destination}") for source, destination in self._scan_flows()}
+        additions = [f"add element inet {self._table} {name} {{ {value} }}\n" for name, value in found - self._elements]
+        if script := creation + "".join(additions):
+            run_nft(script)
+            self._elements |= found
+
+    def _scan_ports(self) -> list[set[int]]:
+        """Return each side's ports. Those of a component that is down count too, because it may restart at any time."""
+        return [
+            listening_ports(sockets) | {port for entry in components for port in _published_ports(entry)}
+            for sockets, components in zip(read_sockets(self._sides), self._components, strict=True)
+        ]
 
     def _scan_flows(self) -> set[tuple[int, int]]:
         """Return the port pairs to drop for the connections that currently exist."""
-        by_inode = read_sockets()
-        left, right = ([by_inode[inode] for inode in socket_inodes(pids) if inode in by_inode] for pids in self._sides)
-        return flows_to_drop(connections_between(left, right), self.kind)
+        pairs = itertools.combinations(read_sockets(self._sides), 2)
+        return {flow for left, right in pairs for flow in flows_to_drop(connections_between(left, right), self.kind)}
 
     async def _rescan_forever(self) -> None:
+        """Find the ports that ``endpoints.json`` does not list, and on which a process has begun to listen."""
         while True:
             await asyncio.sleep(RESCAN_S)
-            fresh = await asyncio.to_thread(self._scan_flows) - self._dropped
-            if fresh:
-                await asyncio.to_thread(run_nft, nft_add_elements(self._table, fresh) + "\n")
-                self._dropped |= fresh
+            with contextlib.suppress(ClusterError):  # another process may have run `whole_undo`
+                await asyncio.to_thread(self._extend_table)
 
 
 class FullIsolation(NetworkPartition):
@@ -174,17 +208,7 @@ class FullIsolation(NetworkPartition):
 
     def __init__(self, target: DrillTarget, groups: Sequence[Group], hold_s: float) -> None:
         super().__init__(target, groups, [], BOTH, hold_s)
-        self._machines = [[one.pid for one in select_victims([group], ACTORS)] for group in groups]
-
-    def _scan_flows(self) -> set[tuple[int, int]]:
-        by_inode = read_sockets()
-        machines = [[by_inode[inode] for inode in socket_inodes(pids) if inode in by_inode] for pids in self._machines]
-        return {
-            packet
-            for position, left in enumerate(machines)
-            for right in machines[position + 1 :]
-            for packet in flows_to_drop(connections_between(left, right), BOTH)
-        }
+        self._components = [_components_of([group]) for group in groups]
 
 
 class EdgePartition(NetworkPartition):
@@ -193,33 +217,16 @@ class EdgePartition(NetworkPartition):
     def __init__(self, target: DrillTarget, group: Group) -> None:
         super().__init__(target, [group], [])
         endpoints = target.endpoints()
-        self._sides[1] = [each.pid for each in (*endpoints.proxies, *endpoints.rpc_nodes, *endpoints.ingress)]
-
-    def _closed_ports(self) -> list[int]:
-        (group,) = self._groups
-        urls = (group.conductor.ws, group.actors["builder"].rpc, group.actors["fallback-el"].rpc)
-        return [port for url in urls if (port := urlsplit(url).port)]
+        self._components[1] = [entry for entry in endpoints.components() if entry.component in endpoints.edge()]
 
 
-def raft_ports(groups: Iterable[Group]) -> list[int]:
-    """Return the Raft port of each group's conductor."""
-    return [int(group.conductor.raft.rpartition(":")[2]) for group in groups]
+def _components_of(groups: Iterable[Group]) -> list[ComponentEntry]:
+    return [ComponentEntry(group.name, *actor) for group in groups for actor in group.actors.items()]
 
 
-def socket_inodes(pids: Iterable[int]) -> set[int]:
-    """Return the inodes of the sockets that these processes have open. Exited processes are skipped.
-
-    psutil would read the descriptors of every process on the machine, which is too slow for RESCAN_S.
-    """
-    found = set()
-    for pid in pids:
-        with contextlib.suppress(OSError):
-            for entry in os.scandir(f"/proc/{pid}/fd"):
-                with contextlib.suppress(OSError):
-                    matched = re.fullmatch(r"socket:\[(\d+)\]", os.readlink(entry.path))
-                    if matched is not None:
-                        found.add(int(matched[1]))
-    return found
+def _published_ports(entry: ComponentEntry) -> list[int]:
+    urls = (address if "//" in address else f"//{address}" for address in entry.process.by_server().values())
+    return [port for url in urls if (port := urlsplit(url).port)]
 
 
 def partition_skip_reason(target: DrillTarget) -> str | None:
@@ -228,6 +235,10 @@ def partition_skip_reason(target: DrillTarget) -> str | None:
         return "network partitions require root and the nft command (apt-get install nftables)"
     try:
         run_nft("list tables\n")
-    except ClusterError as error:
-        return f"network partitions require the capability NET_ADMIN (docker run --cap-add NET_ADMIN); {error}"
+        socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW).close()
+    except (ClusterError, OSError) as error:
+        return (
+            "network partitions require the capabilities NET_ADMIN and NET_RAW "
+            f"(docker run --cap-add NET_ADMIN --cap-add NET_RAW); {error}"
+        )
     return None

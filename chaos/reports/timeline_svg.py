@@ -10,6 +10,7 @@ from html import escape
 import msgspec
 
 from flashblocks.chaos.checking.evaluation import INTERRUPTION_S, FaultRun, first_sightings
+from flashblocks.chaos.checking.fault_durations import describe_fault
 from flashblocks.chaos.history import (
     ActorRestored,
     ConnectionChanged,
@@ -157,8 +158,7 @@ class TimelineChart:
                 for event in self._history
                 if isinstance(event, ActorRestored | FaultLifted) and event.run == run
             ]
-            text = f"{injected[0].kind} {group}/{'+'.join(event.actor for event in injected)}"
-            spans.append((injected[0].at, max(ends, default=self.full_window.end), text))
+            spans.append((injected[0].at, max(ends, default=self.full_window.end), describe_fault(injected)))
         return spans
 
     def _subscriber_lanes(self, window: TimeWindow, indices: bool = False) -> list[tuple[str, str]]:
@@ -217,7 +217,7 @@ class TimelineChart:
         drawn: dict[tuple[str, float], str] = {}
         for event in self._history:
             if isinstance(event, FaultInjected) and window.contains(event.at):
-                drawn.setdefault(("fault", event.at), f"{event.kind} {event.group}/{event.actor}")
+                drawn.setdefault(("fault", event.at), describe_fault([event]))
             elif isinstance(event, FaultLifted) and window.contains(event.at):
                 drawn.setdefault(("lifted", event.at), "undone")
             elif isinstance(event, UpgradeActivated) and window.contains(event.at):

@@ -167,7 +167,10 @@ class FaultInjector:
                     del old_pids[key]
 
     async def _lift_after_hold(self, fault: Fault) -> None:
-        await asyncio.sleep(fault.hold_s)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(fault.hold_s):
+                while not fault.has_ended():  # noqa: ASYNC110 – there is no notification
+                    await asyncio.sleep(RESTART_POLL_S)
         await fault.lift()
         self._active.discard(fault)
 

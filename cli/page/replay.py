@@ -11,6 +11,7 @@ from flashblocks.chaos.checking.checker import RULES_BY_GUARANTEE
 from flashblocks.chaos.checking.evaluation import DrillResult, evaluate, first_sightings, guarantees_held
 from flashblocks.chaos.checking.evidence import unobserved_guarantees
 from flashblocks.chaos.checking.failover_causes import measured_failovers
+from flashblocks.chaos.checking.fault_durations import describe_fault
 from flashblocks.chaos.drills.catalogue import CATALOGUE
 from flashblocks.chaos.faults.process import ACTORS, HANG, KILL
 from flashblocks.chaos.history import (
@@ -117,9 +118,9 @@ def _fault_events(history: Sequence[histories.HistoryEvent]) -> Iterator[Event]:
         if isinstance(event, FaultInjected):
             runs[event.run].append(event)
     for number, faults in runs.items():
-        hurt = tuple(f"{fault.group}/{fault.actor}" for fault in faults if fault.group)
+        hurt = tuple(f"{fault.group}/{fault.actor or 'conductor'}" for fault in faults if fault.group)
         ends = [event.at for event in history if isinstance(event, ActorRestored | FaultLifted) and event.run == number]
-        yield FaultEvent(faults[0].at, number, f"{faults[0].kind} {' '.join(hurt)}".strip(), hurt)
+        yield FaultEvent(faults[0].at, number, describe_fault(faults), hurt)
         state = {KILL: "down", HANG: "hung"}.get(faults[0].kind, "unwell")
         for name in hurt:
             yield ComponentStateEvent(faults[0].at, name, state, faults[0].kind)

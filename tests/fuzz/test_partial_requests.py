@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.chaos.faults.network import ESTABLISHED, parse_sockets
+from flashblocks.chaos.faults.sockets import ESTABLISHED, parse_sockets
 from tests.actors.links.partial_requests import SENT_BYTES, send_partial_frame, send_partial_message, send_post
 from tests.fuzz.target import running_group
 from tests.support.waiting import until

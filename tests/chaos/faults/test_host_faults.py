@@ -17,9 +17,15 @@ from flashblocks.actors.component.fault_points import BEFORE_PUBLISH, FAULT_POIN
 from flashblocks.chaos.faults import fault_points as fault_point_faults
 from flashblocks.chaos.faults import full_disk
 from flashblocks.chaos.faults.bad_request_flood import bad_request_factories
-from flashblocks.chaos.faults.fault_points import BlockedEventLoop, CrashAtFaultPoint, fault_point_directory
+from flashblocks.chaos.faults.fault_points import (
+    BlockedEventLoop,
+    BuilderDivergence,
+    CrashAtFaultPoint,
+    fault_point_directory,
+)
 from flashblocks.chaos.faults.file_damage import (
     TORN_BYTES,
+    FileDamage,
     corrupt_middle_byte,
     newest_segment,
     tear_last_record,
@@ -29,7 +35,7 @@ from flashblocks.chaos.faults.file_damage import (
 from flashblocks.chaos.faults.full_disk import FullDisk
 from flashblocks.chaos.faults.outages import FAILING_CODES, FAILING_GAS
 from flashblocks.chaos.faults.parameters import clock_jump, slow_disk
-from flashblocks.chaos.faults.process import ACTORS, Victim
+from flashblocks.chaos.faults.process import ACTORS, HANG, SignalFault, Victim
 from flashblocks.chaos.target import DrillError
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis, load_genesis
@@ -37,7 +43,7 @@ from flashblocks.execution.chain.store import ChainStore
 from flashblocks.execution.rpc.calls import call
 from flashblocks.raft.journal import Journal, JournalDamaged
 from tests.support.endpoints import make_group
-from tests.support.waiting import WAIT_S_MAX
+from tests.support.waiting import WAIT_S_MAX, until
 
 JOURNAL_BYTES = 1 << 16
 
@@ -132,11 +138,11 @@ async def test_an_ordinary_directory_is_never_filled(target, tmp_path):
 
 
 @contextlib.contextmanager
-def process_with_fault_points(directory: Path):
+def process_with_fault_points(directory: Path, report: str = "print(time.time(), flush=True)"):
     program = (
-        "import time; from flashblocks.actors.component import fault_points as f\n"
+        "import os, time; from time import sleep; from flashblocks.actors.component import fault_points as f\n"
         "f.install_fault_hooks(); print('up', flush=True)\n"
-        "while True:\n time.sleep(0.01); f.reach('before-publish'); print(time.time(), flush=True)"
+        f"while True:\n sleep(0.01); f.reach('before-publish'); {report}"
     )
     environment = {**os.environ, FAULT_POINTS_VARIABLE: str(directory)}
     process = subprocess.Popen([sys.executable, "-c", program], env=environment, stdout=subprocess.PIPE)
@@ -231,3 +237,33 @@ def test_failing_codes_fail_and_are_distinct(code):
     result = call(spec, block.header, state, sender=TEST_ACCOUNTS[0].address, data=code, gas=FAILING_GAS)
     assert result.error is not None
     assert len(set(FAILING_CODES)) == len(FAILING_CODES)
+
+
+async def test_slow_disk_and_divergence_act_until_they_are_lifted(target, tmp_path):
+    report = "minted = []; f.diverge_if_armed(lambda *a: minted.append(a)); slept = []; time.sleep = slept.append; "
+    report += "os.fsync(os.open('.', os.O_RDONLY)); time.sleep = sleep; print(len(minted), sum(slept), flush=True)"
+    with process_with_fault_points(tmp_path, report) as process:
+        group = make_group("a", **{actor: {"pid": process.pid} for actor in ACTORS})
+        for fault, effect in (
+            (slow_disk(target, [group], 5.0), b"0 5.0\n"),
+            (BuilderDivergence(target, group), b"1 0\n"),
+        ):
+            for step, expected in ((fault.inject, effect), (fault.lift, b"0 0\n")):
+                await step()
+                await until(
+                    lambda expected=expected: process.stdout.readline() == expected, f"{fault.kind}: {expected}"
+                )
+
+
+async def test_file_damage_changes_the_files_and_kills_even_a_hung_process(target, tmp_path):
+    file = tmp_path / "data" / "sequencer-0" / "conductor" / "vote"
+    file.parent.mkdir(parents=True)
+    file.touch()
+    with process_with_fault_points(tmp_path) as process:
+        victims = [Victim("sequencer-0", "conductor", process.pid)]
+        faults = SignalFault(target, HANG, victims), FileDamage(target, "wiped", victims, wipe_directory)
+        for fault in faults:
+            await fault.inject()
+        assert (process.wait(WAIT_S_MAX), file.exists()) == (-9, False)
+        for fault in faults:
+            await fault.lift()

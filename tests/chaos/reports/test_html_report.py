@@ -11,9 +11,12 @@ from flashblocks.chaos.checking.evaluation import evaluate
 from flashblocks.chaos.cli import EXIT_CANNOT_RUN, app
 from flashblocks.chaos.drills.catalogue import CATALOGUE
 from flashblocks.chaos.expectation import StreamExpectation
-from flashblocks.chaos.history import GapAnnounced, UpgradeActivated, write
+from flashblocks.chaos.faults.network import NetworkPartition
+from flashblocks.chaos.faults.process import fault_events
+from flashblocks.chaos.history import FaultInjected, GapAnnounced, UpgradeActivated, write
 from flashblocks.chaos.reports.html_report import render_report
 from flashblocks.chaos.reports.result_store import HISTORY_SUFFIX, REPORT_FILE, ResultStore, load_results
+from flashblocks.chaos.reports.summary import format_run
 from flashblocks.chaos.reports.timeline_svg import TimelineChart, TimeWindow, gap_bars
 from flashblocks.chaos.target import DrillError
 from tests.chaos.histories import drill_started, failover, seen
@@ -156,3 +159,15 @@ def test_logs_are_saved_next_to_history(tmp_path):
     store.save("x", failover(), evaluate(failover()))
     assert (store.save_logs(tmp_path / "logs") / "conductor-0.jsonl").read_text() == "{}\n"
     assert store.save_logs(tmp_path / "gone") is None
+
+
+def test_every_report_names_a_partition_after_its_group(target):
+    first, *others = target.groups()
+    history = failover()
+    at = next(position for position, event in enumerate(history) if isinstance(event, FaultInjected))
+    history[at : at + 1] = fault_events(NetworkPartition(target, [first], others), 1, history[at].at)
+    result = evaluate(history)
+    assert [each.fault for each in result.faults] == ["partition sequencer-0"]
+    assert [(run.group, run.actor) for run in result.runs] == [("sequencer-0", "")]
+    for text in (render_report([outcome(history)], CATALOGUE), format_run(result.runs[0], 1, [], None)):
+        assert set(re.findall(r"partition (sequencer-[\w/-]+)", text)) == {"sequencer-0"}
