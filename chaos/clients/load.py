@@ -16,7 +16,8 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from flashblocks.actors.cluster.endpoints import Endpoints
@@ -33,6 +34,7 @@ from flashblocks.chaos.clients.load_report import LoadReport, build_report, quan
 from flashblocks.chaos.clients.load_sender import CONCURRENT_SENDS_MAX, CONNECTIONS_MAX, LoadSender, Requests, Workload
 from flashblocks.chaos.clients.load_tracker import LoadTracker
 from flashblocks.chaos.clients.node import NodeClient, find_public_url
+from flashblocks.chaos.clients.senders import Sender
 from flashblocks.chaos.history import HistoryEvent
 
 __all__ = [
@@ -98,7 +100,11 @@ class LoadGenerator:
                 if observer.needs_stream:
                     await tracker.wait_for_subscription()
             watchers.append(asyncio.create_task(tracker.watch_blocks()))
-            discards = DiscardWatcher(rpc, self._reader, tracker, workload.senders)
+            discards = DiscardWatcher(
+                rpc, self._reader, tracker, workload.senders, partial(self._prepare_again, sender)
+            )
+            if not streams:
+                watchers.append(asyncio.create_task(discards.poll_rewinds()))
             watchers.append(asyncio.create_task(discards.watch_rewinds()))
             watchers.append(asyncio.create_task(discards.watch_accounts()))
             watchers.append(asyncio.create_task(tracker.gas_meter.run()))
@@ -113,6 +119,15 @@ class LoadGenerator:
             self._requests.cancel()
             await asyncio.gather(*watchers, *self._requests.tasks, return_exceptions=True)
             await asyncio.gather(rpc.close(), self._reader.close())
+
+    async def _prepare_again(self, sender: LoadSender, number: int) -> Sequence[Sender] | None:
+        """Deploy and fund anew what a rewind to block `number` has discarded, if that costs the user nothing."""
+        if number >= sender.workload.prepared_in or not self._target.has_free_ether:
+            return None
+        sender.workload = await self.prepare()
+        while int(await self._reader.call("eth_blockNumber"), 16) < sender.workload.prepared_in:  # noqa: ASYNC110
+            await asyncio.sleep(SETTLE_POLL_S)  # the nonces are read from a sealed block
+        return sender.workload.senders
 
     def _create_observer(self, first_head: int) -> LoadObserver:
         if self._record is not None:

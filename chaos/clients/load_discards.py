@@ -7,12 +7,13 @@ must confirm each such cause. A transaction that disappears without one is still
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import islice
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.chaos.checking.evaluation import INCLUSION_DEADLINE_S
+from flashblocks.chaos.clients.load_options import LoadError
 from flashblocks.chaos.clients.load_tracker import LoadTracker, Rewind, TransactionTiming
 from flashblocks.chaos.clients.node import call_if_served, read_status
 from flashblocks.chaos.clients.senders import Sender
@@ -23,6 +24,7 @@ from flashblocks.wire.hexadecimal import WireError, data, to_int
 POLL_S = 0.5
 SENDERS_PER_POLL_MAX = 16
 REWIND_POLL_S = 0.02
+STATUS_POLL_S = 0.2
 OVERTAKEN_S = INCLUSION_DEADLINE_S / 2
 """A transaction that could run is lost if the chain has included one that was accepted this much later."""
 DELEGATION_PREFIX = "0xef0100"
@@ -38,9 +40,18 @@ class DiscardWatcher:
     Args:
         root: The node's own endpoint, which has its status.
         rpc: The endpoint at which to read the chain.
+        prepare_again: Called with the target of a rewind. Returns the senders if it has had to replace them.
     """
 
-    def __init__(self, root: RpcClient, rpc: RpcClient, tracker: LoadTracker, senders: Sequence[Sender]) -> None:
+    def __init__(
+        self,
+        root: RpcClient,
+        rpc: RpcClient,
+        tracker: LoadTracker,
+        senders: Sequence[Sender],
+        prepare_again: Callable[[int], Awaitable[Sequence[Sender] | None]],
+    ) -> None:
+        self._prepare_again = prepare_again
         self._root = root
         self._rpc = rpc
         self._tracker = tracker
@@ -50,15 +61,30 @@ class DiscardWatcher:
         """Follow each rewind that the tracker learns of, until cancelled. The load pauses meanwhile."""
         while True:
             rewind = await self._tracker.next_rewind()
-            with suppress(RpcNoResponse, RpcRejected, WireError):
+            with suppress(RpcNoResponse, RpcRejected, WireError, LoadError):
                 await self._follow(rewind)
             await asyncio.sleep(REWIND_POLL_S)
+
+    async def poll_rewinds(self) -> None:
+        """Tell the tracker of the node's rewinds, for a load without a stream. Return if the node has no status."""
+        known = None
+        while True:
+            with suppress(RpcNoResponse):
+                if not (status := await read_status(self._root)):
+                    return
+                rewind = Rewind(*status.get("last_rewind") or (0, 0))
+                if known is not None and rewind.epoch > known.epoch:
+                    self._tracker.on_rewind(rewind)
+                known = rewind
+            await asyncio.sleep(STATUS_POLL_S)
 
     async def _follow(self, rewind: Rewind) -> None:
         status = await read_status(self._root)
         if status.get("epoch", rewind.epoch) < rewind.epoch:
             return  # it would still serve the discarded blocks, and accept transactions only to drop them
         is_dev_chain = bool(status.get("dev_chain"))
+        if is_dev_chain and (replaced := await self._prepare_again(rewind.number)):
+            self._senders = replaced
         senders = self._senders if is_dev_chain else []
         nonces = [await self._read("eth_getTransactionCount", each, "latest") for each in senders]
         if self._tracker.rewind is not rewind:

@@ -49,7 +49,7 @@ async def prepare_workload(rpc: RpcClient, root: RpcClient, target: LoadTarget, 
         deployed = await exchange.deploy_exchange(owner, node.confirm)
         await exchange.prepare_traders(deployed, owner, traders, wei_each, node.confirm)
         signers[SWAP] = lambda sender, recipient: deployed.sign_swap(sender)
-    return Workload(options.mix, signers, senders, traders, first_head, first_epoch)
+    return Workload(options.mix, signers, senders, traders, first_head, first_epoch, node.confirmed_in)
 
 
 def _sign_transfer(sender: Sender, recipient: bytes) -> tuple[bytes, int]:
@@ -88,6 +88,8 @@ class _Node:
 
     def __init__(self, rpc: RpcClient) -> None:
         self._rpc = rpc
+        self.confirmed_in = 0
+        """The newest block with a confirmed transaction."""
 
     async def call(self, method: str, *params: Any) -> Any:
         """Return the result of a call."""
@@ -112,6 +114,7 @@ class _Node:
             if receipt is not None:
                 if int(receipt["status"], 16) != 1:
                     raise LoadError(f"preparing the load's contracts failed: {transaction} was reverted")
+                self.confirmed_in = max(self.confirmed_in, int(receipt["blockNumber"], 16))
                 return dict(receipt)
             await asyncio.sleep(POLL_RECEIPT_S)
         raise LoadError(f"no receipt within {DEPLOY_S_MAX:.0f} s while preparing the load's contracts")

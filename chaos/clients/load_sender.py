@@ -55,6 +55,7 @@ class Workload:
         traders: The senders of the swaps, in turn.
         first_head: The head before the preparation.
         first_epoch: The leader epoch at that time, or 0 if it is unknown.
+        prepared_in: The last block with a transaction of the preparation, or 0 if it needed none.
     """
 
     def __init__(
@@ -65,9 +66,11 @@ class Workload:
         traders: Sequence[Sender],
         first_head: int,
         first_epoch: int,
+        prepared_in: int,
     ) -> None:
         self.first_head = first_head
         self.first_epoch = first_epoch
+        self.prepared_in = prepared_in
         self.senders = list(dict.fromkeys([*senders.all, *traders]))
         self._mix = mix
         self._signers = signers
@@ -137,7 +140,7 @@ class LoadSender:
     ) -> None:
         self._rpc = rpc
         self._options = options
-        self._workload = workload
+        self.workload = workload
         self._tracker = tracker
         self._requests = requests
         self._connection_slots = asyncio.Semaphore(CONNECTIONS_MAX)
@@ -163,7 +166,7 @@ class LoadSender:
         # Wait for a connection first. Otherwise queued calls would all time out, or follow a nonce rejected meanwhile.
         async with self._connection_slots:
             await self._tracker.wait_for_rewind_to_end()
-            await self._submit_until_answered(self._workload.sign(number), due_at)
+            await self._submit_until_answered(self.workload.sign(number), due_at)
 
     async def _submit_until_answered(self, signed: Signed, due_at: float) -> None:
         transaction = keccak256(signed.raw)
@@ -185,7 +188,7 @@ class LoadSender:
                 self.errors[_error_summary(error)] += 1
                 if NONCE_USED_ERROR not in str(error) and timing.discard_reason != REWOUND:
                     self._tracker.on_send_failed(transaction, _error_summary(error))
-                    self._workload.release(signed)
+                    self.workload.release(signed)
                 return
             else:
                 self.counts.accepted += 1

@@ -160,7 +160,7 @@ class LoadTracker:
             self._on_flashblock(event)
         elif isinstance(event, history.RewindAnnounced) and 0 < self._epoch < event.epoch:  # old ones are repeated
             self._epoch = event.epoch
-            self._on_rewind(Rewind(event.epoch, event.number))
+            self.on_rewind(Rewind(event.epoch, event.number))
 
     def _on_flashblock(self, flashblock: history.FlashblockSeen) -> None:
         self._epoch = max(self._epoch, flashblock.epoch)
@@ -216,7 +216,7 @@ class LoadTracker:
 
     # Rewinds, and other ways to discard a transaction
 
-    def _on_rewind(self, rewind: Rewind) -> None:
+    def on_rewind(self, rewind: Rewind) -> None:
         """Pause the load, and forget the blocks after the rewind's target."""
         number = min(rewind.number, (self.rewind or rewind).number)
         self.rewind = Rewind(rewind.epoch, number)

@@ -55,9 +55,10 @@ class SimulatedLoad:
 
         return SimpleNamespace(run=run)
 
-    def start(self, duration_s=0.0, record=None):
-        target = LoadTarget("", ["stream"], DEFAULT_CHAIN_ID, ACCOUNTS)
-        return asyncio.create_task(LoadGenerator(target, LoadOptions(tps=TPS, duration_s=duration_s), record).run())
+    def start(self, duration_s=0.0, record=None, streams=("stream",), mix=("transfer",)):
+        target = LoadTarget("", streams, DEFAULT_CHAIN_ID, ACCOUNTS, has_free_ether=True)
+        options = LoadOptions(tps=TPS, duration_s=duration_s, mix=mix)
+        return asyncio.create_task(LoadGenerator(target, options, record).run())
 
     async def nonces(self):
         return [await self.chain.number("eth_getTransactionCount", each.address, "latest") for each in ACCOUNTS]
@@ -135,12 +136,11 @@ async def take_the_funds_for_a_while(load):
 @pytest.mark.parametrize(
     "steps",
     [
-        revert,
         many_reverts,
-        reset,
+        pytest.param(reset, marks=pytest.mark.release),
         revert_during_a_failover,
         drop,
-        drop_one_account,
+        pytest.param(drop_one_account, marks=pytest.mark.release),
         raise_the_nonce,
         take_the_funds_for_a_while,
     ],
@@ -149,7 +149,7 @@ def test_load_goes_on_without_a_violation(steps, monkeypatch):
     assert check_drill(monkeypatch, steps) == ([], [True, True])
 
 
-@pytest.mark.extended
+@pytest.mark.release
 @pytest.mark.parametrize("change", [("anvil_setBalance", "0x0"), ("anvil_setCode", "0x00")], ids=lambda each: each[0])
 def test_account_that_can_no_longer_send_is_no_violation(change, monkeypatch):
     async def steps(load):
@@ -178,15 +178,38 @@ def test_transaction_that_the_chain_loses_beside_a_revert_is_a_violation(steps, 
     assert check_drill(monkeypatch, steps)[0] == ["forgotten"]
 
 
+@pytest.mark.release
+@pytest.mark.parametrize("has_loss", [False, True])
+def test_ordinary_chain_must_keep_its_transactions_at_an_operators_rewind(has_loss, monkeypatch):
+    async def steps(load):
+        await asyncio.sleep(4)
+        load.loses_next = has_loss
+        await asyncio.sleep(0.6)
+        operator = load.chain.cluster.injector.operator
+        await operator.call_until_done(load.chain.leader, "conductor_rewind", "0x1", None, "a test")
+
+    violations, goes_on = check_drill(monkeypatch, steps, rewindable=False)
+    assert (violations, all(goes_on)) == ((["forgotten"], False) if has_loss else ([], True))
+
+
 @pytest.mark.extended
-@pytest.mark.parametrize(("steps", "verdict"), [(many_reverts, "pass"), (reset, "pass"), (lose_after_a_revert, "fail")])
-def test_verdict_of_the_load_command(steps, verdict, monkeypatch):
+@pytest.mark.parametrize(
+    ("steps", "options", "verdict"),
+    [
+        (many_reverts, {}, "pass"),
+        (revert, {"streams": ()}, "pass"),
+        pytest.param(reset, {"mix": ("swap", "erc20")}, "pass", marks=pytest.mark.release),
+        (lose_after_a_revert, {}, "fail"),
+    ],
+)
+def test_verdict_of_the_load_command(steps, options, verdict, monkeypatch):
     async def scenario(chain):
         simulated = SimulatedLoad(chain, monkeypatch)
-        sending = simulated.start(duration_s=8)
+        sending = simulated.start(duration_s=10, **options)
         await asyncio.sleep(1.5)
         await steps(simulated)
         report = await sending
         assert report.verdict == verdict, report
+        assert verdict == "fail" or report.refused < report.due / 5, report
 
     run_on_dev_chain(scenario)
