@@ -88,20 +88,20 @@ class TurnPlugin(ChainObserver):
                 self._hand_over(chain)
 
     @pytest.hookimpl(hookwrapper=True)
-    def pytest_fixture_setup(self, request: pytest.FixtureRequest) -> Generator[None, Result[Any], None]:
+    def pytest_fixture_setup(
+        self, fixturedef: pytest.FixtureDef[Any], request: pytest.FixtureRequest
+    ) -> Generator[None, Result[Any], None]:
         """Let a fixture hold the turn of each chain that it uses."""
         fixture = object()
         self._held_by[fixture] = set()
         request.addfinalizer(partial(self._held_by.pop, fixture))
         self._setting_up.append(fixture)
-        yield
-        self._setting_up.remove(fixture)
-
-    @pytest.hookimpl(specname="pytest_fixture_setup", tryfirst=True)  # a wrapper must not raise an exception
-    def pytest_fixture_setup_with_turn(self, fixturedef: pytest.FixtureDef[Any]) -> None:
-        """Take the turn for a fixture that has the fixture `flashblocks`."""
-        if self._attached is not None and FIXTURE in fixturedef.argnames:
-            self.on_call(self._attached)
+        try:
+            if self._attached is not None and FIXTURE in fixturedef.argnames:
+                self.on_call(self._attached)
+            yield
+        finally:
+            self._setting_up.remove(fixture)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_call(self, item: pytest.Item) -> None:

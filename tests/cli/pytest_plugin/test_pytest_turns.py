@@ -1,5 +1,6 @@
 """xdist's workers and separate jobs take turns on a running cluster."""
 
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -99,6 +100,23 @@ def test_workers_take_turns(tests, passed):
     done = subprocess.run([*PYTEST, "-n", "2"], capture_output=True, text=True, check=False)
     assert done.returncode == 0 and f"{passed} passed" in done.stdout, done.stdout + done.stderr
     assert not any(RunDirectory(NAME).turns.iterdir())
+
+
+def test_ctrl_c_ends_the_wait_of_a_fixture():
+    Path("test_app.py").write_text(HEADER + LASTING_FIXTURE.format(scope="session"))
+    with Path("conftest.py").open("a") as file:  # a background job ignores SIGINT
+        file.write("import signal\nsignal.signal(signal.SIGINT, signal.default_int_handler)\n")
+    Path("test_holder.py").write_text(HEADER + HOLDER)
+    with subprocess.Popen([*PYTEST, "test_holder.py"], stdout=subprocess.DEVNULL):
+        try:
+            wait_until(Path("held").exists, wait_s_max=100)
+            with subprocess.Popen([*PYTEST, "test_app.py"], stderr=subprocess.PIPE, text=True) as waiter:
+                assert any("waiting for" in line for line in waiter.stderr)
+                waiter.send_signal(signal.SIGINT)
+                assert waiter.wait() == pytest.ExitCode.INTERRUPTED and not waiter.stderr.read()
+            assert len(list(RunDirectory(NAME).turns.iterdir())) == 1
+        finally:
+            Path("release").touch()
 
 
 def test_job_says_whom_it_waits_for_and_the_wait_is_no_timeout():
