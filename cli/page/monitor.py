@@ -159,7 +159,7 @@ class ClusterMonitor:
             async with asyncio.TaskGroup() as self._tasks:
                 for loop in (
                     self._follow_stream(),
-                    *map(self._follow_conductor, self._endpoints.groups),
+                    *(self._follow_conductor(group) for group in self._endpoints.groups if group.conductor.ws),
                     self._poll_processes(),
                     *map(self._poll_status, self._entries),
                     self._poll_voters(),
@@ -323,17 +323,16 @@ class ClusterMonitor:
 
     def _update_leadership(self) -> None:
         """Publish a change of the leader or the quorum, once every conductor has been asked."""
-        if not self._voters or any(
-            f"{each.name}/conductor" not in self._last_status for each in self._endpoints.groups
-        ):
+        asked = (f"{group.name}/conductor" in self._last_status for group in self._endpoints.groups)
+        if not self._voters or not all(asked):
             return
         at = self._clock()
         found = find_leadership(self._responding_conductors(), self._voters)
-        self._guarantees.record_quorum(at, found.reason_to_stall)
         if at - self._last_flashblock_at < STREAM_FRESH_S and (not found.group or 0 < found.epoch < self._epoch):
             if not self._owner:
                 return
             found = Leadership(self._owner, self._epoch)
+        self._guarantees.record_quorum(at, found.reason_to_stall)
         before = self._leadership
         if before is None or (before.group, before.epoch, before.quorum_problem) != found[:3]:
             self._leadership = events.LeadershipEvent(at, found.group, found.epoch, found.quorum_problem)
