@@ -35,6 +35,7 @@ NOTHING_AT_STAKE = (
     "no preconfirmed transaction was unsealed when the leader was faulted, so none could be lost; "
     "raise tps, or call `wait_for_stake()` right before the fault"
 )
+STAKE_DISCARDED = "a revert or rewind discarded what was at stake when the leader was faulted; revert after `checked`"
 
 
 class OpenBlock:
@@ -122,10 +123,11 @@ def count_stake_at_faults(history: Sequence[HistoryEvent]) -> int:
     faults = find_leader_faults(history)
     last_epoch = max((event.epoch for event in history if isinstance(event, FlashblockSeen)), default=0)
     epochs = pairwise([*(each.epoch for each in faults), last_epoch])
+    rewinds = _rewind_epochs(history)
     return sum(
         fault.unsealed
         for fault, (before, after) in zip(faults, epochs, strict=True)
-        if not fault.stops_conductor or before == after
+        if not fault.stops_conductor or rewinds.issuperset(range(before + 1, after + 1))
     )
 
 
@@ -145,7 +147,13 @@ def check_stake(
         return []
     is_injected = any(each.kind in IMMEDIATE_KINDS for each in faults)
     restarted = {name.partition("/")[0] for name in other_restarts}
-    return [NOTHING_AT_STAKE] if is_injected or restarted & _deposed_groups(history) else []
+    if not is_injected and restarted.isdisjoint(_deposed_groups(history)):
+        return []
+    return [STAKE_DISCARDED if _rewind_epochs(history) and any(each.unsealed for each in faults) else NOTHING_AT_STAKE]
+
+
+def _rewind_epochs(history: Sequence[HistoryEvent]) -> set[int]:
+    return {event.epoch for event in history if isinstance(event, RewindAnnounced)}
 
 
 def _deposed_groups(history: Sequence[HistoryEvent]) -> set[str]:
@@ -153,5 +161,5 @@ def _deposed_groups(history: Sequence[HistoryEvent]) -> set[str]:
     published = (event for event in history if isinstance(event, FlashblockSeen) and not event.edge)
     leaders = {event.epoch: event.source.partition("/")[0] for event in published}
     planned = {event.epoch for event in history if isinstance(event, FailoverTraced) and event.cause == Cause.TRANSFER}
-    rewinds = {event.epoch for event in history if isinstance(event, RewindAnnounced)}
-    return {leaders[before] for before, after in pairwise(sorted(leaders)) if after not in planned | rewinds}
+    planned |= _rewind_epochs(history)
+    return {leaders[before] for before, after in pairwise(sorted(leaders)) if after not in planned}

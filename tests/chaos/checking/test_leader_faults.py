@@ -4,13 +4,14 @@ import msgspec
 import pytest
 
 from flashblocks.chaos.checking.evaluation import evaluate
-from flashblocks.chaos.checking.leader_faults import NOTHING_AT_STAKE
+from flashblocks.chaos.checking.leader_faults import NOTHING_AT_STAKE, STAKE_DISCARDED
 from flashblocks.chaos.history import (
     ConnectionChanged,
     FailoverTraced,
     FaultInjected,
     ObservationEnded,
     ProcessReplaced,
+    RewindAnnounced,
     SealAnnounced,
     TransactionAcknowledged,
 )
@@ -88,6 +89,11 @@ def test_leader_that_outlives_its_fault_had_the_open_block_at_stake(event, fails
 def test_other_runs_need_no_stake(events, header):
     result = result_of(*events, **header)
     assert (result.verdict, result.at_stake) == ("pass", 0), result
+
+
+def test_revert_is_no_failover_but_may_discard_the_stake_of_one():
+    assert result_of(fault(OPEN_AT, "hang"), RewindAnnounced(101.99, LEADER, 2, 1)).at_stake == 9
+    assert STAKE_DISCARDED in result_of(fault(OPEN_AT), RewindAnnounced(104.0, "proxy-0 frames", 3, 0)).doubts
 
 
 def test_chain_whose_blocks_are_sealed_before_they_are_published_needs_no_stake():
