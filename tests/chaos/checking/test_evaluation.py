@@ -25,6 +25,7 @@ from flashblocks.chaos.history import (
     ObservationEnded,
     ObservedBlock,
     ProcessReplaced,
+    SendFailed,
     TransactionAcknowledged,
     TransactionSent,
     TransactionSuperseded,
@@ -189,6 +190,9 @@ def test_only_a_brief_pause_without_other_harm_is_put_down_to_a_slow_machine():
     assert is_excused(1.5)
     assert not is_excused(1.5, TransactionSent(99.1, "unheard"))
     assert not is_excused(4.5)
+    assert is_excused(1.5, TransactionSent(102.0, "t4.1"))
+    assert not is_excused(1.5, TransactionSent(101.0, "t5.1"))
+    assert not is_excused(1.5, SendFailed(104.0, "t4.1", "busy"))
 
 
 def halted_history(*, lifted, leak=False):
