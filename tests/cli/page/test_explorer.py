@@ -9,6 +9,7 @@ import pytest
 from flashblocks.actors.cluster.endpoints import checksum_address
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keccak import keccak256
 from tests.actors.op_node.single_sequencer import following_rpc_node
@@ -66,25 +67,41 @@ async def test_views_recover_from_a_restart_of_the_rpc_node(sequencer: Rewinding
         assert tab.errors == []
 
 
-async def test_transaction_is_followed_until_it_is_rewound(sequencer: RewindingSequencer, tmp_path: Path) -> None:
+async def test_transaction_is_followed_until_it_is_replaced_or_rewound(
+    sequencer: RewindingSequencer, tmp_path: Path
+) -> None:
     raw = sequencer.forge.transfer(0, 0)
+    fields = {"chain_id": sequencer.forge.spec.chain_id, "nonce": 0, "to": bytes(20)}
+    outbid, replacement = (
+        sign_transaction(TEST_ACCOUNTS[1].private_key, max_fee_per_gas=fee, max_priority_fee_per_gas=fee, **fields)
+        for fee in (10**9, 10**10)
+    )
     async with (
         following_rpc_node(sequencer, stale_after_ms=600_000) as node,
         page_and_tab(tmp_path, endpoints_of(node)) as (url, tab),
     ):
         first = await sequencer.build(1)
-        await tab.open(f"{url}/tx/{data(keccak256(raw))}")
-        await wait_for_text(tab, "knows no such transaction")
         sequencer.start_block()
+        await tab.open(f"{url}/tx/{await send(node, outbid)}")
+        await wait_for_text(tab, "… waiting")
+        await send(node, replacement)
+        await wait_for_text(tab, "no longer known", "dropped or replaced while it waited")
+        sequencer.publish_flashblock()
+        await sequencer.seal()
+        sequencer.start_block()
+        await wait_for_text(tab, "no longer known", "another transaction has used the sender's nonce 0")
+
+        await search(tab, data(keccak256(raw)))
+        await wait_for_text(tab, "knows no such transaction")
         await send(node, raw)
         await wait_for_text(tab, "… waiting")
         sequencer.publish_flashblock()
-        await wait_for_text(tab, "✓ preconfirmed", "block 2")
+        await wait_for_text(tab, "✓ preconfirmed", "block 3")
         await sequencer.seal()
         sequencer.start_block()
-        await wait_for_text(tab, "✓ sealed", "block 2")
+        await wait_for_text(tab, "✓ sealed", "block 3")
         sequencer.rewind_to(first)
-        assert "sealed" not in await wait_for_text(tab, "no longer known", "It was in block 2", "rewound")
+        assert "sealed" not in await wait_for_text(tab, "no longer known", "It was in block 3", "rewound")
         assert tab.errors == []
 
 
