@@ -117,10 +117,11 @@ class NetworkPartition(Fault):
         """Install the drop rules. Raises DrillError if nft fails."""
         await self.prepare()
         self._heal.arm(delete_table, self._table)
-        self._extend_table(nft_table(self._table, self._gate_number, len(self._components)))
+        # The gate comes first, so that no connection opens after the scan.
+        self._close_ports(nft_table(self._table, self._gate_number, len(self._components)))
+        self._cut_connections()
         for group in self._groups:
             record_process_fault(group.conductor.pid)
-        self._extend_table()  # with the connections that opened during the first scan
         self._rescan_task = asyncio.create_task(self._rescan_forever())
 
     async def lift(self) -> None:
@@ -173,11 +174,16 @@ class NetworkPartition(Fault):
 
         return [list(map(describe, side)) for side in self._components]
 
-    def _extend_table(self, creation: str = "") -> None:
-        """Add the sides' ports and the connections between them to the table, in one transaction with `creation`."""
+    def _close_ports(self, creation: str = "") -> None:
+        """Put the sides' ports behind the gate, in one transaction with the table's `creation`."""
         self._sides = list(map(current_pids, self._members()))
         found = {(f"ports{side}", str(port)) for side, ports in enumerate(self._scan_ports()) for port in ports}
-        found |= {("cut", f"{source} . {destination}") for source, destination in self._scan_flows()}
+        self._add_elements(found, creation)
+
+    def _cut_connections(self) -> None:
+        self._add_elements({("cut", f"{source} . {destination}") for source, destination in self._scan_flows()})
+
+    def _add_elements(self, found: set[tuple[str, str]], creation: str = "") -> None:
         additions = [f"add element inet {self._table} {name} {{ {value} }}\n" for name, value in found - self._elements]
         if script := creation + "".join(additions):
             run_nft(script)
@@ -200,7 +206,8 @@ class NetworkPartition(Fault):
         while True:
             await asyncio.sleep(RESCAN_S)
             with contextlib.suppress(ClusterError):  # another process may have run `whole_undo`
-                await asyncio.to_thread(self._extend_table)
+                await asyncio.to_thread(self._close_ports)
+                await asyncio.to_thread(self._cut_connections)
 
 
 class FullIsolation(NetworkPartition):

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import orjson
+import psutil
 import pytest
 
 from flashblocks.actors.cluster.plan import ClusterOptions
@@ -21,6 +22,7 @@ from flashblocks.actors.cluster.storage.data_directory import prepare_data_direc
 from flashblocks.actors.component.fault_times import FILE_PREFIX
 from flashblocks.actors.hosts.ray_options import GCS_PORT, METRICS_PORT
 from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles
+from flashblocks.actors.hosts.remote_signals import REMOTE_PIDS_PER_HOST
 from flashblocks.actors.hosts.signalling import connect_to_hosts, send_signal
 from flashblocks.chaos.drill_cluster import open_chain
 from flashblocks.cli.trace.source import open_source
@@ -152,6 +154,19 @@ def test_a_fault_on_another_host_has_its_span(endpoints: dict[str, Any]) -> None
         spans = wait_until(lambda: faults_between(source.find_root_candidates(names.FAULT, "", names.FAULT_KIND), 0))
     (span,) = {span.trace_id: span for span in spans}.values()  # these hosts share their files
     assert (span.name, span.attributes[names.FAULT_TARGET]) == ("fault hang", "proxy-0")
+
+
+def test_kill_on_another_host_ends_a_hang_and_the_next_hang_hits_the_new_process(endpoints: dict[str, Any]) -> None:
+    with open_chain(RunDirectory(NAME)) as chain:
+        first = chain.hang("proxy-0")
+        chain.kill("proxy-0")
+        with chain.hang("proxy-0"):
+            pid = chain.target.endpoints().proxies[0].pid % REMOTE_PIDS_PER_HOST
+            assert pid != endpoints["proxies"][0]["pid"]
+            chain.hang("proxy-0").lift()
+            wait_until(lambda: psutil.Process(pid).status() == psutil.STATUS_STOPPED)
+        first.wait()
+        chain.wait_until_healthy()
 
 
 def test_killed_component_restarts_and_controller_reports_it(endpoints: dict[str, Any]) -> None:

@@ -48,7 +48,7 @@ def listen(port=0):
         server.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
     server.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
     server.bind(("", port))
-    server.listen()
+    server.listen(4096)
     servers.append(server)
     return server.getsockname()[1]
 
@@ -73,6 +73,9 @@ def take():
         except OSError:
             pass
     return received
+
+def hang_up():
+    clients.pop().close()
 
 def answered():
     return [each in select.select([], clients, [], 0)[1] for each in clients]
@@ -243,6 +246,21 @@ async def test_restarted_processes_stay_on_their_sides(cluster, is_external):
                 pid_file.write_text(format_pid_file(cluster.start(name).pid, serving=False))
             cluster.ask(name, "listen", cluster.ports[name])
         await cluster.expect_connections(cut)
+
+
+@real_partition
+async def test_port_that_opens_during_the_partition_is_cut_too(cluster):
+    async with cluster.under(cluster.partition("ab", "cd")):
+        port = cluster.ask("a", "listen")
+
+        def is_answered(client):
+            cluster.ask(client, "connect", "127.0.0.1", port)
+            is_open = cluster.ask(client, "answered")[-1]
+            cluster.ask(client, "hang_up")
+            return is_open
+
+        await until(lambda: not is_answered("c"), "the scan has found the port")
+        await cluster.expect_connections(both_ways("ab", "cd"), cluster.ports | {"a": port})
 
 
 @real_partition
