@@ -24,8 +24,11 @@ from typing import IO, Any
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints
+from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.undo import run_call
 from flashblocks.actors.component.start_directory import ROOT, own_python, with_absolute_paths
+from flashblocks.actors.hosts.signalling import connect_to_hosts, connected_cluster
 from flashblocks.chaos.clients.load import LoadError, drill_load
 from flashblocks.chaos.clients.rpc_observer import RpcObserver
 from flashblocks.chaos.clients.subscribers import Subscriber
@@ -48,6 +51,8 @@ class Plan(msgspec.Struct, frozen=True):
     """By each rpc-node's own URL."""
     tps: float
     parent_pid: int = msgspec.field(default_factory=os.getpid)
+    remote_cluster: str = msgspec.field(default_factory=connected_cluster)
+    """The cluster's name, if the parent signals its processes on other hosts."""
 
     def proxy_sources(self) -> dict[str, tuple[str, bool]]:
         """Return each proxy subscriber's URL, and whether it reads binary frames instead of JSON, by its name."""
@@ -192,6 +197,12 @@ async def _lift_overdue_faults(messages: asyncio.StreamReader) -> None:
             lifts[lift.run] = asyncio.create_task(lift_when_overdue(lift))
 
 
+def _stay_connected(cluster: str) -> None:
+    """Connect to the hosts ahead of an overdue fault, because that takes seconds. A lift can also connect by itself."""
+    with suppress(ClusterError), connect_to_hosts(RunDirectory(cluster)):
+        threading.Event().wait()
+
+
 def _record(event: HistoryEvent) -> None:
     sys.stdout.buffer.write(msgspec.json.encode(event) + b"\n")
     sys.stdout.buffer.flush()
@@ -202,6 +213,8 @@ async def _serve() -> None:
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(messages), sys.stdin)
     if line := await messages.readline():
         plan = msgspec.json.decode(line, type=Plan)
+        if plan.remote_cluster:
+            threading.Thread(target=_stay_connected, args=[plan.remote_cluster], daemon=True).start()
         await asyncio.gather(
             _exit_with_parent(plan.parent_pid),
             _lift_overdue_faults(messages),
