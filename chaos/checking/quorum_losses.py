@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from flashblocks.chaos.checking.leader_faults import PARTITION, OpenBlock
-from flashblocks.chaos.history import FaultInjected, FaultLifted, HistoryEvent
+from flashblocks.chaos.history import FaultInjected, FaultLifted, HistoryEvent, ProcessReplaced
 from flashblocks.raft.leader_loss import CONDUCTOR
 
 HANG = "hang"
+KILL = "kill"
 
 
 def quorum_losses(history: Sequence[HistoryEvent]) -> list[tuple[float, float]]:
@@ -19,7 +20,11 @@ def quorum_losses(history: Sequence[HistoryEvent]) -> list[tuple[float, float]]:
     since = None
     for event in history:
         block.record(event)
-        if isinstance(event, FaultInjected) and (event.actor == CONDUCTOR or event.kind == PARTITION):
+        if isinstance(event, FaultInjected | ProcessReplaced) and (killed := _group_of_killed_conductor(event)):
+            for kind, groups in held.values():
+                if kind == HANG:  # which does not hold the next process
+                    groups.discard(killed)
+        elif isinstance(event, FaultInjected) and (event.actor == CONDUCTOR or event.kind == PARTITION):
             held.setdefault(event.run, (event.kind, set()))[1].add(event.group)
         elif isinstance(event, FaultLifted):
             held.pop(event.run, None)
@@ -35,3 +40,11 @@ def quorum_losses(history: Sequence[HistoryEvent]) -> list[tuple[float, float]]:
             periods.append((since, event.at))
             since = None
     return periods
+
+
+def _group_of_killed_conductor(event: FaultInjected | ProcessReplaced) -> str:
+    """Return the group whose conductor has ended, or "" if the event is about something else."""
+    if isinstance(event, FaultInjected):
+        return event.group if (event.kind, event.actor) == (KILL, CONDUCTOR) else ""
+    group, _, actor = event.name.partition("/")
+    return group if actor == CONDUCTOR else ""

@@ -8,6 +8,7 @@ from flashblocks.chaos.history import (
     ConnectionChanged,
     FaultInjected,
     FaultLifted,
+    ProcessReplaced,
     SendFailed,
     TransactionAcknowledged,
     TransactionSent,
@@ -77,6 +78,21 @@ def test_stream_must_stay_halted_until_the_quorum_returns(faults):
     assert violations("halts", *faults, silent=(103.1, 113.5)) == []
     (text,) = violations("halts", *faults, silent=(103.1, 107.0))
     assert text.startswith("did not halt: ") and "were published without a quorum" in text
+
+
+@pytest.mark.parametrize(
+    ("events", "is_quorum_back"),
+    [
+        (held(2, "kill", [1], 106.0, 106.0), True),
+        ([ProcessReplaced(106.9, "sequencer-1/conductor", 7)], True),
+        (held(2, "kill", [0], 106.0, 106.0), False),
+        ([ProcessReplaced(106.9, "sequencer-1/builder", 7)], False),
+    ],
+    ids=["kill", "ray.kill", "another group", "another component"],
+)
+def test_restart_of_a_hung_conductor_brings_the_quorum_back(events, is_quorum_back):
+    texts = violations("halts", *held(1, "hang", [1, 2], 103.0, 113.0), *events, silent=(103.1, 107.0))
+    assert (not texts) == is_quorum_back, texts
 
 
 def test_short_loss_of_the_quorum_needs_only_a_pause_of_its_own_length():
