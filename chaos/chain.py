@@ -369,7 +369,7 @@ class Chain:
             await lifecycle.start(alone=not self._faults_in_effect())
             self._faults.append(lifecycle)
             if seconds is not None:
-                lifecycle.lift_at(time.time() + seconds)
+                lifecycle.lift_at(time.time() + float(seconds))
             return lifecycle
 
         started = self.loop.run(start())

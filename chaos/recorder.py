@@ -181,7 +181,7 @@ class Recorder:
         endpoints = msgspec.structs.replace(self._target.endpoints(), accounts=list(accounts))
         urls = [node.http for node in endpoints.rpc_nodes]
         self._public_urls = dict(zip(urls, await asyncio.gather(*map(find_public_url, urls)), strict=True))
-        plan = Plan(endpoints, self._public_urls, self.header.tps)
+        plan = Plan(endpoints, self._public_urls, float(self.header.tps))
         self._sources = list(plan.proxy_sources())
         self._observed = [*plan.conductor_sources(), *(node.name for node in endpoints.rpc_nodes)]
         self._observers.begin(plan)

@@ -91,6 +91,7 @@ class ScriptedObservers:
         self._tasks = []
 
     def begin(self, plan):
+        msgspec.json.encode(plan)
         record = self._events.append
         for source in (*plan.conductor_sources(), *(node.name for node in plan.endpoints.rpc_nodes)):
             record(ConnectionChanged(time.time(), source, True))
@@ -98,7 +99,7 @@ class ScriptedObservers:
         self._tasks = list(map(asyncio.create_task, work))
 
     def schedule(self, lift):
-        pass
+        msgspec.json.encode(lift)
 
     def read(self):
         return [self._events.popleft() for _ in range(len(self._events))]

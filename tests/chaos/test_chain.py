@@ -15,6 +15,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.hosts import signalling
 from flashblocks.actors.local import ray_access
 from flashblocks.chaos import chain as chain_module
@@ -422,3 +423,15 @@ def test_synchronous_calls_ignore_http_proxy(chain, monkeypatch):
             server.shutdown()
             serving.join()
     assert paths == ["/", "/"]
+
+
+def test_numbers_may_be_subclasses_of_float_as_those_of_numpy_are(chain):
+    class Number(float):
+        def __radd__(self, other):
+            return Number(other + float(self))
+
+    fault = NotedFault()
+    fault.whole_undo = Undo
+    with chain.checked(tps=Number(10)) as report:
+        chain.inject(fault, seconds=Number(OUTAGE_S))
+    assert report.passed, report
