@@ -3,11 +3,15 @@
 import os
 import signal
 from collections.abc import AsyncIterator
+from typing import Any
 
 import pytest
 
+from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.links.jsonrpc.client import RpcClient
-from tests.cli.page.page_tab import MAIN_TEXT, wait_for_text
+from flashblocks.execution.primitives.signing import sign_transaction
+from flashblocks.wire.hexadecimal import data, to_bytes
+from tests.cli.page.page_tab import MAIN_TEXT, search, wait_for_text
 from tests.system.browser import CHROMIUM, browser
 from tests.system.command_line import Cluster
 
@@ -21,9 +25,38 @@ pytestmark = [
 
 @pytest.fixture
 async def node(cluster: Cluster) -> AsyncIterator[RpcClient]:
-    client = RpcClient(cluster.endpoints["rpc"]["http"], timeout_s=60.0)
+    secret = read_jwt_secret(cluster.endpoints["jwt_secret"])
+    client = RpcClient(cluster.endpoints["rpc"]["http"], jwt_secret=secret, timeout_s=60.0)
     yield client
     await client.close()
+
+
+async def test_waiting_transaction_is_dropped_then_replaced_and_another_is_sealed(
+    cluster: Cluster, node: RpcClient
+) -> None:
+    account = cluster.endpoints["accounts"][-1]
+    first = int(await node.call("eth_getTransactionCount", account["address"], "pending"), 16)
+
+    async def send(nonce: int, value: int) -> Any:
+        fields = {"chain_id": cluster.endpoints["chain_id"], "to": bytes(20), "max_fee_per_gas": 10**10}
+        raw = sign_transaction(to_bytes(account["private_key"]), nonce=nonce, value=value, **fields)
+        return await node.call("eth_sendRawTransaction", data(raw))
+
+    async with browser() as tab:
+        dropped = await send(first + 1, 1)  # it waits for the nonce before it
+        await tab.open(f"{cluster.endpoints['page']}/tx/{dropped}")
+        await wait_for_text(tab, "… waiting")
+        await node.call("admin_dropTransaction", dropped)
+        await wait_for_text(tab, "no longer known", "dropped or replaced while it waited")
+        await send(first, 2)
+        await send(first + 1, 2)
+        await wait_for_text(tab, "no longer known", f"another transaction has used the sender's nonce {first + 1:,}")
+
+        await search(tab, await send(first + 3, 1))
+        await wait_for_text(tab, "… waiting")
+        await send(first + 2, 1)
+        await wait_for_text(tab, "✓ sealed", "Trace:")
+        assert tab.errors == []
 
 
 async def test_address_opened_while_the_rpc_node_hangs_appears_after_its_restart(
