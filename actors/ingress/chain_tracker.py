@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Sequence
-from typing import Any, Protocol
+from typing import Any
 
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.client_list import ClientList
@@ -19,6 +19,7 @@ from flashblocks.actors.links.jsonrpc.execution_peers import TRIES_MAX, Executio
 from flashblocks.actors.links.jsonrpc.hedging import PeerGroup, WaitListener
 from flashblocks.actors.links.jsonrpc.nonce_queries import DevChainPosition
 from flashblocks.actors.links.platform import Platform
+from flashblocks.actors.outbox.chain_view import ChainListener
 from flashblocks.execution.block.state_edits import state_edits_in
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.accounts import AccountCache
@@ -46,39 +47,15 @@ DEV_STREAMED_BLOCKS = 64
 """A development chain seals on demand, so the client that is asked for an account may be many blocks behind."""
 
 
-class ChainListener(Protocol):
-    """Receives chain updates from the `ChainTracker` and gives it access to the queued transactions."""
-
-    def get_queued(self, tx_hash: bytes) -> Transaction | None:
-        """Return the transaction if it is queued, else None."""
-
-    def on_streamed(self, epoch: int, payload_id: bytes) -> None:
-        """Handle a new flashblock, before `on_preconfirmed`."""
-
-    def on_preconfirmed(self, context: str, number: int, index: int, hashes: Sequence[bytes]) -> None:
-        """Handle the transactions of a flashblock. `context` is the trace context of its frame."""
-
-    def on_sealed(self, number: int, hashes: Sequence[bytes]) -> None:
-        """Handle the transactions of a sealed block."""
-
-    def on_rewind(self, number: int) -> None:
-        """Handle a rewind of the chain to block `number`."""
-
-    def on_override_outvoted(self, number: int) -> None:
-        """Handle a rewind to block `number` with which a quorum replaces an override's blocks."""
-
-    def on_reorg(self, number: int) -> None:
-        """Handle the discovery that the sealed blocks reported after `number` are not canonical."""
-
-
 class ChainTracker:
     """Follows the flashblock stream and the sealed blocks for one ingress."""
+
+    listener: ChainListener
 
     def __init__(
         self,
         stream_urls: Sequence[str],
         execution_urls: Sequence[str],
-        listener: ChainListener,
         log: Logger,
         platform: Platform,
         own_secret: Secret | None = None,
@@ -90,7 +67,6 @@ class ChainTracker:
         self.block_parameters: BlockParameters | None = None
         self.sealed_number: int | None = None
         self.stream_number = -1
-        self._listener = listener
         self._log = log
         self._now = platform.monotonic
         self._accounts = AccountCache(streamed_blocks=self._streamed_blocks)
@@ -271,7 +247,7 @@ class ChainTracker:
                 self._on_head(SealedFrame(frame.number - 1, frame.parent_hash, frame.epoch))
             if self._tracker.lineage.predates_rewind(frame.epoch):
                 return  # from a proxy that has not yet seen the rewind
-            self._listener.on_streamed(frame.epoch, frame.payload_id)
+            self.listener.on_streamed(frame.epoch, frame.payload_id)
             try:
                 self._on_flashblock(decode_body(frame.body), frame.traceparent)
             except WireError as error:
@@ -291,9 +267,9 @@ class ChainTracker:
             self.stream_number = min(self.stream_number, rewind.number)
             self._forget_blocks_after(rewind.number)
             if rewind.reason == OUTVOTED_REASON:
-                self._listener.on_override_outvoted(rewind.number)
+                self.listener.on_override_outvoted(rewind.number)
             else:
-                self._listener.on_rewind(rewind.number)
+                self.listener.on_rewind(rewind.number)
 
     def _forget_blocks_after(self, number: int) -> None:
         if self.sealed_number is not None:
@@ -321,10 +297,10 @@ class ChainTracker:
                     self._accounts.on_nonce_raised(edit.address, edit.nonce)
         hashes = tuple(flashblock.metadata.receipts) or tuple(keccak256(raw) for raw in flashblock.diff.transactions)
         for tx_hash in hashes:
-            transaction = self._listener.get_queued(tx_hash)
+            transaction = self.listener.get_queued(tx_hash)
             if transaction is not None:
                 self._accounts.on_included(transaction.sender, transaction.nonce)
-        self._listener.on_preconfirmed(context, number, flashblock.index, hashes)
+        self.listener.on_preconfirmed(context, number, flashblock.index, hashes)
         extends_sealed = base is not None and self._block_hashes.get(number - 1) == data(base.parent_hash)
         if self._is_dev_chain and flashblock.is_on_demand and extends_sealed and self.sealed_number == number - 1:
             self._record_sealed(number, data(flashblock.diff.block_hash), hashes)  # its commit has sealed it
@@ -380,7 +356,7 @@ class ChainTracker:
         raise RpcNoResponse("no execution client is known to be on the committed chain")
 
     def _record_sealed(self, number: int, block_hash: Any, hashes: Sequence[bytes]) -> None:
-        self._listener.on_sealed(number, hashes)
+        self.listener.on_sealed(number, hashes)
         self.sealed_number = number
         self._block_hashes[number] = block_hash
 
@@ -398,7 +374,7 @@ class ChainTracker:
         if ancestor == number:
             return False
         self._forget_blocks_after(ancestor)
-        self._listener.on_reorg(ancestor)
+        self.listener.on_reorg(ancestor)
         return True
 
 

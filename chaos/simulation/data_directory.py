@@ -16,7 +16,7 @@ from random import Random
 from types import SimpleNamespace
 from typing import Final, NoReturn, TypeVar
 
-from flashblocks.actors.ingress.journal import OutboxJournal
+from flashblocks.actors.outbox.journal import OutboxJournal
 from flashblocks.chaos.simulation.kernel import Override, Process, current_process, running_process
 from flashblocks.execution.chain.database import DATABASE_FILE
 from flashblocks.execution.chain.persistence import ChainPersistence

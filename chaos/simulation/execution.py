@@ -18,8 +18,8 @@ from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE
 from flashblocks.actors.fallback_el.actor import FallbackEl
 from flashblocks.actors.fallback_el.actor import Settings as FallbackElSettings
 from flashblocks.actors.ingress.actor import Ingress
-from flashblocks.actors.ingress.settings import Settings as IngressSettings
 from flashblocks.actors.links.platform import Platform
+from flashblocks.actors.outbox.settings import Settings as IngressSettings
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.actors.rpc_node.settings import Settings as RpcNodeSettings
 from flashblocks.builder.schedule import FlashblockTiming

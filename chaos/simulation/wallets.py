@@ -278,7 +278,7 @@ class Wallets:
         """Return whether the ingress has a transaction, and has run throughout its send."""
         process = self._ingress.process
         is_up = process is not None and process.has_run_since(sent_at)
-        return is_up and self._ingress.component.get_queued(to_bytes(sent.hash)) is not None
+        return is_up and self._ingress.component.service.get_queued(to_bytes(sent.hash)) is not None
 
     def _is_pooled(self, sent: _Sent, since: float) -> bool:
         return self._pools.is_in_reachable_pool(to_bytes(sent.hash), since)

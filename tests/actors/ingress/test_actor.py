@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 import structlog
 
-from flashblocks.actors.ingress import admission
 from flashblocks.actors.ingress.actor import Ingress, Settings
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcRejected
 from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.links.websocket.transaction_link import ForwardingClient
+from flashblocks.actors.outbox import admission
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.wire.flashblock import (
     Flashblock,

@@ -81,7 +81,9 @@ async def overload(world: World, ingress: ComponentSlot) -> str:
             if nonce % 12 == 11:
                 await asyncio.sleep(0.15)
                 index = nonce // 12
-                ingress.process.run_inside(partial(ingress.component.on_preconfirmed, "", 1, index, [hashes[index]]))
+                ingress.process.run_inside(
+                    partial(ingress.component.service.on_preconfirmed, "", 1, index, [hashes[index]])
+                )
     assert rejected.value.code == -32005
     return raw
 

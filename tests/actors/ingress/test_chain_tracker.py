@@ -62,7 +62,9 @@ async def test_only_a_new_rewind_takes_effect(world: World, frames: list[Frame],
     stream = await world.start(world.platform.frame_server("127.0.0.1", 0, greet=lambda query: frames))
     listener = Listener()
     urls = [f"ws://127.0.0.1:{stream.port}"]
-    tracker = await world.start(ChainTracker(urls, [], listener, structlog.get_logger(), world.platform))
+    tracker = ChainTracker(urls, [], structlog.get_logger(), world.platform)
+    tracker.listener = listener
+    await world.start(tracker)
     await asyncio.sleep(1)
     assert listener.calls == expected
     assert tracker.rewind_epoch == 3
@@ -72,7 +74,9 @@ async def test_only_a_new_rewind_takes_effect(world: World, frames: list[Frame],
 async def test_streamed_funding_counts_while_the_execution_client_is_a_few_blocks_behind(world: World) -> None:
     stream = await world.start(world.platform.frame_server("127.0.0.1", 0))
     urls = [f"ws://127.0.0.1:{stream.port}"], [url_of(pool) for pool in spawn_pools(world, 1)]
-    tracker = await world.start(ChainTracker(*urls, Listener(), structlog.get_logger(), world.platform))
+    tracker = ChainTracker(*urls, structlog.get_logger(), world.platform)
+    tracker.listener = Listener()
+    await world.start(tracker)
     await asyncio.sleep(1)
     funded = b"\x77" * 20
     for number in range(1, 16):

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from flashblocks.actors.ingress.admission import FIRST_RESPONSE_S_MAX
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.actors.outbox.admission import FIRST_RESPONSE_S_MAX
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.validation import DROPPED_PREFIX

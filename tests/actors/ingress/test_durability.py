@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.ingress.actor import SYNC_INTERVAL_S
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.links.jsonrpc.hedging import DEPRIORITIZE_S
 from flashblocks.actors.links.websocket.transaction_link import OutgoingTransaction
+from flashblocks.actors.outbox.service import SYNC_INTERVAL_S
 from flashblocks.actors.rpc_node.forwarder import NOT_STORED_S_MAX
 from flashblocks.chaos.simulation.data_directory import DISK_OVERRIDES, DataDirectory
 from flashblocks.execution.errors import InvalidTransaction

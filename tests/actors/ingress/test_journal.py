@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.ingress.journal import COMPACTION_BYTES_MIN, JOURNAL_FILE, OutboxJournal
+from flashblocks.actors.outbox.journal import COMPACTION_BYTES_MIN, JOURNAL_FILE, OutboxJournal
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.lineage import Lineage
 from tests.support.power_loss import power_loss_at_exit

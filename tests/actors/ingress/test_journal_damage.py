@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from flashblocks.actors.ingress.actor import SYNC_INTERVAL_S
-from flashblocks.actors.ingress.journal import DAMAGED_FILE, JOURNAL_FILE, OutboxJournal
-from flashblocks.actors.ingress.sealed_journal import SealedJournal
+from flashblocks.actors.outbox.journal import DAMAGED_FILE, JOURNAL_FILE, OutboxJournal
+from flashblocks.actors.outbox.sealed_journal import SealedJournal
+from flashblocks.actors.outbox.service import SYNC_INTERVAL_S
 from flashblocks.wire.hexadecimal import data
 from tests.actors.execution.fake_client import signed_transfer_hex
 from tests.actors.ingress.simulated import CONNECT_S, SEND, client_of, restored_by, spawn_ingress, spawn_pools
@@ -114,7 +114,7 @@ async def test_ingress_restores_lost_transactions_from_the_pools(world: World, t
     ingress.start()
     await asyncio.sleep(CONNECT_S)
     assert sorted(await restored_by(ingress, pool)) == sorted(raws)
-    assert ingress.component._journal.damage is None
+    assert ingress.component.service._journal.damage is None
 
 
 async def test_journal_that_has_lost_its_synced_tail_is_usable_again_after_a_compaction(tmp_path):

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from flashblocks.actors.ingress.actor import POOL_READ_ATTEMPTS_MAX, RELINK_S_MAX
-from flashblocks.actors.ingress.journal import JOURNAL_FILE
-from flashblocks.actors.ingress.targets import RESPONSE_S_MAX
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.actors.outbox.journal import JOURNAL_FILE
+from flashblocks.actors.outbox.service import POOL_READ_ATTEMPTS_MAX, RELINK_S_MAX
+from flashblocks.actors.outbox.targets import RESPONSE_S_MAX
 from tests.actors.execution.fake_client import signed_transfer_hex
 from tests.actors.ingress.simulated import (
     CONNECT_S,

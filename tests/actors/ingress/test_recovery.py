@@ -7,11 +7,11 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from flashblocks.actors.ingress import journal
-from flashblocks.actors.ingress.actor import SYNC_INTERVAL_S
 from flashblocks.actors.ingress.chain_tracker import BLOCK_POLL_S
-from flashblocks.actors.ingress.sealed_journal import SealedJournal
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.actors.outbox import journal
+from flashblocks.actors.outbox.sealed_journal import SealedJournal
+from flashblocks.actors.outbox.service import SYNC_INTERVAL_S
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.ingress.outbox import RESEND_AFTER_S
 from flashblocks.wire.hexadecimal import data
@@ -303,7 +303,7 @@ async def test_batch_whose_transactions_are_sealed_before_it_is_sent_does_not_bl
     await harness.send(0)
     await harness.seal(0)
     slot = harness.ingress
-    slot.process.run_inside(slot.component.on_reorg, 0)
-    slot.process.run_inside(slot.component.on_sealed, 1, [hash_of(0)])
+    slot.process.run_inside(slot.component.service.on_reorg, 0)
+    slot.process.run_inside(slot.component.service.on_sealed, 1, [hash_of(0)])
     await harness.send(1)
     assert harness.pooled() == [[0, 1], [0, 1]]

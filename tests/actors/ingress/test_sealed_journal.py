@@ -4,9 +4,9 @@ from contextlib import closing
 
 import pytest
 
-from flashblocks.actors.ingress import sealed_journal
-from flashblocks.actors.ingress.journal import JOURNAL_FILE
-from flashblocks.actors.ingress.sealed_journal import SealedJournal
+from flashblocks.actors.outbox import sealed_journal
+from flashblocks.actors.outbox.journal import JOURNAL_FILE
+from flashblocks.actors.outbox.sealed_journal import SealedJournal
 from tests.support.power_loss import power_loss_at_exit
 
 LIMIT = 4

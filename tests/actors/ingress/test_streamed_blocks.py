@@ -54,9 +54,9 @@ class Harness:
         client = await world.start(world.platform.rpc_server("127.0.0.1", 0, methods, name="client", log=log))
         self._stream = await world.start(world.platform.frame_server("127.0.0.1", 0))
         settings = Settings(name="ingress", port=0, target_urls=[client.url], rewindable=is_dev_chain)
-        self.tracker = await world.start(
-            ChainTracker([], [], Ingress(settings, log, world.platform), log, world.platform, is_dev_chain=is_dev_chain)
-        )
+        self.tracker = ChainTracker([], [], log, world.platform, is_dev_chain=is_dev_chain)
+        self.tracker.listener = Ingress(settings, log, world.platform).service
+        await world.start(self.tracker)
         await self.tracker.set_urls([f"ws://127.0.0.1:{self._stream.port}"], [client.url])
         await asyncio.sleep(1)
         return self

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from flashblocks.actors.ingress.journal import OutboxJournal
+from flashblocks.actors.outbox.journal import OutboxJournal
 from flashblocks.chaos.simulation.data_directory import SECTOR_BYTES, DataDirectory
 
 

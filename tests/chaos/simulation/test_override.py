@@ -278,11 +278,11 @@ def test_ingress_and_pools_of_a_development_chain_agree_on_a_rewind_that_is_comm
         ingress = s.network.slots[INGRESS].component
         waiting = s.send(TEST_ACCOUNTS[5], nonce=1)
         s.wait(0.2)
-        require(ingress.get_queued(to_bytes(waiting)), "the transaction waits behind a gap")
+        require(ingress.service.get_queued(to_bytes(waiting)), "the transaction waits behind a gap")
         s.reconnect()
         require(s.until(lambda: s.conductor(leader).state_selector.standalone is None, 6.0), "the override has ended")
         s.wait(0.5)
-        is_kept = ingress.get_queued(to_bytes(waiting)) is not None
+        is_kept = ingress.service.get_queued(to_bytes(waiting)) is not None
         first = s.send(TEST_ACCOUNTS[5], nonce=0)
         require(s.until(lambda: s.is_streamed(first), 4.0), "the gap is filled")
         assert s.until(lambda: s.is_streamed(waiting), 1.0) == is_kept

@@ -5,10 +5,10 @@ import contextlib
 
 import pytest
 
-from flashblocks.actors.ingress.admission import AdmissionController
 from flashblocks.actors.ingress.chain_tracker import ChainTracker
-from flashblocks.actors.ingress.sealed_journal import SealedJournal
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.outbox.admission import AdmissionController
+from flashblocks.actors.outbox.sealed_journal import SealedJournal
 from flashblocks.actors.rpc_node.client_sync import ClientSync
 from flashblocks.actors.rpc_node.lineage_file import LINEAGE_FILE
 from flashblocks.chaos.checking.checker import DISCARDED_BLOCK

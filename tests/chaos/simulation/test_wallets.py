@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from flashblocks.actors.ingress.actor import Ingress
+from flashblocks.actors.outbox.service import OutboxService
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.chaos.history import ObservedBlock, RewindAnnounced, TransactionAcknowledged
 from flashblocks.chaos.simulation import schedule as faults
@@ -238,7 +238,7 @@ def test_catches_the_nonce_of_a_pooled_transaction_although_the_ingress_and_a_bu
 @pytest.mark.parametrize("waits_for_sync", [True, False])
 def test_accepted_transaction_survives_the_power_loss_of_all_hosts(monkeypatch, waits_for_sync):
     if not waits_for_sync:
-        monkeypatch.setattr(Ingress, "_require_sync", lambda ingress, tx_hash: None)
+        monkeypatch.setattr(OutboxService, "_require_sync", lambda ingress, tx_hash: None)
     with Scenario() as s:
         wallets, ingress = s.cluster.execution._wallets, s.network.slots[INGRESS]
 

@@ -17,8 +17,8 @@ from flashblocks.actors.cluster.storage.stored_history import (
     check_local_history,
     read_stored_history,
 )
-from flashblocks.actors.ingress.sealed_journal import SealedJournal
 from flashblocks.actors.local.start import start
+from flashblocks.actors.outbox.sealed_journal import SealedJournal
 from flashblocks.wire.chain_identity import ChainIdentity
 from tests.support.archives import unpack
 

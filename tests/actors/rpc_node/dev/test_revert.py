@@ -146,7 +146,7 @@ def test_snapshot_omits_the_queue_of_a_component_that_has_missed_a_revert(laggin
             assert await chain.call("evm_revert", snapshot)
             snapshot = await chain.call("evm_snapshot")
             await chain.call("evm_mine")
-        find = live.pool.get if lagging == "pool" else ingress.get_queued
+        find = live.pool.get if lagging == "pool" else ingress.service.get_queued
         require(find(to_bytes(dropped)), "the component still has the dropped transaction")
         listed = await chain.call("txpool_status")
         if missed:

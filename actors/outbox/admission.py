@@ -17,11 +17,11 @@ from prometheus_client import CollectorRegistry, Counter
 from flashblocks.actors.component.chain_files import read_live_chain
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.component.trusted_proxies import trusted_proxies
-from flashblocks.actors.ingress.chain_tracker import ChainTracker
-from flashblocks.actors.ingress.settings import Settings
 from flashblocks.actors.links.jsonrpc.caller import Caller
 from flashblocks.actors.links.jsonrpc.hedging import PeerGroup
 from flashblocks.actors.links.platform import Platform
+from flashblocks.actors.outbox.chain_view import ChainView
+from flashblocks.actors.outbox.settings import Settings
 from flashblocks.admission.backlog import Candidate
 from flashblocks.admission.core import Admission, Admit, Hold, Reject
 from flashblocks.execution.errors import InvalidTransaction
@@ -74,7 +74,7 @@ class AdmissionController:
     def __init__(
         self,
         settings: Settings,
-        chain: ChainTracker,
+        chain: ChainView,
         outbox: Outbox,
         pools: PeerGroup,
         enqueue: Callable[[Transaction, bool], None],

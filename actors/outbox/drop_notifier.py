@@ -7,8 +7,8 @@ from collections import deque
 from collections.abc import Callable, Collection
 
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.ingress.targets import PoolTarget
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.outbox.targets import PoolTarget
 from flashblocks.ingress.actions import ReportRemovalAction
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import data

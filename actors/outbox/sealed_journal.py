@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from flashblocks.actors.ingress.journal import OutboxJournal
+from flashblocks.actors.outbox.journal import OutboxJournal
 from flashblocks.ingress.recently_sealed import SEALED_BYTES_MAX, SEALED_TRANSACTIONS_MAX
 from flashblocks.wire.transactions import ADDRESS_BYTES
 

@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any
 
-from flashblocks.actors.ingress.targets import PoolTarget
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.operator_methods import DropMethods
 from flashblocks.actors.links.jsonrpc.server import Method
+from flashblocks.actors.outbox.targets import PoolTarget
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.ingress.actions import Action, ReportRemovalAction
 from flashblocks.ingress.outbox import Outbox
