@@ -24,12 +24,11 @@ class SendPacer:
 
     def __init__(self) -> None:
         self._waiting = deque[asyncio.Future[None]]()
-        self._first = deque[asyncio.Future[None]]()
         self._is_idle = True
         self._last_arrival_at = 0.0
 
-    async def wait(self, *, goes_first: bool = False) -> None:
-        """Wait for a batch: the next one if `goes_first`, and otherwise the first that has room."""
+    async def wait(self) -> None:
+        """Wait for the first batch that has room."""
         if self._is_idle:
             self._is_idle = False
             self._open_window(1)
@@ -37,7 +36,7 @@ class SendPacer:
         loop = asyncio.get_running_loop()
         self._last_arrival_at = loop.time()
         turn = loop.create_future()
-        (self._first if goes_first else self._waiting).append(turn)
+        self._waiting.append(turn)
         await turn
 
     def _open_window(self, batch_size: int) -> None:
@@ -52,11 +51,11 @@ class SendPacer:
             self._release()
 
     def _release(self) -> None:
-        count = min(len(self._first) + len(self._waiting), RELEASED_AT_ONCE_MAX)
+        count = min(len(self._waiting), RELEASED_AT_ONCE_MAX)
         for _ in range(count):
-            if not (turn := (self._first or self._waiting).popleft()).cancelled():
+            if not (turn := self._waiting.popleft()).cancelled():
                 turn.set_result(None)
-        if self._first or self._waiting:
+        if self._waiting:
             asyncio.get_running_loop().call_soon(self._release)
         elif count:
             self._open_window(count)

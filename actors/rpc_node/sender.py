@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, NamedTuple
@@ -21,8 +21,9 @@ from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.actors.rpc_node.forwarder import TransactionForwarder
 from flashblocks.actors.rpc_node.inclusion_waiters import InclusionWaiters
 from flashblocks.actors.rpc_node.ingresses import Ingresses
-from flashblocks.actors.rpc_node.overload import OverloadGuard
 from flashblocks.actors.rpc_node.pool_lookup import PoolLookup
+from flashblocks.actors.rpc_node.send_pacer import SendPacer
+from flashblocks.actors.rpc_node.suggested_tip import SuggestedTip
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import authorities_of
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, decode_for_pool, validate_not_for_live_chain
@@ -35,10 +36,13 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
-from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.transactions import UNKNOWN_ERA
 
+SENDS_IN_FLIGHT_MAX = 2_048
+"""From their arrival until an ingress has decided. Two full JSON-RPC batches fit."""
+BUSY_MESSAGE = f"the node is busy: {SENDS_IN_FLIGHT_MAX} transactions are being forwarded; try again"
 SYNC_TIMEOUT_MS_DEFAULT = 6_000
 SYNC_TIMEOUT_MS_MAX = 6_000
 NONCE_QUERIES_MAX = 10_000  # accounts whose last nonce query is remembered
@@ -107,7 +111,9 @@ class RpcSender:
             log,
             platform,
         )
-        self._overload = OverloadGuard(driver, self.ingresses, secret, platform.monotonic)
+        self._pacer = SendPacer()
+        self._in_flight = 0
+        self._tip = SuggestedTip(self.ingresses, platform.monotonic)
         self._lookup = PoolLookup(sent, self.ingresses, peers, driver.dev_chain_position)
         self._waiters = InclusionWaiters()
         self._forwarding: dict[tuple[bytes, int], _Forwarding] = {}  # by sender and nonce
@@ -130,7 +136,6 @@ class RpcSender:
 
     async def close(self) -> None:
         """Close the connections."""
-        await self._overload.close()
         await self._forwarder.close()
         await self.ingresses.close()
 
@@ -139,7 +144,7 @@ class RpcSender:
     async def send(self, raw: str) -> str:
         """eth_sendRawTransaction."""
         client = CALLER.get().client_ip(self._trusted_proxies)
-        transaction, queued_s = await self._decode(raw, client)
+        transaction, queued_s = await self._decode(raw)
         if self._fork_reader is not None:
             await self._fetch_accounts(self._fork_reader, transaction)
         await self._forward_and_record(transaction, client, queued_s)
@@ -162,7 +167,7 @@ class RpcSender:
 
     async def _send_and_wait(self, raw: str, timeout_s: float) -> dict[str, Any]:
         client = CALLER.get().client_ip(self._trusted_proxies)
-        transaction, queued_s = await self._decode(raw, client)
+        transaction, queued_s = await self._decode(raw)
         if self._fork_reader is not None:
             await self._fetch_accounts(self._fork_reader, transaction)
         if not self._waiters.has_capacity(client):
@@ -235,7 +240,7 @@ class RpcSender:
 
     async def overload_tip(self) -> int:
         """Return a tip in wei that outbids the backlog, or 0 if the chain is not overloaded."""
-        return await self._overload.suggested_tip()
+        return await self._tip.get()
 
     async def wait_for_inclusion(self, tx_hash: bytes, seconds: float) -> bool:
         """Wait up to `seconds` for an injected transaction, and return whether it was included.
@@ -249,19 +254,18 @@ class RpcSender:
 
     # Helpers
 
-    async def _decode(self, raw: str, client: str) -> tuple[Transaction, float]:
+    async def _decode(self, raw: str) -> tuple[Transaction, float]:
         """Decode a transaction with the next batch and recover its sender. Return it and the seconds that it waited.
 
-        Raises RpcError if it is invalid or the node is overloaded.
+        Raises RpcError if it is invalid, or too many are in flight.
         """
         encoded = to_bytes(raw)
         arrived_at = self._now()
-        try:
-            await self._overload.wait_to_decode(encoded, client)
-        except RpcError as error:
+        if self._in_flight >= SENDS_IN_FLIGHT_MAX:
             now = time.time()
-            self._trace.on_rejected(b"", now, now, CALLER.get().traceparent, error.message)
-            raise
+            self._trace.on_rejected(b"", now, now, CALLER.get().traceparent, BUSY_MESSAGE)
+            raise RpcError(LIMIT_EXCEEDED, BUSY_MESSAGE)
+        await self._count_in_flight(self._pacer.wait())
         try:
             transaction = decode_for_pool(encoded)
             _ = transaction.sender
@@ -270,6 +274,13 @@ class RpcSender:
             self._trace.on_rejected_early(b"", time.time(), CALLER.get().traceparent, str(rejected))
             raise RpcError(SERVER_ERROR, str(rejected)) from None
         return transaction, self._now() - arrived_at
+
+    async def _count_in_flight(self, step: Awaitable[None]) -> None:
+        self._in_flight += 1
+        try:
+            await step
+        finally:
+            self._in_flight -= 1
 
     async def _fetch_accounts(self, reader: ForkReader, transaction: Transaction) -> None:
         """Fetch the accounts that the pools validate against, so that the caller learns if that fails."""
@@ -292,7 +303,7 @@ class RpcSender:
             self._trace.on_accepted(transaction.hash, started_at, started_at, caller.traceparent)
             self._trace.peer_waits.on_sent(transaction.hash, transaction.sender, started_at)
             try:
-                await self._overload.forward(transaction, client, self._now() - queued_s, self._forwarder.forward)
+                await self._count_in_flight(self._forwarder.forward(transaction, client))
             except RpcError as error:
                 self._trace.on_rejected(transaction.hash, started_at, time.time(), caller.traceparent, error.message)
                 raise
@@ -336,7 +347,6 @@ class RpcSender:
 
     def _on_dropped(self, tx_hash: bytes, reason: str) -> None:
         """Free the nonce of a transaction that an ingress dropped, and wake the calls that wait for it."""
-        self._overload.on_dropped(tx_hash)
         if self._sent.on_dropped(tx_hash, reason):
             self._trace.on_dropped(tx_hash, time.time(), reason)
         self._waiters.wake([tx_hash])

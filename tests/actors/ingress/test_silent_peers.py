@@ -197,6 +197,21 @@ async def test_full_link_is_no_reason_to_bypass(world: World, tmp_path: Path, mo
 
 
 @on_virtual_clock
+async def test_node_bounds_its_sends_in_flight(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flashblocks.actors.rpc_node.sender.SENDS_IN_FLIGHT_MAX", 3)
+    edge = await Edge.start(world, tmp_path, 1)
+    delay_admission(edge.ingresses[0], 1.0)
+    sends = asyncio.gather(*map(edge.send, range(3)))
+    await asyncio.sleep(0.5)
+    with pytest.raises(RpcRejected, match="the node is busy") as refused:
+        await edge.send(3)
+    assert refused.value.code == LIMIT_EXCEEDED
+    await sends
+    await edge.send(3)
+    assert edge.held() == [4]
+
+
+@on_virtual_clock
 async def test_stalled_link_gives_way_to_http(world: World, tmp_path: Path) -> None:
     edge = await Edge.start(world, tmp_path, 1)
     edge.ingresses[0].component.server._paths.links[PATH]._on_batch = lambda *_: asyncio.sleep(10)

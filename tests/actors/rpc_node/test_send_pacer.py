@@ -75,16 +75,3 @@ async def test_cancelled_call_does_not_affect_the_others(world: World) -> None:
     calls[1].cancel()
     await asyncio.sleep(WINDOW_S_MAX)
     assert [(call.done(), call.cancelled()) for call in calls] == [(True, False), (True, True), (True, False)]
-
-
-@on_virtual_clock
-async def test_bid_passes_before_the_transactions_that_wait(world: World) -> None:
-    pacer = SendPacer()
-    passed: list[int] = []
-
-    async def send(number: int) -> None:
-        await pacer.wait(goes_first=number >= 200)
-        passed.append(number)
-
-    await asyncio.gather(*map(send, range(202)))
-    assert passed == [0, 200, 201, *range(1, 200)]
