@@ -6,10 +6,12 @@ the journal's sync. No task or timer is created per transaction on that path: it
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
+from typing import Protocol
 
 import msgspec
 from prometheus_client import CollectorRegistry, Counter
@@ -23,15 +25,23 @@ from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.outbox.chain_view import ChainView
 from flashblocks.actors.outbox.settings import Settings
 from flashblocks.admission.backlog import Candidate
-from flashblocks.admission.core import Admission, Admit, Hold, Reject
+from flashblocks.admission.core import HOLD_S, Admission
+from flashblocks.admission.rules import Decision
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.validation import validate_not_for_live_chain
-from flashblocks.execution.primitives.transaction import Transaction
+from flashblocks.execution.primitives.transaction import Transaction, peek_nonce
 from flashblocks.ingress import validation
 from flashblocks.ingress.actions import ReportRemovalAction
 from flashblocks.ingress.outbox import Outbox
 from flashblocks.ingress.rate_limit import RateLimiter
-from flashblocks.ingress.rejections import ALREADY_KNOWN, IP_RATE_EXCEEDED, NOT_STORED, SENDER_RATE_EXCEEDED, Rejection
+from flashblocks.ingress.rejections import (
+    ALREADY_KNOWN,
+    IP_RATE_EXCEEDED,
+    NOT_STORED,
+    POOL_FULL,
+    SENDER_RATE_EXCEEDED,
+    Rejection,
+)
 from flashblocks.ingress.sync_gate import SyncGate
 from flashblocks.ingress.validation import AccountState, BlockParameters
 from flashblocks.tracing.context import forwarding_traceparent
@@ -42,6 +52,7 @@ from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE
 
 FIRST_RESPONSE_S_MAX = 2.0
+EVICTION_S_MAX = 1.0  # for which a send to a full outbox waits while transactions that cannot run are looked for
 BYTES_PER_RATE_TOKEN = 4_096  # a transaction costs one extra rate-limit token per this many bytes
 LIMIT_CAUSES = ("sender_rate", "sender_limit", "capacity")  # of valid transactions, whose nonce stays unused
 
@@ -55,21 +66,28 @@ class _Request(msgspec.Struct):
     traceparent: str
     client_ip: str
     reply: ReplyCallback
+    account: AccountState | None = None  # None if it is unknown
     deadline: float = 0.0  # monotonic time at which the sender gets a reply even if the pools have not responded
     builder: str | None = None  # the active one when the transaction was enqueued
+    was_held: bool = False
+    was_at_limit: bool = False
 
 
-class _Held(NamedTuple):
-    request: _Request
-    parameters: BlockParameters
-    account: AccountState | None
+class OutboxOwner(Protocol):
+    """What admission needs of the service that runs the outbox."""
+
+    def enqueue(self, transaction: Transaction, is_bid: bool) -> None:
+        """Journal and enqueue a transaction that has passed every check."""
+
+    async def pool_nonce(self, sender: bytes, from_nonce: int) -> int | None:
+        """Return the sender's first free nonce from `from_nonce` on, or None if no pool responds."""
+
+    async def check_sender(self, sender: bytes) -> None:
+        """Find the sender's transactions that cannot run, which a full outbox evicts."""
 
 
 class AdmissionController:
-    """Tracks each transaction from its arrival until its sender has a reply.
-
-    `enqueue(transaction, is_bid)` adds a transaction that passed every check to the outbox.
-    """
+    """Tracks each transaction from its arrival until its sender has a reply."""
 
     def __init__(
         self,
@@ -77,7 +95,7 @@ class AdmissionController:
         chain: ChainView,
         outbox: Outbox,
         pools: PeerGroup,
-        enqueue: Callable[[Transaction, bool], None],
+        owner: OutboxOwner,
         trace: SendTrace,
         tasks: Tasks,
         registry: CollectorRegistry,
@@ -90,9 +108,11 @@ class AdmissionController:
         self._live_chain = read_live_chain(settings.genesis_path, settings.data_dir)
         self._outbox = outbox
         self._pools = pools
-        self.core = Admission[_Held]()
+        self.core = Admission[tuple[_Request, BlockParameters]]()
+        self._watched_senders: set[bytes] = set()  # whose gaps the pools are asked about
+        self._eviction_lock = asyncio.Lock()
         self.gate = SyncGate[tuple[_Request, Rejection | None]]()
-        self._enqueue = enqueue
+        self._owner = owner
         self._trace = trace
         self._tasks = tasks
         self.trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, log)
@@ -143,22 +163,22 @@ class AdmissionController:
         if traced and is_trace_requested:
             traceparent = forwarding_traceparent(transaction.hash, is_requested=True)
         request = _Request(transaction, started_at, traceparent, client_ip, reply)
+        self._report_base_fee()
         parameters = self._chain.block_parameters
         account = self._chain.cached_account(transaction.sender)
         queued_cost = self._outbox.table.queued_cost(transaction.sender, transaction.nonce)
         if account is not None and account.balance < queued_cost + validation.max_cost_wei(transaction):
             account = None  # a block without flashblocks may have funded it
-        if parameters is None or (account is None and not is_executable):
-            self._tasks.spawn(self._fetch_state_and_validate(request), "validate")
+        if account is not None and is_executable:  # the earlier nonces may have come through another ingress
+            account = AccountState(max(account.nonce, transaction.nonce), account.balance)
+        if parameters is not None and (account is not None or is_executable):
+            request.account = account
+            self._validate_and_enqueue(request, parameters)
+            self._retry_held()
+        elif self._is_busy(request):  # a flood of new senders must not cost an account fetch each
+            self._record_and_reply(request, _overload_rejection(Decision.BUSY))
         else:
-            self._validate_and_enqueue(request, parameters, account)
-            self.retry_held()
-
-    def retry_held(self) -> None:
-        """Decide on the held transactions whose missing nonce has a decision, or whose time is up."""
-        for request, parameters, account in self.core.release(self._now()):
-            newest = self._chain.cached_account(request.transaction.sender) or account
-            self._validate_and_enqueue(request, parameters, newest, is_retry=True)
+            self._tasks.spawn(self._fetch_state_and_validate(request), "validate")
 
     def on_restored(self, transaction: Transaction) -> None:
         """Track a transaction that was accepted earlier or elsewhere.
@@ -177,7 +197,7 @@ class AdmissionController:
 
     def on_removed(self, removal: ReportRemovalAction) -> None:
         """Stop tracking a transaction that has left the outbox."""
-        self.core.on_removed(self._now(), removal.hash)
+        self.core.backlog.remove(self._now(), removal.hash)
         if removal.reason == "included":
             self._release(self.gate.on_included((removal.hash,)))
         if removal.reason in ("included", "replaced"):  # either can be faster than the pool's response
@@ -247,15 +267,21 @@ class AdmissionController:
             parameters = await self._chain.get_block_parameters(on_wait)
         except RpcError as error:
             return self._record_and_reply(request, Rejection(error.code, error.message, "unavailable"))
-        self._validate_and_enqueue(request, parameters, await self._chain.fetch_account(sender, on_wait))
-        self.retry_held()
+        request.account = await self._chain.fetch_account(sender, on_wait)
+        self._validate_and_enqueue(request, parameters)
+        self._retry_held()
 
-    def _validate_and_enqueue(
-        self, request: _Request, parameters: BlockParameters, account: AccountState | None, *, is_retry: bool = False
-    ) -> None:
+    def _is_busy(self, request: _Request) -> bool:
+        tx = request.transaction
+        is_new = self._outbox.table.get_by_nonce(tx.sender, tx.nonce) is None
+        return is_new and self.core.reject_if_busy(self._now(), Candidate.of(tx, self._now()))
+
+    def _validate_and_enqueue(self, request: _Request, parameters: BlockParameters, pool_nonce: int = 0) -> None:
+        """Decide on a transaction. No nonce of its sender below `pool_nonce` is missing."""
         tx = request.transaction
         now = self._now()
         table = self._outbox.table
+        account = request.account
         self._trace.peer_waits.on_sent(tx.hash, tx.sender, request.started_at)
         if account is not None and tx.nonce > account.nonce:  # a fetched nonce is that of the sealed head
             account = AccountState(
@@ -266,29 +292,83 @@ class AdmissionController:
             validation.validate_transaction(tx, parameters, account, table.queued_cost(tx.sender, tx.nonce))
         except InvalidTransaction as error:
             return self._reply(request, self._reject_invalid(tx.hash, request.started_at, request.traceparent, error))
-        rejection = self._outbox.validate(tx)
-        if rejection is None and not is_retry and not _is_within_rate(self._per_sender, tx.sender, tx.raw, now):
+        first_gap = tx.nonce
+        if account is not None and not self.core.backlog.is_executable(tx.sender, tx.nonce - 1):
+            first_gap = table.next_nonce(tx.sender, max(account.nonce, pool_nonce))
+        rejection = self._outbox.validate(tx, is_next=first_gap >= tx.nonce)
+        if not request.was_at_limit and self._may_pass_limit(tx, first_gap, rejection):
+            request.was_at_limit = True
+            self._tasks.spawn(self._retry_at_limit(request, parameters, first_gap), "retry at a limit")
+            return None
+        if rejection is None and not request.was_held and not _is_within_rate(self._per_sender, tx.sender, tx.raw, now):
             rejection = SENDER_RATE_EXCEEDED
         if rejection is not None:
             return self._reply_once_stored(request, rejection)
         candidate = Candidate.of(tx, now, request.client_ip)
-        ticket = None if is_retry else _Held(request, parameters, account)
-        match self.core.offer(now, candidate, lambda: table.next_nonce(tx.sender, (account or tx).nonce), ticket):
-            case Admit(is_bid):
+        match self.core.offer(now, candidate, first_gap, None if request.was_held else (request, parameters)):
+            case Decision.ADMIT:
                 # Reply to an earlier request for it, if it left the outbox before any pool responded.
                 self.resolve(tx.hash, None)
                 request.deadline, self._awaiting_pool[tx.hash] = now + FIRST_RESPONSE_S_MAX, request
                 request.builder = self._outbox.router.active_builder
                 self._trace.on_accepted(tx.hash, request.started_at, time.time(), request.traceparent)
-                self._enqueue(tx, is_bid)
-            case Hold():
-                pass  # the ingress's tick calls `retry_held`
-            case Reject() as rejected:
+                self._owner.enqueue(tx, self.core.goes_first(now, candidate))
+            case Decision.HOLD:
+                request.was_held = True
+                if tx.sender not in self._watched_senders:
+                    self._watched_senders.add(tx.sender)
+                    self._tasks.spawn(self._watch_gap(tx.sender, first_gap), "watch a nonce gap")
+            case rejected:
                 self._record_and_reply(request, _overload_rejection(rejected))
+
+    async def _watch_gap(self, sender: bytes, first_gap: int) -> None:
+        """Ask the pools whether the sender's gap exists, when its transactions are held and when their holds end."""
+        while self.core.is_held(sender):
+            asked_at = self._now()
+            self.core.on_pool_nonce(asked_at, sender, await self._owner.pool_nonce(sender, first_gap))
+            self._retry_held()
+            if self.core.is_held(sender):
+                await asyncio.sleep(HOLD_S)
+        self._watched_senders.remove(sender)
+
+    def _retry_held(self) -> None:
+        for (request, parameters), pool_nonce in self.core.release():
+            request.account = self._chain.cached_account(request.transaction.sender) or request.account
+            self._validate_and_enqueue(request, parameters, pool_nonce)
+
+    def _may_pass_limit(self, tx: Transaction, first_gap: int, rejection: Rejection | None) -> bool:
+        """Return whether a transaction at a limit of the outbox may yet get in without displacing one that can run."""
+        table = self._outbox.table
+        is_full = table.is_full(len(tx.raw)) and table.get_by_nonce(tx.sender, tx.nonce) is None
+        is_refused = rejection is not None and rejection.cause in LIMIT_CAUSES
+        if not is_full and not is_refused:
+            return False
+        if table.fills_gap(tx.sender, tx.nonce):  # another ingress may have the nonces before it
+            return is_refused and first_gap < tx.nonce
+        return rejection in (None, POOL_FULL) and first_gap >= tx.nonce and bool(self.core.backlog.blocked_senders)
+
+    async def _retry_at_limit(self, request: _Request, parameters: BlockParameters, first_gap: int) -> None:
+        tx = request.transaction
+        if first_gap < tx.nonce:
+            first_gap = await self._owner.pool_nonce(tx.sender, first_gap) or first_gap
+        else:
+            await self._evict_for(tx)
+        self._validate_and_enqueue(request, parameters, first_gap)
+        self._retry_held()
+
+    async def _evict_for(self, tx: Transaction) -> None:
+        """Check one sender after the other whose transactions seem unable to run, until the outbox has room."""
+        blocked = self.core.backlog.blocked_senders
+        with suppress(TimeoutError):
+            async with asyncio.timeout(EVICTION_S_MAX), self._eviction_lock:
+                while blocked and self._outbox.table.is_full(len(tx.raw)):
+                    sender = next(iter(blocked))
+                    await self._owner.check_sender(sender)
+                    blocked.pop(sender, None)
 
     def _report_base_fee(self) -> None:
         if (parameters := self._chain.block_parameters) is not None:
-            self.core.on_base_fee(self._now(), parameters.base_fee)
+            self.core.overload.set_base_fee(self._now(), parameters.base_fee)
 
     def _throttle_undecoded(self, now: float, client_ip: str, raw: bytes) -> Rejection | None:
         settings = self._settings
@@ -301,10 +381,9 @@ class AdmissionController:
         elif not _is_within_rate(self._per_ip, client_ip, raw, now):
             rejection = IP_RATE_EXCEEDED
         else:
-            self._report_base_fee()
-            rejected = self.core.reject_undecoded(now, client_ip, raw)
-            return None if rejected is None else _overload_rejection(rejected)
-        self.core.on_rejected_undecoded(now, client_ip, raw)
+            return None
+        if (nonce := peek_nonce(raw)) is not None:
+            self.core.on_rejected(now, client_ip, nonce)
         return rejection
 
     def _reply_once_stored(self, request: _Request, rejection: Rejection | None) -> None:
@@ -332,7 +411,7 @@ class AdmissionController:
             self._count_rejection(rejection)
             if rejection.cause in LIMIT_CAUSES:
                 tx = request.transaction
-                self.core.on_rejected(self._now(), request.client_ip, tx.sender, tx.nonce)
+                self.core.on_rejected(self._now(), tx.sender, tx.nonce)
         self._reply(request, rejection)
 
     def _reply(self, request: _Request, rejection: Rejection | None) -> None:
@@ -351,8 +430,8 @@ class AdmissionController:
         return rejection
 
 
-def _overload_rejection(rejected: Reject) -> Rejection:
-    return Rejection(LIMIT_EXCEEDED, rejected.cause.value, "overload")
+def _overload_rejection(rejected: Decision) -> Rejection:
+    return Rejection(LIMIT_EXCEEDED, rejected.value, "overload")
 
 
 def _is_within_rate(limit: RateLimiter, key: str | bytes, raw: bytes, now: float) -> bool:

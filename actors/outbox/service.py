@@ -125,7 +125,7 @@ class OutboxService:
             self._chain,
             self.outbox,
             self.pools,
-            self._enqueue,
+            self,
             self._trace,
             self._tasks,
             registry,
@@ -186,7 +186,7 @@ class OutboxService:
             if journal is not None:
                 journal.close()
 
-    def _enqueue(self, transaction: Transaction, is_bid: bool) -> None:
+    def enqueue(self, transaction: Transaction, is_bid: bool) -> None:
         """Journal and enqueue a transaction. Those that arrive in one event loop iteration are forwarded together."""
         self._write(self._journal, lambda journal: journal.add(self._unix_time(), transaction.raw))
         self._require_sync(transaction.hash)
@@ -530,7 +530,6 @@ class OutboxService:
                 self.admission.resolve(tx_hash, None)
             if absent := {each.url for each in self.targets if self.pools[each.url].is_silent or not each.is_up}:
                 self._execute_actions(self.outbox.bypass_targets(self._now(), absent, self.admission.awaiting_hashes()))
-            self.admission.retry_held()
             self._execute_actions(self.outbox.tick(self._now()))
             self.admission.fail_unsynced()
 
@@ -539,20 +538,25 @@ class OutboxService:
         while True:
             started_at = self._now()
             for sender in self.outbox.waiting_senders(started_at - interval_s):
-                await self._check_sender(sender)
+                await self.check_sender(sender)
                 await asyncio.sleep(EXPIRY_CHECK_PAUSE_S)
             await asyncio.sleep(started_at + interval_s - self._now())
 
-    async def _check_sender(self, sender: bytes) -> None:
-        """Tell the outbox the sender's state. While that is unknown, none of its transactions expires."""
+    async def pool_nonce(self, sender: bytes, from_nonce: int) -> int | None:
+        """Return the sender's first nonce from `from_nonce` on that no pool or entry has; None if no pool responds."""
+        answers = await self._query_pools(sender, from_nonce)
+        return first_free_nonce(answers, self.outbox.next_unused_nonce(sender, from_nonce)) if answers else None
+
+    async def check_sender(self, sender: bytes) -> None:
+        """Tell the outbox the sender's state. While that is unknown, none of its transactions expires or is evicted."""
         account = await self._chain.fetch_account(sender)
         parameters = self._chain.block_parameters
         if account is None or parameters is None:
             return
-        if answers := await self._query_pools(sender, account.nonce):
-            pool_nonce = first_free_nonce(answers, self.outbox.next_unused_nonce(sender, account.nonce))
+        if (pool_nonce := await self.pool_nonce(sender, account.nonce)) is not None:
             now = self._now()
-            self.admission.core.backlog.complete(now, [(sender, account.nonce - 1)])  # unknown after a restart
+            self.admission.core.backlog.complete(now, [(sender, account.nonce - 1)])
+            self.admission.core.backlog.close_gaps(now, sender, pool_nonce)
             self._execute_actions(self.outbox.on_sender_checked(now, sender, account, pool_nonce, parameters))
 
 

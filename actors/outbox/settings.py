@@ -65,8 +65,8 @@ class Settings(ServerLimits, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     size_bytes_max: Annotated[
         int,
         Meta(
-            description="Maximum total size of queued transactions, in bytes; at the limit, transactions of the "
-            "sender that uses the most are evicted"
+            description="Maximum total size of queued transactions, in bytes; at the limit, transactions that "
+            "cannot run are evicted, and then those of a much larger sender"
         ),
     ] = DEFAULT_LIMITS.size_bytes_max
     size_bytes_per_sender_max: Annotated[

@@ -5,10 +5,9 @@ it leaves a transaction out: the sender may have lost its funds, or a throttle m
 also stops counting once the builder has passed it over.
 """
 
-import enum
 import math
 from bisect import bisect_left, bisect_right, insort
-from collections import Counter, OrderedDict
+from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, takewhile
@@ -50,21 +49,12 @@ class Candidate(msgspec.Struct, frozen=True):
     size: Size
     arrived_at: float
     client: str = ""  # the IP address from which it came
-    can_pay: bool = True
 
     @classmethod
-    def of(cls, tx: Transaction, arrived_at: float, client: str = "", *, can_pay: bool = True) -> "Candidate":
+    def of(cls, tx: Transaction, arrived_at: float, client: str = "") -> "Candidate":
         """Describe a transaction."""
         fees = tx.max_priority_fee_per_gas, tx.max_fee_per_gas
-        return cls(tx.hash, tx.sender, tx.nonce, *fees, Size(tx.gas_limit, len(tx.data)), arrived_at, client, can_pay)
-
-
-class Basis(enum.IntEnum):
-    """Why a transaction was admitted."""
-
-    ROOM = enum.auto()  # also a replacement, and one that fills a gap
-    PLACE = enum.auto()
-    BID = enum.auto()  # also one that finds room during an auction
+        return cls(tx.hash, tx.sender, tx.nonce, *fees, Size(tx.gas_limit, len(tx.data)), arrived_at, client)
 
 
 @dataclass(slots=True, eq=False)
@@ -76,8 +66,7 @@ class Entry:
     candidates: dict[bytes, Candidate]  # by hash
     size: Size  # of the newest of them
     since: float  # its arrival, or when it last became executable or ceased to be
-    basis: Basis
-    is_next: bool  # whether the sender's earlier nonces are used
+    is_next: bool  # whether the sender's earlier nonces are used, or wait at another ingress
     is_passed_over: bool = False
     tip: int = NO_TIP  # effective, of the transaction that a builder would take
     rank: int = NO_TIP  # the lowest tip of it and its sender's earlier ones, which a builder must take first
@@ -87,16 +76,14 @@ class Backlog:
     """The waiting transactions. Its length is the number of executable ones, whose rank is not NO_TIP."""
 
     def __init__(self) -> None:
+        self.blocked_senders: dict[bytes, None] = {}
+        """The senders with a transaction that has seemed unable to run, oldest first. The caller may remove any."""
         self._base_fee = 0
         self._by_hash: dict[bytes, Entry] = {}
         self._by_sender: dict[bytes, dict[int, Entry]] = {}
         self._executable = OrderedDict[Entry, None]()  # oldest first
         self._others = OrderedDict[Entry, None]()  # oldest first
         self._ranks: list[int] = []  # of the executable ones, ascending
-        self._ranks_by_basis: dict[Basis, list[int]] = {basis: [] for basis in Basis}  # likewise
-        self._tip_caps: list[tuple[int, int]] = []  # each after its nonce, ascending
-        self._fee_caps: list[tuple[int, int]] = []  # likewise
-        self._by_client = Counter[tuple[str, int]]()  # and nonce
 
     def __len__(self) -> int:
         return len(self._executable)
@@ -112,35 +99,13 @@ class Backlog:
         """Return whether an executable transaction has this sender and nonce."""
         return self.of_sender(sender).get(nonce) in self._executable
 
-    def arrived_since(self, at: float) -> list[Candidate]:
-        """Return the transactions that were added last, back to the first that had arrived before `at`."""
-        newest_first = (self._by_hash[tx_hash].candidates[tx_hash] for tx_hash in reversed(self._by_hash))
-        return list(takewhile(lambda each: each.arrived_at >= at, newest_first))
-
-    def has_nonce(self, nonce: int) -> bool:
-        """Return whether any sender has a transaction with this nonce."""
-        return _lowest(self._fee_caps, nonce) < math.inf
-
-    def has_nonce_from(self, client: str, nonce: int) -> bool:
-        """Return whether a transaction with this nonce came from this client."""
-        return (client, nonce) in self._by_client
-
-    def has_lower_fees(self, nonce: int, tip_cap: int, fee_cap: int) -> bool:
-        """Return whether both fees exceed the lowest ones with this nonce, as those of a valid replacement do."""
-        return _lowest(self._tip_caps, nonce) < tip_cap and _lowest(self._fee_caps, nonce) < fee_cap
-
     def count_above(self, rank: int) -> int:
         """Return the number of executable transactions with a higher rank."""
         return len(self._ranks) - bisect_right(self._ranks, rank)
 
-    def count(self, basis: Basis, rank_min: int = NO_TIP) -> int:
-        """Return the number of executable transactions with this basis and at least this rank."""
-        ranks = self._ranks_by_basis[basis]
-        return len(ranks) - bisect_left(ranks, rank_min)
-
-    def data_bytes(self) -> int:
-        """Return the total data of the executable transactions."""
-        return sum(entry.size.data_bytes for entry in self._executable)
+    def count_ahead(self, rank: int) -> int:
+        """Return the number of executable transactions that would go before a new one with this rank."""
+        return self.count_above(rank - 1)
 
     def highest_ranks(self, count: int) -> list[int]:
         """Return up to `count` ranks, ascending."""
@@ -151,25 +116,26 @@ class Backlog:
         entries = (each for each in self._executable if each.rank > rank_above and each.since >= since_min)
         return next((now - each.since for each in entries), 0.0)
 
-    def tip(self, tip_cap: int, fee_cap: int) -> int:
+    def tip_of(self, candidate: Candidate) -> int:
         """Return the effective tip at the current base fee, or NO_TIP."""
-        return max(min(tip_cap, fee_cap - self._base_fee), NO_TIP)
+        return max(min(candidate.tip_cap, candidate.fee_cap - self._base_fee), NO_TIP)
 
     def rank(self, candidate: Candidate, *, is_next: bool) -> int:
         """Return the rank that a transaction would have."""
-        return self._rank(candidate.sender, candidate.nonce, self._tip_of(candidate), is_next=is_next)
+        return self._rank(candidate.sender, candidate.nonce, self.tip_of(candidate), is_next=is_next)
 
-    def set_base_fee(self, now: float, base_fee: int) -> None:
-        """Rank the transactions by their effective tips at this base fee."""
+    def set_base_fee(self, now: float, base_fee: int) -> bool:
+        """Rank the transactions by their effective tips at this base fee, and return whether it is new."""
         if base_fee == self._base_fee:
-            return
+            return False
         highest = max(base_fee, self._base_fee)
         self._base_fee = base_fee
         for entry in self._by_hash.values():
             if any(each.fee_cap - each.tip_cap < highest for each in entry.candidates.values()):
                 self._update(now, entry)
+        return True
 
-    def add(self, now: float, candidate: Candidate, basis: Basis = Basis.ROOM, *, is_next: bool) -> None:
+    def add(self, now: float, candidate: Candidate, *, is_next: bool) -> None:
         """Add a transaction, unless it is present. `is_next` says whether its sender's earlier nonces are used."""
         while self._others and (oldest := next(iter(self._others))).since < now - TRACKED_S_MAX:
             self._delete(oldest)
@@ -179,22 +145,21 @@ class Backlog:
         nonce = candidate.nonce
         queue = self._by_sender.setdefault(sender, {})
         if nonce not in queue:
-            queue[nonce] = Entry(sender, nonce, {}, candidate.size, candidate.arrived_at, basis, is_next)
+            queue[nonce] = Entry(sender, nonce, {}, candidate.size, candidate.arrived_at, is_next)
             self._others[queue[nonce]] = None
         entry = self._by_hash[candidate.hash] = queue[nonce]
         entry.candidates[candidate.hash] = candidate
         entry.size = candidate.size
         entry.is_next |= is_next
         entry.is_passed_over = False
-        insort(self._tip_caps, (nonce, candidate.tip_cap))
-        insort(self._fee_caps, (nonce, candidate.fee_cap))
-        self._by_client[candidate.client, nonce] += 1
         self._update(candidate.arrived_at, entry)
+        if entry.rank == NO_TIP:
+            self.blocked_senders[sender] = None
 
     def remove(self, now: float, tx_hash: bytes) -> None:
         """Remove a transaction that was rejected, replaced or dropped, if it is present."""
-        if (entry := self._by_hash.get(tx_hash)) is not None:
-            self._forget(entry.candidates.pop(tx_hash))
+        if (entry := self._by_hash.pop(tx_hash, None)) is not None:
+            del entry.candidates[tx_hash]
             self._update(now, entry)
             if not entry.candidates:
                 self._delete(entry)
@@ -213,6 +178,14 @@ class Backlog:
                 entry.is_next = True
                 self._update(now, entry)
         return completed
+
+    def close_gaps(self, now: float, sender: bytes, first_gap: int) -> None:
+        """Record that a block or a pool has each of the sender's nonces below `first_gap`."""
+        queue = self.of_sender(sender)
+        for nonce, entry in queue.items():
+            if nonce <= first_gap and nonce - 1 not in queue:
+                entry.is_next = True
+                self._update(now, entry)
 
     def exclude_passed_over(self, now: float, included: Sequence[Entry], largest: Size) -> None:
         """Stop counting the transactions that a flashblock with `included` has passed over.
@@ -236,9 +209,6 @@ class Backlog:
                 entry.is_passed_over = True
                 self._update(now, entry)
 
-    def _tip_of(self, candidate: Candidate) -> int:
-        return self.tip(candidate.tip_cap, candidate.fee_cap) if candidate.can_pay else NO_TIP
-
     def _rank(self, sender: bytes, nonce: int, tip: int, *, is_next: bool) -> int:
         if is_next:
             return tip
@@ -247,7 +217,7 @@ class Backlog:
 
     def _update(self, now: float, first: Entry) -> None:
         """Rank an entry again, and its sender's later ones as far as that changes them."""
-        first.tip = max(map(self._tip_of, first.candidates.values()), default=NO_TIP)
+        first.tip = max(map(self.tip_of, first.candidates.values()), default=NO_TIP)
         entry: Entry | None = first
         while entry is not None:
             tip = NO_TIP if entry.is_passed_over else entry.tip
@@ -262,7 +232,8 @@ class Backlog:
             entry.rank = rank
             if rank != NO_TIP:
                 insort(self._ranks, rank)
-                insort(self._ranks_by_basis[entry.basis], rank)
+            elif entry.candidates:
+                self.blocked_senders[entry.sender] = None
             entry = self._by_sender[entry.sender].get(entry.nonce + 1)
 
     def _group(self, rank: int) -> OrderedDict[Entry, None]:
@@ -270,34 +241,19 @@ class Backlog:
 
     def _uncount(self, entry: Entry) -> None:
         if entry.rank != NO_TIP:
-            for ranks in (self._ranks, self._ranks_by_basis[entry.basis]):
-                del ranks[bisect_left(ranks, entry.rank)]
-
-    def _forget(self, candidate: Candidate) -> None:
-        del self._by_hash[candidate.hash]
-        del self._tip_caps[bisect_left(self._tip_caps, (candidate.nonce, candidate.tip_cap))]
-        del self._fee_caps[bisect_left(self._fee_caps, (candidate.nonce, candidate.fee_cap))]
-        key = candidate.client, candidate.nonce
-        self._by_client[key] -= 1
-        if not self._by_client[key]:
-            del self._by_client[key]
+            del self._ranks[bisect_left(self._ranks, entry.rank)]
 
     def _delete(self, entry: Entry) -> None:
         del self._group(entry.rank)[entry]
         self._uncount(entry)
-        for candidate in entry.candidates.values():
-            self._forget(candidate)
+        for tx_hash in entry.candidates:
+            del self._by_hash[tx_hash]
         queue = self._by_sender[entry.sender]
         del queue[entry.nonce]
         if not queue:
             del self._by_sender[entry.sender]
+            self.blocked_senders.pop(entry.sender, None)
 
 
 def _builder_order(entry: Entry) -> tuple[int, float]:
     return -entry.tip, entry.since
-
-
-def _lowest(fees: Sequence[tuple[int, int]], nonce: int) -> float:
-    """Return the lowest fee with this nonce, or infinity."""
-    at = bisect_left(fees, (nonce, 0))
-    return fees[at][1] if at < len(fees) and fees[at][0] == nonce else math.inf

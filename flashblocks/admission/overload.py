@@ -4,8 +4,8 @@ A fixed queue limit cannot suit every machine: a backlog that one clears in a mo
 is therefore measured, whenever a flashblock includes an admitted transaction. A time without any, as during a failover
 or a halt, is not overload.
 
-An overload reaches up to the *congested tip*. Higher tips are *bids*. They go before the backlog, so they are treated
-as on a quiet chain: if they overload the chain by themselves, by the same rules, the congested tip rises.
+An overload reaches up to the *congested tip*. Higher ranks go before the backlog, so they are treated as on a quiet
+chain: if they overload the chain by themselves, by the same rules, the congested tip rises.
 """
 
 import math
@@ -16,7 +16,7 @@ from itertools import pairwise
 from statistics import median_low
 from typing import NamedTuple
 
-from flashblocks.admission.backlog import NO_TIP, Backlog, Basis, Entry, Size
+from flashblocks.admission.backlog import NO_TIP, Backlog, Entry, Size
 
 WINDOW_S = 1.0  # over which rates are measured
 BACKLOG_S_MAX = 0.8
@@ -28,12 +28,9 @@ FLASHBLOCK_S_MIN = 0.15
 """Flashblocks that follow sooner do not count for that, as when a node catches up, or blocks are mined on demand."""
 STEADY_BACKLOG_MAX = 256
 """A backlog up to this size is overload only if it keeps growing: the machine may be slow, or may have stalled."""
-BACKLOG_BYTES_MAX = 16 << 20
-"""A quarter of what an ingress holds. A backlog of large transactions reaches it before any limit on their number."""
 BURST_TRANSACTIONS_MAX = 1_024  # such as one full JSON-RPC batch
 BURST_PER_S_MIN = 300
 """Slower arrivals are not a burst. A slow machine reads one at this rate, however fast it was sent."""
-SLOW_FORWARD_S = 0.2
 OVERDUE_S = 3.0
 """A longer wait shows that the chain's capacity has fallen."""
 OVERTAKEN_S = 10.0
@@ -52,21 +49,17 @@ class _Flashblock(NamedTuple):
 
 
 class Overload:
-    """Measures the chain from one node's transactions. Times are in seconds."""
+    """Measures the chain from one ingress's transactions. Times are in seconds."""
 
     def __init__(self, backlog: Backlog) -> None:
         self.capacity_per_s = 0.0
         """The throughput; during overload its highest value, because admitting less would lower it again."""
         self.longest_backlog = 0
-        """The most transactions that have waited during this overload, without bids and those with a place."""
-        self.bytes_share = 0.0
-        """The backlog's data after the last flashblock, as a share of BACKLOG_BYTES_MAX."""
+        """The most transactions that have begun this overload, or raised its congested tip."""
         self._backlog = backlog
         self._limited_until = -math.inf
         self._contested_until = -math.inf
         self._congested_tip = NO_TIP
-        self._bids_allowed = math.inf  # those that waited when bids first overloaded the chain, or fewer later
-        self._highest_limit = BACKLOG_LIMIT_MIN  # of this overload
         self._tip = 0
         self._overtaken_until = -math.inf  # the start of the newest wait that has ended
         self._arrivals = deque[float](maxlen=BURST_TRANSACTIONS_MAX)  # above the congested tip
@@ -82,34 +75,13 @@ class Overload:
         return now < min(self._limited_until, self._contested_until)
 
     def has_room(self, now: float, rank: int) -> bool:
-        """Return whether the transactions that would go before one of this rank leave room for it."""
-        if now >= self._limited_until:
-            return True
-        return not self.has_excess_bids() and self._backlog.count_above(rank - 1) < self._limit()
+        """Return whether no overload reaches up to this rank, or fewer than the limit would go before it."""
+        is_reached = now < self._limited_until and not self.is_outbid_by(now, rank)
+        return not is_reached or self._backlog.count_ahead(rank) < self._limit()
 
-    def is_bid(self, now: float, rank: int) -> bool:
-        """Return whether a transaction of this rank outbids an overload.
-
-        A crowd that keeps raising its tips always does, and would fill the pools. So each excess bid raises the price.
-        """
-        if now >= self._limited_until:
-            return False
-        price = self._congested_tip
-        if self.has_excess_bids():
-            price = max(price, self._marginal_tip()) * self._excess_bids() // self._highest_limit
-        return rank > price
-
-    def is_marginal(self, rank: int) -> bool:
-        """Return whether the higher ranks alone would leave room for this one."""
-        return self._backlog.count_above(rank) < self._limit()
-
-    def is_auction(self, now: float) -> bool:
-        """Return whether bids have overloaded the chain during this overload."""
-        return now < self._limited_until and self._bids_allowed < math.inf
-
-    def has_excess_bids(self) -> bool:
-        """Return whether bids have overloaded the chain, and a further backlog of them has built up since."""
-        return self._bids_allowed < math.inf and self._excess_bids() >= self._highest_limit
+    def is_outbid_by(self, now: float, rank: int) -> bool:
+        """Return whether the chain is overloaded, but only by lower ranks."""
+        return now < self._limited_until and rank > self._congested_tip
 
     def suggested_tip(self, now: float) -> int:
         """Return a tip in wei that outbids the backlog, or 0 if the chain is not overloaded."""
@@ -128,13 +100,11 @@ class Overload:
         """Record that a transaction has found no room."""
         self._contested_until = now + RECOVER_AFTER_S
 
-    def on_forwarded(self, now: float, took_s: float) -> None:
-        """Record how long a transaction took to reach a pool. A saturated node sees flashblocks too late, if at all."""
-        count_max = max(BURST_TRANSACTIONS_MAX, self._limit())
-        if took_s > SLOW_FORWARD_S and len(self._backlog) > count_max:
-            if self._backlog.count_above(self._floor(now)) > count_max:
-                self._congest(now, self._marginal_tip())
-            self._limited_until = now + RECOVER_AFTER_S
+    def set_base_fee(self, now: float, base_fee: int) -> None:
+        """Rank the backlog at this base fee. The overload still reaches as many transactions, whatever their tips."""
+        reached = len(self._backlog) - self._backlog.count_above(self._congested_tip)
+        if self._backlog.set_base_fee(now, base_fee) and 0 < reached <= len(self._backlog):
+            self._congested_tip = self._backlog.highest_ranks(len(self._backlog))[reached - 1]
 
     def on_included(self, now: float, included: Sequence[Entry]) -> None:
         """Measure the chain after a flashblock with these transactions, which the backlog no longer has."""
@@ -143,20 +113,19 @@ class Overload:
         floor = self._floor(now)
         self._record(now, included)
         backlog.exclude_passed_over(now, included, reduce(Size.union, (each.largest for each in self._recent)))
-        self.bytes_share = backlog.data_bytes() / BACKLOG_BYTES_MAX
         is_overdue = max(each.longest_wait_s for each in self._recent) > OVERDUE_S
-        has_slowed = is_overdue or self._is_growing()  # growing bids show it sooner
+        has_slowed = is_overdue or self._is_growing()  # a growing backlog of higher ranks shows it sooner
         self._update_capacity(keeps_highest=was_limited and not has_slowed)
-        self._highest_limit = max(self._limit(), self._highest_limit if was_limited else 0)
         count = backlog.count_above(floor)
         if now >= self._sampled_at + FLASHBLOCK_S_MIN:
             self._sampled_at = now
             self._backlogs.append(count)
-        bids = backlog.count(Basis.BID) + sum(entry.basis is Basis.BID for entry in included)
         if count > self._limit() and not self._is_burst(now) and (self._is_growing() or self._is_standing(now, floor)):
-            self._congest(now, self._marginal_tip())
-        elif was_limited and bids >= self._bids_allowed + self._highest_limit:
-            self._congest(now, self._recent[-1].marginal_tip)
+            if not was_limited:
+                self.longest_backlog = self._tip = 0
+            self.longest_backlog = max(self.longest_backlog, count)
+            self._congested_tip = self._marginal_tip()
+            self._limited_until = self._contested_until = now + RECOVER_AFTER_S
         elif was_limited and len(backlog) + len(included) >= self._limit():
             self._limited_until = now + RECOVER_AFTER_S
             self._congested_tip = min(floor, max(each.marginal_tip for each in self._recent))
@@ -164,7 +133,6 @@ class Overload:
                 self._contested_until = self._limited_until
         else:
             return
-        self.longest_backlog = max(self.longest_backlog, backlog.count(Basis.ROOM))
         self._update_tip()
 
     def _record(self, now: float, included: Sequence[Entry]) -> None:
@@ -178,22 +146,6 @@ class Overload:
     def _floor(self, now: float) -> int:
         """Return the congested tip, or NO_TIP if there is none."""
         return self._congested_tip if now < self._limited_until else NO_TIP
-
-    def _congest(self, now: float, tip: int) -> None:
-        """Begin an overload that reaches up to `tip`, or extend the current one to it."""
-        if now < self._limited_until:
-            self._bids_allowed = min(self._bids_allowed, self._backlog.count(Basis.BID))
-        else:
-            self._bids_allowed = math.inf
-            self.longest_backlog = self._tip = 0
-        self._congested_tip = tip
-        self._limited_until = self._contested_until = now + RECOVER_AFTER_S
-
-    def _excess_bids(self) -> int:
-        """Return the number of bids beyond those allowed. BACKLOG_BYTES_MAX of data count as a limit of them."""
-        return max(
-            self._backlog.count(Basis.BID) - int(self._bids_allowed), int(self.bytes_share * self._highest_limit)
-        )
 
     def _limit(self) -> int:
         return max(int(BACKLOG_S_MAX * self.capacity_per_s), BACKLOG_LIMIT_MIN)

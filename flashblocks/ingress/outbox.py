@@ -38,6 +38,7 @@ DROPPED_REMEMBERED_MAX = 4_096
 PRUNE_AFTER_BLOCKS = 320
 """Blocks after which a preconfirmed transaction is pruned if its seal was not seen; about a minute of 200 ms blocks."""
 EVICTED_DETAIL = "evicted: the queue is full, and this sender uses the largest share of it"
+EVICTED_STUCK_DETAIL = "evicted: the queue is full, and this transaction cannot run"
 
 
 class Outbox:
@@ -69,9 +70,12 @@ class Outbox:
 
     # Senders and operators
 
-    def validate(self, transaction: Transaction, *, was_accepted: bool = False) -> Rejection | None:
+    def validate(
+        self, transaction: Transaction, *, was_accepted: bool = False, is_next: bool = True
+    ) -> Rejection | None:
         """Return why a valid transaction cannot be enqueued now, as a txpool error, or None if it can."""
-        return self._unincludable.get(transaction.hash) or self.table.validate(transaction, was_accepted=was_accepted)
+        rejection = self._unincludable.get(transaction.hash)
+        return rejection or self.table.validate(transaction, was_accepted=was_accepted, is_next=is_next)
 
     def enqueue(
         self, now: float, transaction: Transaction, *, replied: bool = False, is_bid: bool = False
@@ -274,8 +278,9 @@ class Outbox:
     ) -> list[Action]:
         """Expire the sender's transactions that have been unable to run at every check for a whole lifetime.
 
-        `pool_nonce` is the sender's first free nonce according to the pools.
+        A full outbox evicts them at once. `pool_nonce` is the sender's first free nonce according to the pools.
         """
+        is_full = self.table.is_full()
         first_gap = self.next_unused_nonce(sender, max(pool_nonce, account.nonce))
         actions: list[Action] = []
         is_blocked = False  # by this transaction or an earlier one
@@ -287,6 +292,8 @@ class Outbox:
             is_blocked = is_blocked or is_stuck(entry, first_gap, account.balance, block)
             if not is_blocked:
                 entry.stuck_since = None
+            elif is_full and entry.replied:
+                actions.append(self._remove(entry, "crowded out", EVICTED_STUCK_DETAIL))
             elif entry.stuck_since is None:
                 entry.stuck_since = now
             elif now >= entry.stuck_since + self._lifetime_s:

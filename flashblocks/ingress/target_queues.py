@@ -12,11 +12,13 @@ from itertools import chain, islice
 
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import Action, ForwardAction
+from flashblocks.wire.bounded_dict import BoundedDict
 
 BATCH_TRANSACTIONS_MAX = 256
 BATCH_BYTES_MAX = 1 << 20  # so that large transactions do not delay small ones for long
 BATCH_INTERVAL_S = 0.004  # no longer than an rpc-node's shortest window, so that a transaction does not wait twice
 NO_RESPONSE_RETRY_S = 0.2
+BIDS_MAX = 1_024  # only the newest go first, because a gas war outbids the older ones
 
 
 @dataclass(slots=True)
@@ -50,7 +52,7 @@ class TargetQueues:
 
     def __init__(self, targets: Iterable[str], batch_interval_s: float) -> None:
         self._queues = {target: _TargetQueue() for target in targets}
-        self._bids: dict[bytes, None] = {}  # in order of arrival
+        self._bids = BoundedDict[bytes, None](BIDS_MAX)  # in order of arrival
         self._batch_interval_s = batch_interval_s
         self.targets = tuple(self._queues)
 

@@ -1,6 +1,7 @@
 """The outbox's transactions, indexed by hash, by sender and by preconfirming block, and the limits on their number.
 
-The table is bounded in transactions and bytes. When it is full, the sender that uses the most loses a transaction.
+The table is bounded in transactions and bytes. When it is full, a sender that uses far more than a new transaction's
+loses its last one. A transaction that fills its sender's first gap may exceed the limits, because others wait for it.
 Preconfirmed transactions stay until they are sealed, but count against no limit.
 """
 
@@ -22,9 +23,12 @@ from flashblocks.ingress.rejections import (
     nonce_used,
 )
 from flashblocks.ingress.validation import can_replace, max_cost_wei
+from flashblocks.wire.sizes import TRANSACTION_SIZE_BYTES_MAX
 
 STALE_HEAP_ENTRIES_MAX = 1_024
 EVICTION_FACTOR = 4
+OVERFILL_FACTOR = 2
+"""Transactions that fill gaps may overfill the table, or a sender's share, up to this multiple of the limit."""
 
 
 class SenderUsage(msgspec.Struct, frozen=True, gc=False):
@@ -184,41 +188,62 @@ class TransactionTable:
             from_nonce += 1
         return from_nonce
 
+    def fills_gap(self, sender: bytes, nonce: int) -> bool:
+        """Return whether the sender has no transaction with this nonce, but one with a later nonce."""
+        queue = self._by_sender.get(sender, {})
+        return nonce not in queue and nonce < max(queue, default=0)
+
     def queued_cost(self, sender: bytes, nonce: int) -> int:
-        """Return the maximum cost in wei of the sender's unincluded transactions, except the one with `nonce`."""
+        """Return the maximum cost in wei of the sender's other unincluded transactions; at a gap, the earlier ones."""
+        if self.fills_gap(sender, nonce):
+            return self._usage_before(sender, nonce).cost_wei
         replaced = self.get_by_nonce(sender, nonce)
         left_out = 0 if replaced is None or replaced.included_in is not None else max_cost_wei(replaced.transaction)
         return self._usage.get(sender).cost_wei - left_out
 
+    def is_full(self, size_bytes: int = TRANSACTION_SIZE_BYTES_MAX, factor: int = 1) -> bool:
+        """Return whether another transaction of this size would exceed `factor` times the capacity."""
+        return (
+            self.unincluded_count >= factor * self._limits.transactions_max
+            or self._size_bytes + size_bytes > factor * self._limits.size_bytes_max
+        )
+
     # Adding and removing
 
-    def validate(self, transaction: Transaction, *, was_accepted: bool = False) -> Rejection | None:
+    def validate(
+        self, transaction: Transaction, *, was_accepted: bool = False, is_next: bool = True
+    ) -> Rejection | None:
         """Return why the replacement rules or the limits forbid adding the transaction, or None if they allow it.
 
-        No limit applies to one that `was_accepted` before: its sender's later transactions would wait for it for good.
+        Args:
+            was_accepted: Whether it was accepted before. No limit applies then, because its sender's later transactions
+                would wait for it for good.
+            is_next: Whether no earlier nonce of its sender is missing.
         """
         if transaction.hash in self._entries:
             return ALREADY_KNOWN
-        replaced = self.get_by_nonce(transaction.sender, transaction.nonce)
-        usage = self._usage.get(transaction.sender)
-        size_bytes = usage.size_bytes + len(transaction.raw)
+        sender = transaction.sender
+        replaced = self.get_by_nonce(sender, transaction.nonce)
         if replaced is not None:
             if replaced.included_in is not None:
-                return nonce_used(
-                    self.nonce_after_preconfirmed(transaction.sender, transaction.nonce), transaction.nonce
-                )
+                return nonce_used(self.nonce_after_preconfirmed(sender, transaction.nonce), transaction.nonce)
             if not can_replace(transaction, replaced.transaction):
                 return REPLACEMENT_UNDERPRICED
-            size_bytes -= len(replaced.transaction.raw)
         if was_accepted:
             return None
-        if replaced is None and usage.transactions >= self._limits.per_sender_max:
+        fills_first_gap = is_next and self.fills_gap(sender, transaction.nonce)
+        usage = self._usage_before(sender, transaction.nonce) if fills_first_gap else self._usage.get(sender)
+        size_bytes = usage.size_bytes + len(transaction.raw)
+        size_bytes_max = self._limits.size_bytes_per_sender_max
+        if replaced is not None:
+            size_bytes -= len(replaced.transaction.raw)
+            size_bytes_max *= OVERFILL_FACTOR if usage.size_bytes > size_bytes_max else 1
+        elif usage.transactions >= self._limits.per_sender_max:
             return account_limit(f"{usage.transactions} transactions of this sender are queued, the maximum")
-        if size_bytes > (size_bytes_max := self._limits.size_bytes_per_sender_max):
+        if size_bytes > size_bytes_max:
             return account_limit(f"{size_bytes} bytes queued for this sender, limit {size_bytes_max}")
-        if replaced is None and self._is_full_for(transaction) and not self._usage.should_evict_for(transaction):
-            return POOL_FULL
-        return None
+        is_full = replaced is None and self.is_full(len(transaction.raw), OVERFILL_FACTOR if fills_first_gap else 1)
+        return POOL_FULL if is_full and not (is_next and self._usage.should_evict_for(transaction)) else None
 
     def eviction_victims(self, transaction: Transaction) -> Iterator[OutboxEntry]:
         """Yield the heaviest sender's last unincluded entry until `transaction` fits. The caller removes each.
@@ -291,7 +316,7 @@ class TransactionTable:
             self._included.setdefault(number, set()).add(entry.transaction.hash)
 
     def check(self) -> None:
-        """Assert the invariants. Discarded flashblocks can leave the limit exceeded."""
+        """Assert the invariants. Discarded flashblocks and filled gaps can leave the limit exceeded."""
         assert self.unincluded_count <= self._limits.transactions_max
         assert self._size_bytes == sum(len(entry.transaction.raw) for entry in self if entry.included_in is None)
         assert sum(map(len, self._by_sender.values())) == len(self._entries)
@@ -318,6 +343,7 @@ class TransactionTable:
         if not hashes:
             del self._included[entry.included_in]
 
-    def _is_full_for(self, transaction: Transaction) -> bool:
-        size_bytes = self._size_bytes + len(transaction.raw)
-        return self.unincluded_count >= self._limits.transactions_max or size_bytes > self._limits.size_bytes_max
+    def _usage_before(self, sender: bytes, nonce: int) -> SenderUsage:
+        entries = (entry for each, entry in self._by_sender[sender].items() if each < nonce)
+        earlier = [entry.transaction for entry in entries if entry.included_in is None]
+        return SenderUsage(len(earlier), sum(len(each.raw) for each in earlier), sum(map(max_cost_wei, earlier)))

@@ -1,22 +1,19 @@
-"""A queue model of admission: clients, rpc-nodes and an ingress in series, and a builder that orders by tip.
+"""A queue model of admission: clients, an ingress, and a builder that orders by tip.
 
-The nodes run the production core. The model has its own clock and signs nothing: a raw transaction has a sender in
-place of its remaining fields.
+The ingress runs the production core. The model has its own clock, and signs nothing.
 """
 
 import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import count
-from types import SimpleNamespace
 
 from flashblocks.admission.backlog import Candidate, Size
-from flashblocks.admission.core import HOLD_S, Admission, Admit, Cause, Hold, Reject
-from flashblocks.execution.primitives.rlp import decode_list, encode, minimal_bytes
-from flashblocks.wire.keccak import keccak256
+from flashblocks.admission.core import HOLD_S, Admission
+from flashblocks.admission.rules import Decision
 
 FLASHBLOCK_S = 0.2
 LINK_S = 0.01
@@ -25,15 +22,9 @@ TIP = 10**6
 FEE_CAP = 10**18
 GAS = 21_000
 CLIENT = "192.0.2.1"
-NO_FUNDS = "insufficient funds"
 KNOWN = "already known"
 UNDERPRICED = "replacement transaction underpriced"
 NONCE_USED = "nonce too low"
-
-
-def decode_unsigned(raw: bytes) -> SimpleNamespace:
-    """Replace `decode_transaction` for the model's transactions."""
-    return SimpleNamespace(sender=decode_list(raw[1:])[4])
 
 
 @dataclass(eq=False)
@@ -47,81 +38,36 @@ class Send:
     fee_cap: int = FEE_CAP
     gas: int = GAS
     data_bytes: int = 0
-    can_pay: bool = True
-    keeps_funds: bool = True  # until its turn, which no node knows
+    keeps_funds: bool = True  # until its turn, which the ingress cannot know
     on_rejected: Callable[[], None] = lambda: None
     sent_at: float = 0.0
-    is_decoded: bool = False
     is_accepted: bool = False
-    rejection: Cause | str | None = None
+    rejection: Decision | str | None = None
     wait_s: float | None = None
-    raw: bytes = field(init=False)
-    hash: bytes = field(init=False)
 
-    def __post_init__(self) -> None:
-        numbers = map(minimal_bytes, (1, self.nonce, self.tip, self.fee_cap))
-        self.raw = b"\x02" + encode([*numbers, self.sender, minimal_bytes(self.gas)])
-        self.hash = keccak256(self.raw)
-
-
-class Node:
-    """An rpc-node or an ingress, which passes what it admits to `forward`."""
-
-    def __init__(self, model: "Model", forward: Callable[[Send], None]) -> None:
-        self.core = Admission[tuple[Send, float]]()
-        self.queried_at = -math.inf  # for the transactions that wait at the ingress
-        self._model = model
-        self._forward = forward
-
-    def receive(self, send: Send) -> None:
-        if rejected := self.core.reject_undecoded(self._model.now, send.client, send.raw):
-            return self._model.reject(send, rejected.cause)
-        send.is_decoded = True
-        if send.hash in self.core.backlog:
-            return self._forward(send)
-        self._offer(send, self._model.now, is_retry=False)
-        self._retry_held()
-
-    def _retry_held(self) -> None:
-        for send, arrived_at in self.core.release(self._model.now):
-            self._offer(send, arrived_at, is_retry=True)
-
-    def _offer(self, send: Send, arrived_at: float, *, is_retry: bool) -> None:
-        model = self._model
-        size = Size(send.gas, send.data_bytes)
-        can_pay = send.can_pay and send.nonce >= model.seen_nonces[send.sender]
-        candidate = Candidate(
-            send.hash, send.sender, send.nonce, send.tip, send.fee_cap, size, arrived_at, send.client, can_pay
-        )
-        ticket = None if is_retry else (send, arrived_at)
-        match self.core.offer(model.now, candidate, lambda: model.seen_nonces[send.sender], ticket):
-            case Admit():
-                self._forward(send)
-            case Hold(until):
-                model.at(until, self._retry_held)
-            case Reject(cause):
-                model.reject(send, cause)
+    @property
+    def hash(self) -> bytes:
+        return repr((self.sender, self.nonce, self.tip, self.fee_cap, self.gas)).encode()
 
 
 class Model:
-    """A chain with gas for `capacity_per_s` transfers. The nodes see each flashblock `latency_s` after it was built.
+    """A chain with gas for `capacity_per_s` transfers. The ingress sees each flashblock `latency_s` after it was built.
 
     A flashblock may also use the gas that earlier ones have left, if a waiting transaction needs it.
     """
 
-    def __init__(self, capacity_per_s: int, *, latency_s: float = 0.05, rpc_nodes: int = 1) -> None:
+    def __init__(self, capacity_per_s: int, *, latency_s: float = 0.05) -> None:
         self.now = 0.0
         self.capacity_per_s = capacity_per_s
         self.latency_s = latency_s
-        self.forward_s = LINK_S  # from an rpc-node to the ingress
         self.flashblock_s = FLASHBLOCK_S
         self.tip_min = 0
         self.base_fee = 0
         self.data_bytes_max = math.inf  # a throttle's limit for one transaction
         self.pooled_max = 0
         self.seen_nonces = defaultdict[bytes, int](int)
-        self.ingress = Node(self, self._add_to_pool)
-        self.rpc_nodes = [Node(self, partial(self._forward, each)) for each in range(rpc_nodes)]
+        self.core = Admission[Send]()
+        self._watched: set[bytes] = set()
         self._gas_left = 0
         self._unpublished: list[Send] = []
         self._accounts = count()
@@ -146,14 +92,11 @@ class Model:
         def send() -> None:
             sends.append(each := make())
             each.sent_at = self.now
-            self.node_of(each).receive(each)
+            self.at(self.now + LINK_S, partial(self.receive, each))
 
         for number in range(round(per_s * (end - start))):
             self.at(start + (number + 0.5) / per_s, send)
         return sends
-
-    def node_of(self, send: Send) -> Node:
-        return self.rpc_nodes[int.from_bytes(send.sender) % len(self.rpc_nodes)] if self.rpc_nodes else self.ingress
 
     def new_sender(self) -> bytes:
         return (2**24 + next(self._accounts)).to_bytes(4)
@@ -180,44 +123,69 @@ class Model:
         return make
 
     def suggested_tip(self) -> int:
-        return max(TIP, *(node.core.overload.suggested_tip(self.now) for node in (*self.rpc_nodes[:1], self.ingress)))
+        return max(TIP, self.core.overload.suggested_tip(self.now))
 
     def run(self, until: float) -> None:
         while self._events[0][0] <= until:
             self.now, _, event = heappop(self._events)
             event()
 
-    # Nodes
+    # The ingress
 
-    def reject(self, send: Send, rejection: Cause | str) -> None:
+    def receive(self, send: Send) -> None:
+        self._offer(send, 0, send)
+        self._retry_held()
+
+    def reject(self, send: Send, rejection: Decision | str) -> None:
         send.rejection = rejection
-        if rejection != KNOWN:
-            for node in self.rpc_nodes:
-                self.at(self.now + LINK_S, partial(node.core.on_removed, self.now + LINK_S, send.hash))
-            self.ingress.core.on_removed(self.now, send.hash)
         self.at(self.now + RESPONSE_S, send.on_rejected)
 
-    def _forward(self, rpc_node: int, send: Send) -> None:
-        def arrive() -> None:
-            self.ingress.receive(send)
-            self.rpc_nodes[rpc_node].core.overload.on_forwarded(self.now, self.now - send.sent_at)
+    def _offer(self, send: Send, first_gap: int, ticket: Send | None) -> None:
+        if (error := self._validate(send)) is not None:
+            return self.reject(send, error)
+        first_gap = max(first_gap, self.seen_nonces[send.sender])
+        while first_gap in self.core.backlog.of_sender(send.sender):
+            first_gap += 1
+        size = Size(send.gas, send.data_bytes)
+        candidate = Candidate(send.hash, send.sender, send.nonce, send.tip, send.fee_cap, size, self.now, send.client)
+        decision = self.core.offer(self.now, candidate, first_gap, ticket)
+        if decision is Decision.ADMIT:
+            self._add_to_pool(send)
+        elif decision is not Decision.HOLD:
+            self.reject(send, decision)
+        elif send.sender not in self._watched:
+            self._watched.add(send.sender)
+            self.at(self.now, partial(self._watch_gap, send.sender))
 
-        self.at(self.now + self.forward_s, arrive)
+    def _validate(self, send: Send) -> str | None:
+        if send.nonce < self._nonces[send.sender]:
+            return NONCE_USED
+        if (replaced := self._pool.get(send.sender, {}).get(send.nonce, (0, None))[1]) is None:
+            return None
+        if send.hash == replaced.hash:
+            return KNOWN
+        return UNDERPRICED if 10 * send.tip < 11 * replaced.tip or 10 * send.fee_cap < 11 * replaced.fee_cap else None
+
+    def _watch_gap(self, sender: bytes) -> None:
+        nonce = self._nonces[sender]
+        while nonce in self._pool.get(sender, ()):
+            nonce += 1
+        self.core.on_pool_nonce(self.now, sender, nonce)
+        self._retry_held()
+        if self.core.is_held(sender):
+            self.at(self.now + HOLD_S, partial(self._watch_gap, sender))
+        else:
+            self._watched.remove(sender)
+
+    def _retry_held(self) -> None:
+        for send, first_gap in self.core.release():
+            self._offer(send, first_gap, None)
 
     # The builder
 
     def _add_to_pool(self, send: Send) -> None:
-        if not send.can_pay:
-            return self.reject(send, NO_FUNDS)
-        if send.nonce < self._nonces[send.sender]:
-            return self.reject(send, NONCE_USED)
-        if (replaced := self._pool[send.sender].get(send.nonce, (0, None))[1]) is not None:
-            if send.hash == replaced.hash:
-                return self.reject(send, KNOWN)
-            if 10 * send.tip < 11 * replaced.tip or 10 * send.fee_cap < 11 * replaced.fee_cap:
-                return self.reject(send, UNDERPRICED)
-            for node in (self.ingress, *self.rpc_nodes):
-                node.core.on_removed(self.now, replaced.hash)
+        if (replaced := self._pool[send.sender].get(send.nonce)) is not None:
+            self.core.backlog.remove(self.now, replaced[1].hash)
         send.is_accepted = True
         self._pool[send.sender][send.nonce] = next(self._numbers), send
 
@@ -279,13 +247,8 @@ class Model:
         for send in included:
             send.wait_s = self.now - send.sent_at
             self.seen_nonces[send.sender] = max(self.seen_nonces[send.sender], send.nonce + 1)
-        for node in (self.ingress, *self.rpc_nodes):
-            node.core.on_base_fee(self.now, base_fee)
-            node.core.on_included(self.now, [(send.sender, send.nonce) for send in included])
-            if node is not self.ingress and node.core.overload.is_active(self.now):
-                for candidate in self.ingress.core.backlog.arrived_since(node.queried_at):
-                    node.core.on_waiting_elsewhere(self.now, candidate)
-                node.queried_at = self.now - HOLD_S
+        self.core.overload.set_base_fee(self.now, base_fee)
+        self.core.on_included(self.now, [(send.sender, send.nonce) for send in included])
 
 
 def since(sends: Iterable[Send], at: float) -> list[Send]:

@@ -1,6 +1,6 @@
 """The two properties of docs/design/admission.md, on random traffic in the queue model.
 
-The checks use what the model's builder knows, and nothing of the nodes' state.
+The checks use what the model's builder knows, and nothing of the ingress's state.
 """
 
 from collections.abc import Callable
@@ -10,15 +10,13 @@ from random import Random
 
 import pytest
 
-from flashblocks.admission.core import Cause
 from flashblocks.admission.overload import BACKLOG_LIMIT_MIN
+from flashblocks.admission.rules import Decision
 from tests.admission.queue_model import GAS, KNOWN, NONCE_USED, TIP, UNDERPRICED, Model, Send, rejected_share, wait_s
 from tests.support.seeds import seeds
 
-pytestmark = pytest.mark.usefixtures("unsigned_transactions")
-
 SECONDS = 14
-AHEAD_MIN = BACKLOG_LIMIT_MIN // 2  # the nodes learn of each change only with a flashblock
+AHEAD_MIN = BACKLOG_LIMIT_MIN // 2  # the ingress learns of each change only with a flashblock
 LARGE_BYTES = 5_000
 
 
@@ -27,8 +25,9 @@ class RandomChain(Model):
 
     def __init__(self, seed: int) -> None:
         self.random = random = Random(seed)
-        super().__init__(random.choice([40, 100]), rpc_nodes=random.choice([0, 1, 1, 2]))
-        self.crowds = [self._add_crowd() for _ in range(3)]
+        super().__init__(random.choice([40, 100]))
+        for _ in range(3):
+            self._add_crowd()
         self.load(2 * self.capacity_per_s, 0, SECONDS, self.users(lambda: TIP // 2))
         self.changed_at = 0.0
         self.unexplained: list[tuple[float, int, Send]] = []
@@ -36,7 +35,7 @@ class RandomChain(Model):
             base_fee = random.choice([0, TIP, 20 * TIP])
             self.change(at, changed_at=at, base_fee=base_fee, data_bytes_max=random.choice([100, LARGE_BYTES]))
 
-    def _add_crowd(self) -> list[Send]:
+    def _add_crowd(self) -> None:
         random = self.random
         tip = TIP * random.choice([1, 2, 4, 8])
         fields = {
@@ -53,21 +52,14 @@ class RandomChain(Model):
             self.wallets(10, tip=tip, **fields),
         ]
         start = random.uniform(0, SECONDS / 2)
-        return self.load(random.choice([10, 30, 60]), start, start + random.uniform(2, 7), random.choice(makers))
+        self.load(random.choice([10, 30, 60]), start, start + random.uniform(2, 7), random.choice(makers))
 
-    def reject(self, send: Send, rejection: Cause | str) -> None:
-        if rejection == Cause.BUSY and self.now > self.changed_at + 1.0:
+    def reject(self, send: Send, rejection: Decision | str) -> None:
+        if rejection == Decision.BUSY and self.now > self.changed_at + 1.0:
             ahead = self.count_ahead(send)
-            if ahead < AHEAD_MIN and not self._bids_exceed_the_capacity():
+            if ahead < AHEAD_MIN:
                 self.unexplained.append((self.now, ahead, send))
         super().reject(send, rejection)
-
-    def _bids_exceed_the_capacity(self) -> bool:
-        """Return whether the crowds have offered more gas than the chain has, and much of it still waits."""
-        bids = [send for crowd in self.crowds for send in crowd if self.can_run(send)]
-        offered = sum(send.gas for send in bids if send.sent_at > self.now - 2)
-        waiting = sum(send.is_accepted and send.wait_s is None for send in bids)
-        return offered > 2 * GAS * self.capacity_per_s and waiting > BACKLOG_LIMIT_MIN
 
 
 def cases(first: int) -> list[object]:
@@ -110,10 +102,10 @@ def test_replacement_or_resend_gets_the_answer_of_a_quiet_chain(seed: int) -> No
                 (with_fees(first, 111, next(addresses)), None),
                 (with_fees(first, 105, next(addresses)), UNDERPRICED),
                 (with_fees(first, 100, first.client), UNDERPRICED),
-            ][: 4 if first.client == first.sender.hex() else 3]  # the last needs an address of its own
+            ]
         )
         expected.append((again, answer))
-        random.choice([*model.rpc_nodes, model.ingress]).receive(again)
+        model.receive(again)
 
     for step in range(10 * SECONDS):
         model.at(0.01 + step / 10, send_again)

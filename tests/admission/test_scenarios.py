@@ -8,17 +8,16 @@ from random import Random
 
 import pytest
 
-from flashblocks.admission import core, overload, places
+from flashblocks.admission import core, overload, places, rules
 from flashblocks.admission.backlog import NO_TIP, Backlog, Entry, Size
-from flashblocks.admission.core import Admission, Cause
+from flashblocks.admission.core import Admission
 from flashblocks.admission.overload import Overload
 from flashblocks.admission.places import Places
-from flashblocks.admission.rejected_nonces import RejectedNonces
+from flashblocks.admission.rules import Decision
 from tests.admission.queue_model import (
     FEE_CAP,
     GAS,
     KNOWN,
-    NO_FUNDS,
     TIP,
     UNDERPRICED,
     Model,
@@ -28,8 +27,6 @@ from tests.admission.queue_model import (
     since,
     wait_s,
 )
-
-pytestmark = pytest.mark.usefixtures("unsigned_transactions")
 
 
 def throttled_chain(seconds: float) -> tuple[Model, list[Send]]:
@@ -42,10 +39,6 @@ def nonces(model: Model, values: Callable[[], int], **fields: object) -> Callabl
     """Return a maker of one new sender's sends."""
     sender = model.new_sender()
     return lambda: Send(sender, values(), **fields)
-
-
-def decoded_share(sends: list[Send]) -> float:
-    return sum(send.is_decoded for send in sends) / len(sends)
 
 
 def assert_go_first(bids: list[Send]) -> None:
@@ -163,9 +156,9 @@ def base_fee_overtakes_a_backlog() -> None:
     queued = model.load(5_000, 0, 0.15, model.users(lambda: 2 * TIP, fee_cap=2 * TIP))
     sends = model.load(80, 1, 6.5, model.wallets(10))
     model.run(6.9)
-    assert not model.ingress.core.overload.is_active(model.now)
+    assert not model.core.overload.is_active(model.now)
     model.run(9)
-    assert model.ingress.core.overload.is_active(model.now)
+    assert model.core.overload.is_active(model.now)
     model.run(16)
     assert rejected_share(queued + sends) == 0
     assert wait_s(queued) < math.inf
@@ -202,7 +195,7 @@ def heavy_sender() -> None:
     sends = model.load(300, 4.5, 7, model.users())
     batch = model.load(5_000, 4, 4.1, model.wallets(1))
     model.run(4)
-    assert model.ingress.core.overload.is_active(model.now)
+    assert model.core.overload.is_active(model.now)
     model.run(8)
     assert rejected_share(sends + batch) == 0
     assert wait_s(sends + batch) < 1.0
@@ -253,15 +246,6 @@ def overloaded_slow_machine() -> None:
     assert included_per_s(sends, 8, 12) > 100
 
 
-def saturated_node() -> None:
-    """A node that sees no flashblock in time still limits its backlog."""
-    model = Model(300, latency_s=3.0)
-    model.forward_s = 0.3
-    sends = model.load(1_000, 0, 2, model.users())
-    model.run(3)
-    assert sum(send.is_accepted for send in sends) < 1_200
-
-
 def throttle() -> None:
     model, crowd = throttled_chain(10)
     bids = model.load(4, 2, 10, model.users(lambda: TIP + 1))
@@ -271,7 +255,6 @@ def throttle() -> None:
     assert_go_first(bids)
     assert wait_s(crowd) < 2.5
     assert included_per_s(crowd + bids, 1, 10) == pytest.approx(40, abs=1)
-    assert decoded_share([send for send in crowd if send.rejection]) < 0.05
     assert model.suggested_tip() == TIP
 
 
@@ -306,18 +289,6 @@ def beside_higher_tips(make: Callable[[Model], Callable[[], Send]]) -> None:
 
 def low_tips_wait() -> None:
     beside_higher_tips(Model.users)
-
-
-def several_rpc_nodes() -> None:
-    """Only the ingress sees the whole backlog."""
-    model = Model(40, rpc_nodes=3)
-    crowd = model.load(100, 0, 8, model.users())
-    bids = model.load(4, 2, 8, model.users(lambda: 2 * TIP))
-    model.run(7)
-    assert model.suggested_tip() > TIP
-    model.run(11)
-    assert_go_first(bids)
-    assert wait_s(crowd) < 2.5
 
 
 def failover_during_overload() -> None:
@@ -358,14 +329,15 @@ def lower_tips_wait_with_a_place() -> None:
 
 
 def base_fee_falls_during_a_flood() -> None:
-    """Each fall raises the effective tip of a fixed gas price, and so turns the flood into bids."""
-    model = Model(200, rpc_nodes=0)
+    """Each fall raises the effective tip of a fixed gas price, but does not let the flood outbid itself."""
+    model = Model(200)
     for block in range(8):
         model.change(2 * block + 0.1, base_fee=(100 - block) * TIP)
     model.load(600, 0, 16, model.wallets(1, tip=200 * TIP, fee_cap=200 * TIP))
     others = model.load(20, 0, 16, model.users(lambda: 200 * TIP, fee_cap=200 * TIP))
     model.run(17)
     assert rejected_share(others) == 0
+    assert wait_s(since(others, 10), 0.5) < 1.5
 
 
 def senders_wait_behind_a_burst() -> None:
@@ -385,22 +357,14 @@ def sender_that_ignores_rejections() -> None:
     late = model.load(1, 12, 13, make)
     model.run(15)
     assert wait_s(flood) < math.inf
-    assert late[0].rejection == Cause.NONCE_GAP
-
-
-def one_client_with_many_senders() -> None:
-    """Only the first transaction of a sender that has nothing waiting may be worth decoding."""
-    model = Model(40)
-    flood = model.load(200, 0, 6, model.wallets(50))
-    model.run(7)
-    assert decoded_share([send for send in flood if send.rejection == Cause.BUSY]) < 0.1
+    assert late[0].rejection == Decision.NONCE_GAP
 
 
 def gap_during_overload() -> None:
     model, _ = throttled_chain(5)
     gapped = model.load(10, 3, 4, nonces(model, count(1).__next__, tip=1_000 * TIP))
     model.run(5)
-    assert {send.rejection for send in gapped} == {Cause.NONCE_GAP}
+    assert {send.rejection for send in gapped} == {Decision.NONCE_GAP}
 
 
 def gap_is_filled_during_overload() -> None:
@@ -437,26 +401,21 @@ def replacement() -> None:
     assert_go_first(bids)
 
 
-def send_again(answer: str | None, *, rpc_nodes: int = 1, **changes: object) -> None:
-    """Users send again, through another node if there is one, while their transaction waits behind higher tips."""
-    model = Model(40, rpc_nodes=rpc_nodes)
+def send_again(answer: str | None, **changes: object) -> None:
+    """Users send again while their transaction waits behind higher tips."""
+    model = Model(40)
     firsts = model.load(50, 0.5, 0.7, model.users(lambda: TIP // 2))
-    model.load(100 * rpc_nodes, 0, 5, model.users())
+    model.load(100, 0, 5, model.users())
     model.run(2)
     sends = [Send(**{"sender": each.sender, "tip": each.tip, "client": each.client, **changes}) for each in firsts]
     for number, send in enumerate(sends):
-        node = model.rpc_nodes[(int.from_bytes(send.sender) + 1) % rpc_nodes]
-        model.at(3 + 0.11 * number, partial(node.receive, send))
+        model.at(3 + 0.11 * number, partial(model.receive, send))
     model.run(5)
     assert {send.rejection for send in sends} == {answer}
 
 
-def cancel_from_another_address(rpc_nodes: int = 1) -> None:
-    send_again(None, rpc_nodes=rpc_nodes, tip=TIP * 5 // 8, fee_cap=2 * FEE_CAP, client="192.0.2.2")
-
-
-def cancel_through_another_node() -> None:
-    cancel_from_another_address(rpc_nodes=2)
+def cancel_from_another_address() -> None:
+    send_again(None, tip=TIP * 5 // 8, fee_cap=2 * FEE_CAP, client="192.0.2.2")
 
 
 def resend() -> None:
@@ -467,36 +426,15 @@ def replacement_with_the_same_fees() -> None:
     send_again(UNDERPRICED, gas=2 * GAS)
 
 
-def flood_looks_like_replacements() -> None:
-    model, _ = throttled_chain(6)
-    flood = model.load(100, 3, 6, model.users(fee_cap=2 * FEE_CAP))
-    model.load(10, 0, 1, model.users(lambda: TIP // 2))
-    model.run(6)
-    assert decoded_share(flood) == 1
-    assert model.pooled_max < 120
-
-
-def cancel_beside_a_flood(*, shares_address: bool = False) -> list[Send]:
-    """Return the flood's rejected sends, each of which raises both fees of a waiting transaction with its nonce."""
+def cancel_beside_a_flood() -> None:
     model = Model(40)
     firsts = model.load(50, 0.5, 0.7, model.users(lambda: TIP // 2, fee_cap=FEE_CAP // 2))
     model.load(100, 0, 2, model.users())
-    make = (lambda: Send(model.new_sender(), client=firsts[0].client)) if shares_address else model.users()
-    flood = model.load(1_000, 2, 5, make)
+    model.load(1_000, 2, 5, model.users())
     model.run(2)
-    cancels = (Send(each.sender, tip=TIP * 5 // 8, client=each.client) for each in firsts)
-    sent = model.load(7, 3, 4.4, cancels.__next__)
+    cancels = model.load(7, 3, 4.4, (Send(each.sender, tip=TIP * 5 // 8) for each in firsts).__next__)
     model.run(5)
-    assert rejected_share(sent) == 0
-    return [send for send in flood if send.rejection]
-
-
-def large_flood_looks_like_replacements() -> None:
-    assert decoded_share(cancel_beside_a_flood()) < 0.3
-
-
-def cancel_from_the_address_of_a_flood() -> None:
-    cancel_beside_a_flood(shares_address=True)
+    assert rejected_share(cancels) == 0
 
 
 def crowd_pays_the_suggestion(margin: float = 1.0) -> None:
@@ -513,52 +451,61 @@ def crowd_pays_the_suggestion(margin: float = 1.0) -> None:
 
 
 def crowd_keeps_raising_its_bids(factor_per_s: float = 1.2) -> None:
-    """Each of its transactions goes before all that wait, but it must not fill the pools."""
+    """Each of its transactions goes before all that wait, so all are admitted, and included when it has left."""
     model = Model(80)
     crowd = model.load(200, 0, 12, model.users(lambda: int(TIP * factor_per_s**model.now)))
     bids = model.load(4, 2, 12, model.users(lambda: int(2 * TIP * factor_per_s**model.now)))
     model.run(12)
     assert model.suggested_tip() > factor_per_s**6 * TIP
-    assert sum(send.is_accepted for send in since(crowd, 8)) < 4 * 1.3 * model.capacity_per_s
-    assert model.pooled_max < 800
-    model.run(22)
+    model.run(32)
+    assert rejected_share(crowd) == 0
     assert wait_s(crowd) < math.inf
     assert_go_first(bids)
 
 
+def highest_tip_in_a_gas_war(seconds: int = 20) -> None:
+    """Wallets send two transactions each, with a little more than any that waits, during the war and after it."""
+    model = Model(40)
+    random = Random(1)
+    model.load(100, 0, seconds, model.users(lambda: int(model.suggested_tip() * random.uniform(1, 3))))
+    pairs = []
+
+    def pay() -> None:
+        tip = max((send.tip for send in model.pooled()), default=TIP) * 21 // 20
+        pairs.append(model.load(50, model.now, model.now + 0.04, model.wallets(1, tip=tip)))
+
+    for step in range(2 * seconds + 20):
+        model.at(step / 2, pay)
+    model.run(seconds + 11)
+    assert rejected_share([send for pair in pairs for send in pair]) == 0
+
+
 def crowd_raises_its_tip_in_steps(seconds: int = 90) -> None:
-    """Each step leaves the transactions that had found room waiting, but they must not fill the pools."""
-    model = Model(50, rpc_nodes=0)
+    """Each step leaves about a limit's worth waiting, and no more."""
+    model = Model(50)
     model.load(100, 0, seconds, model.users(lambda: int(TIP * 1.1 ** (model.now // 10))))
     bids = model.load(1, 0, seconds, model.users(lambda: 1_000 * TIP))
     model.run(seconds + 1)
-    assert model.pooled_max < 450
+    assert model.pooled_max < 65 * seconds / 10
     assert_go_first(bids)
 
 
-def crowd_of_large_transactions_raises_its_tip() -> None:
-    """They must not use up the 64 MiB of an ingress, nor the places of small ones."""
-    model = Model(20, rpc_nodes=0)
-
-    def tip() -> int:
-        return int(TIP * 1.1 ** (model.now // 3))
-
-    model.load(60, 0, 70, model.users(tip, data_bytes=128_000))
-    small = model.load(1, 0, 70, model.users(tip))
-    model.run(71)
+def crowd_of_large_transactions() -> None:
+    """Without a gas war, they do not use up the 64 MiB of an ingress."""
+    model = Model(20)
+    model.load(60, 0, 40, model.users(data_bytes=128_000))
+    model.run(41)
     assert model.pooled_max * 128_000 < 44 << 20
-    assert rejected_share(small) == 0
 
 
 def lowest_bids_are_rejected() -> None:
     model = Model(40)
     random = Random(0)
-    crowd = model.load(100, 0, 15, model.users(lambda: random.randint(TIP, 4 * TIP)))
-    model.run(16)
-    late = since(crowd, 10)
+    crowd = model.load(100, 0, 25, model.users(lambda: random.randint(TIP, 4 * TIP)))
+    model.run(26)
+    late = since(crowd, 20)
     assert_go_first([send for send in late if send.tip > 3.5 * TIP])
     assert rejected_share([send for send in late if send.tip < 2 * TIP]) > 0.9
-    assert decoded_share([send for send in crowd if send.rejection]) < 0.05
 
 
 def throttle_tightens_during_an_auction() -> None:
@@ -575,7 +522,7 @@ def throttle_tightens_during_an_auction() -> None:
 
 def bids_exceed_a_new_throttle() -> None:
     """The limit follows the throttle before the bids have waited long."""
-    model = Model(400, rpc_nodes=0)
+    model = Model(400)
     model.change(6, capacity_per_s=50)
     model.load(520, 0, 8, model.users())
     bids = model.load(100, 8, 18, model.users(lambda: 2 * TIP))
@@ -603,11 +550,6 @@ def beside_false_bids(make: Callable[[Model], Callable[[], Send]]) -> list[Send]
     model.run(7)
     assert_go_first(bids)
     return false_bids
-
-
-def bids_without_funds() -> None:
-    false_bids = beside_false_bids(lambda model: model.users(lambda: 1_000 * TIP, can_pay=False))
-    assert {send.rejection for send in false_bids} == {Cause.BUSY, NO_FUNDS}
 
 
 def bids_behind_a_gap() -> None:
@@ -645,6 +587,10 @@ def with_capacity(*, keeps_highest: bool) -> Callable[..., None]:
     return lambda self, **_: update(self, keeps_highest=keeps_highest)
 
 
+def only_rank_again(self: Overload, now: float, base_fee: int) -> None:
+    self._backlog.set_base_fee(now, base_fee)
+
+
 def is_limited(self: Overload, now: float) -> bool:
     return now < self._limited_until
 
@@ -669,7 +615,7 @@ def with_largest(size: Size) -> Callable[..., None]:
 
 RULES = {
     # The scenario, and what switches the rule off.
-    "executable: no gap": (gaps, (Admission, "_first_missing_nonce", lambda _, candidate, __: candidate.nonce)),
+    "executable: no gap": (gaps, (Backlog, "_rank", lambda _, sender, nonce, tip, is_next: tip)),
     "executable: pays the base fee": (base_fee_overtakes_a_backlog, (Backlog, "set_base_fee", never)),
     "executable: not passed over": (too_large_for_the_throttle, (Backlog, "exclude_passed_over", never)),
     "executable: passed over by small ones": (
@@ -682,17 +628,14 @@ RULES = {
     "overload: growing for long": (small_burst_beside_blocks_on_demand, (overload, "FLASHBLOCK_S_MIN", 0.0)),
     "overload: standing": (uneven_overload, (Overload, "_is_standing", never)),
     "overload: standing, unless small": (slow_machine, (overload, "STEADY_BACKLOG_MAX", 0)),
-    "overload: saturated": (saturated_node, (overload, "SLOW_FORWARD_S", math.inf)),
     "overload: not a burst": (slowly_read_burst, (Overload, "_is_burst", never)),
     "overload: a burst is fast": (lasting_overload, (overload, "BURST_PER_S_MIN", 100)),
     "overload: a burst ends": (fast_lasting_overload, (overload, "BURST_TRANSACTIONS_MAX", 10**6)),
     "overload: ends": (throttle, (overload, "RECOVER_AFTER_S", math.inf)),
-    "bids: admitted": (heavy_sender, (Overload, "is_bid", never)),
-    "bids: congested tip rises": (crowd_pays_the_suggestion, (Overload, "on_included", with_congested_tip(min))),
-    "bids: congested tip falls": (crowd_of_bidders_leaves, (Overload, "on_included", with_congested_tip(max))),
-    "bids: excess": (crowd_keeps_raising_its_bids, (Overload, "has_excess_bids", never)),
-    "bids: excess includes the outbid": (crowd_raises_its_tip_in_steps, (Overload, "is_auction", never)),
-    "bytes: limited": (crowd_of_large_transactions_raises_its_tip, (overload, "BACKLOG_BYTES_MAX", 1 << 40)),
+    "congested tip: limits the overload": (heavy_sender, (Overload, "is_outbid_by", never)),
+    "congested tip: follows the base fee": (base_fee_falls_during_a_flood, (Overload, "set_base_fee", only_rank_again)),
+    "congested tip: rises": (crowd_pays_the_suggestion, (Overload, "on_included", with_congested_tip(min))),
+    "congested tip: falls": (crowd_of_bidders_leaves, (Overload, "on_included", with_congested_tip(max))),
     "room: least limit": (rising_load_on_a_slow_machine, (overload, "BACKLOG_LIMIT_MIN", 0)),
     "room: highest capacity": (
         overloaded_slow_machine,
@@ -703,24 +646,16 @@ RULES = {
     "places: minimum": (stalled_machine, (places, "PLACES_MIN", 1)),
     "places: new senders": (flooding_sender, (Places, "has_place", never)),
     "places: limited wait": (low_tips_wait, (places, "STEADY_BACKLOG_MAX", 10**6)),
-    "places: kept at the margin": (lower_tips_wait_with_a_place, (Overload, "is_marginal", never)),
-    "replacement: higher fees": (cancel_from_another_address, (Backlog, "has_lower_fees", never)),
-    "replacement: same client": (replacement_with_the_same_fees, (Backlog, "has_nonce_from", never)),
-    "replacement: same hash": (resend, (core, "keccak256", never)),
-    "replacement: other nodes": (cancel_through_another_node, (Admission, "on_waiting_elsewhere", never)),
-    "nonces: gap during overload": (gap_during_overload, (Admission, "_would_be_stranded", never)),
-    "nonces: gap after a rejection": (sender_that_ignores_rejections, (RejectedNonces, "has", never)),
+    "nonces: gap during overload": (gap_during_overload, (Overload, "is_active", never)),
+    "nonces: gap after a rejection": (sender_that_ignores_rejections, (Admission, "_was_rejected", never)),
     "nonces: hold": (bids_arrive_out_of_order, (core, "HELD_TRANSACTIONS_MAX", 0)),
-    "nonces: filling a gap": (gap_is_filled_during_overload, (Admission, "_replaces_or_fills_gap", never)),
-    "undecoded: rejection": (throttle, (Admission, "reject_undecoded", lambda *_: None)),
-    "undecoded: rejected sender": (one_client_with_many_senders, (Admission, "_expect_retry", never)),
-    "undecoded: few wasted decodes": (large_flood_looks_like_replacements, (core, "WASTED_DECODES_PER_S_MAX", 10**4)),
-    "undecoded: awaited nonce": (gap_is_filled_during_overload, (core, "AWAITED_PER_GAP_MAX", 0)),
+    "nonces: replacing, or filling a gap": (gap_is_filled_during_overload, (rules, "RULES", rules.RULES[1:])),
     "suggestion: ends with the demand": (minimum_tip_is_raised, (Overload, "is_active", is_limited)),
     "suggestion: only large changes": (crowd_pays_the_suggestion, (overload, "TIP_CHANGE_FACTOR_MIN", 1)),
 }
 QUICK = (
     throttle,
+    highest_tip_in_a_gas_war,
     failover,
     replacement,
     cancel_from_another_address,
@@ -735,15 +670,17 @@ OTHERS = (
     few_pay_less_than_the_stalled,
     sender_floods_a_chain_of_few_transactions,
     senders_wait_behind_a_burst,
-    base_fee_falls_during_a_flood,
-    flood_looks_like_replacements,
-    cancel_from_the_address_of_a_flood,
+    cancel_beside_a_flood,
+    resend,
+    replacement_with_the_same_fees,
+    lower_tips_wait_with_a_place,
+    crowd_keeps_raising_its_bids,
+    crowd_raises_its_tip_in_steps,
+    crowd_of_large_transactions,
     lowest_bids_are_rejected,
     throttle_tightens_during_an_auction,
     bids_exceed_a_new_throttle,
-    several_rpc_nodes,
     failover_during_overload,
-    bids_without_funds,
     bids_behind_a_gap,
     bids_that_no_builder_takes,
 )

@@ -157,8 +157,6 @@ class TransactionPool:
         if any(len(self._unincluded(authority, state)) > 1 for authority in authorities):
             raise InvalidTransaction("authority already reserved")
         self._evict_for(tx, displaced, state)
-        for pooled in displaced:
-            self._remove(pooled)
         self._insert(PooledTransaction(tx, cost, now, self._next_arrival_index, authorities))
         self._next_arrival_index += 1
         self.operator_dropped.discard(tx.hash)
@@ -336,7 +334,7 @@ class TransactionPool:
     ) -> list[PooledTransaction]:
         """Return the sender's transactions that `tx` displaces: the replaced one, or at a limit the last ones.
 
-        Those wait for `tx`, as after a reorg, so they must not keep it out.
+        Those wait for `tx`, as after a reorg, so neither their size nor their cost may keep it out.
 
         Raises:
             InvalidTransaction: Unless the account and the limits per sender allow `tx`.
@@ -362,7 +360,7 @@ class TransactionPool:
                 displaced.append(others.pop())
                 count -= 1
                 size_bytes -= len(displaced[-1].tx.raw)
-            queued_cost = sum(pooled.cost for pooled in others)
+            queued_cost = sum(pooled.cost for pooled in others if replaced is not None or pooled.tx.nonce < tx.nonce)
         validate_sender(tx, account, cost, queued_cost)
         if replaced is not None and not self._outbids(tx, replaced.tx):
             raise InvalidTransaction("replacement transaction underpriced")
@@ -450,20 +448,23 @@ class TransactionPool:
         return [pooled.tx for pooled in stale]
 
     def _evict_for(self, tx: Transaction, displaced: list[PooledTransaction], state: WorldState) -> None:
-        """Evict the cheapest transactions until `tx` fits. If `tx` is the cheapest, evict none and reject it."""
+        """Evict `displaced`, then the cheapest until `tx` fits. If `tx` is the cheapest, evict none and reject it."""
         limits = self.limits
         count = len(self._by_hash) + 1 - len(displaced) - limits.transactions_max
         size = self._size_bytes + len(tx.raw) - sum(len(pooled.tx.raw) for pooled in displaced) - limits.size_bytes_max
+        if count > 0 or size > 0:
+            preconfirmed = self._preconfirmed_usage(state)
+            count -= preconfirmed.transactions
+            size -= preconfirmed.size_bytes
+        victims = list(displaced)
+        for pooled in displaced:
+            self._remove(pooled)
         if count <= 0 and size <= 0:
             return
-        preconfirmed = self._preconfirmed_usage(state)
-        count -= preconfirmed.transactions
-        size -= preconfirmed.size_bytes
         priority = self._priority_of_incoming(tx, state)
-        victims: list[PooledTransaction] = []
         while count > 0 or size > 0:
             victim = self._pop_cheapest(state)
-            if victim is not None and (victim.priority >= priority or victim.pooled.tx.sender == tx.sender):
+            if victim is not None and (victim.priority >= priority or _precedes(victim.pooled.tx, tx)):
                 self._push_eviction_victim(victim.pooled.tx.sender)
                 victim = None
             if victim is None:
@@ -532,6 +533,10 @@ class _PreconfirmedUsage(NamedTuple):
 class _EvictionVictim(NamedTuple):
     priority: tuple[int, int]  # (whether it is executable, smallest tip in its sender's queue)
     pooled: PooledTransaction
+
+
+def _precedes(earlier: Transaction, tx: Transaction) -> bool:
+    return earlier.sender == tx.sender and earlier.nonce < tx.nonce
 
 
 def authorities_of(tx: Transaction) -> tuple[bytes, ...]:

@@ -225,22 +225,15 @@ def _decode_fast_path(raw: bytes) -> Transaction | None:
 
 
 _LIST_PREFIX = rb"(?:[\xc0-\xf7]|\xf8.|\xf9..|\xfa...)"
-_NONCE_AND_PRICE = re.compile(
-    rb"(?:[\x01\x02\x04]%s%s|%s)%s%s%s"
-    % (_LIST_PREFIX, _uint_pattern(8), _LIST_PREFIX, _uint_pattern(8), _uint_pattern(32), _uint_pattern(32)),
-    re.DOTALL,
+_NONCE = re.compile(
+    rb"(?:[\x01\x02\x04]%s%s|%s)%s" % (_LIST_PREFIX, _uint_pattern(8), _LIST_PREFIX, _uint_pattern(8)), re.DOTALL
 )
 
 
-def peek_nonce_and_fees(raw: bytes) -> tuple[int, int, int] | None:
-    """Return a signed transaction's nonce, tip cap and fee cap without decoding or validating the rest, or None."""
-    found = _NONCE_AND_PRICE.match(raw)
-    if found is None:
-        return None
-    nonce, tip_cap, fee_cap = [int.from_bytes(each[1:]) or each[0] & 127 for each in found.groups()[1:]]
-    if raw[0] not in (DYNAMIC_FEE_TYPE, SET_CODE_TYPE):
-        fee_cap = tip_cap  # the gas price is both, and the next field is the gas limit
-    return nonce, tip_cap, fee_cap
+def peek_nonce(raw: bytes) -> int | None:
+    """Return a signed transaction's nonce without decoding or validating the rest, or None."""
+    found = _NONCE.match(raw)
+    return None if found is None else int.from_bytes(found[2][1:]) or found[2][0] & 127
 
 
 def _decode_legacy(raw: bytes, fields: list[RlpItem]) -> Transaction:

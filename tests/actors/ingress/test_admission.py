@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.admission.core import HOLD_S
+from flashblocks.admission.places import Places
 from flashblocks.chaos.simulation.network import ComponentSlot
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
@@ -97,6 +99,67 @@ async def test_overload_rejects_senders_with_queued_transactions(world: World) -
     assert await wallet.call(SEND, NEWCOMER)
     assert rejections_by_cause(ingress) == {"overload": 1}
     assert await wallet.call("ingress_suggestedTip") == hex(110)
+
+
+@pytest.mark.parametrize("arrival", ["before", "during the hold", "never"])
+@on_virtual_clock
+async def test_gap_is_reported_only_if_no_other_ingress_has_filled_it(world: World, arrival: str) -> None:
+    pools = spawn_pools(world)
+    ingress, other = [await spawn_ingress(world, pools, name) for name in ("ingress", "other")]
+    await overload(world, ingress)
+    if arrival == "before":
+        await client_of(world, other).call(SEND, transfer(1, 0, tip=200))
+    started_at = world.time()
+    second = asyncio.create_task(client_of(world, ingress).call(SEND, transfer(1, 1, tip=200)))
+    if arrival == "during the hold":
+        await asyncio.sleep(HOLD_S / 2)
+        await client_of(world, other).call(SEND, transfer(1, 0, tip=200))
+    if arrival == "never":
+        with pytest.raises(RpcRejected, match="an earlier nonce of this sender is missing"):
+            await second
+        return
+    assert await second
+    assert await client_of(world, ingress).call(SEND, transfer(1, 2, tip=200))
+    assert world.time() - started_at < (0.1 if arrival == "before" else HOLD_S + 0.1)
+
+
+@on_virtual_clock
+async def test_nonce_that_one_ingress_has_rejected_and_another_accepted_is_no_gap(world: World) -> None:
+    pools = spawn_pools(world)
+    wallet = client_of(world, await spawn_ingress(world, pools, per_sender_burst=1, per_sender_rate=1.0))
+    other = client_of(world, await spawn_ingress(world, pools, "other"))
+    await wallet.call(SEND, transfer(0, 0))
+    with pytest.raises(RpcRejected, match="rate limit exceeded"):
+        await wallet.call(SEND, transfer(0, 1))
+    await other.call(SEND, transfer(0, 1))
+    await asyncio.sleep(1.1)
+    assert await wallet.call(SEND, transfer(0, 2))
+
+
+@on_virtual_clock
+async def test_long_gap_can_be_filled_during_overload_with_the_lowest_tip(world: World) -> None:
+    ingress = await spawn_ingress(world, spawn_pools(world))
+    wallet = client_of(world, ingress)
+    await wallet.call(SEND, transfer(1, 100))
+    await overload(world, ingress)
+    for nonce in range(100):
+        assert await wallet.call(SEND, transfer(1, nonce, tip=1))
+
+
+@on_virtual_clock
+async def test_sender_without_room_or_a_place_costs_no_account_fetch(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (pool,) = pools = spawn_pools(world, 1)
+    ingress = await spawn_ingress(world, pools)
+    wallet = client_of(world, ingress)
+    await overload(world, ingress)
+    monkeypatch.setattr(Places, "has_place", lambda *_, is_new_sender: False)
+    pool.pause()
+    started_at = world.time()
+    with pytest.raises(RpcRejected, match="the chain is busy"):
+        await wallet.call(SEND, transfer(1, 0))
+    assert world.time() - started_at < 0.05
 
 
 @on_virtual_clock

@@ -452,6 +452,22 @@ def test_transactions_behind_a_gap_give_way_to_the_ones_that_fill_it(limit) -> N
     pool.check_invariants()
 
 
+def test_gap_can_be_filled_in_a_pool_that_is_full_of_the_senders_later_transactions() -> None:
+    pool = build_pool(transactions_max=2)
+    for nonce in (1, 2, 0):
+        pool.add(signed(nonce=nonce), 0.0)
+    assert list(best(pool)) == [signed(nonce=0), signed(nonce=1)]
+    pool.check_invariants()
+
+
+def test_gap_can_be_filled_although_later_transactions_claim_the_balance() -> None:
+    pool = build_pool()
+    for nonce in (1, 0):
+        pool.add(signed(nonce=nonce, value=ETHER * 2 // 3), 0.0)
+    with pytest.raises(InvalidTransaction, match="insufficient funds"):
+        pool.add(signed(nonce=2), 0.0)
+
+
 def test_new_head_drops_included_transactions_and_reorg_reinjects_them() -> None:
     pool = build_pool()
     sent = [signed(0, nonce) for nonce in range(3)]

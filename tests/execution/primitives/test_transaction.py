@@ -15,7 +15,7 @@ from flashblocks.execution.primitives.signing import address_of, sign_digest, si
 from flashblocks.execution.primitives.transaction import (
     decode_transaction,
     encode_deposit,
-    peek_nonce_and_fees,
+    peek_nonce,
     recover_sender,
 )
 
@@ -111,13 +111,12 @@ def test_rejects_malformed_transactions(raw: bytes, text: str) -> None:
 
 
 @pytest.mark.parametrize("kind", [0, 1, 2])
-def test_nonce_and_fees_are_read_without_decoding(kind: int) -> None:
+def test_nonce_is_read_without_decoding(kind: int) -> None:
     for nonce, size in ((0, 0), (1, 200), (127, 70_000), (128, 0), (256, 0), (2**64 - 1, 0)):
         fees = {"max_fee_per_gas": 1_000 + nonce**2, "max_priority_fee_per_gas": nonce}
         raw = sign_transaction(KEY, chain_id=84532, nonce=nonce, to=TO, kind=kind, data=bytes(size), **fees)
-        tx = decode_transaction(raw)
-        assert peek_nonce_and_fees(raw) == (nonce, tx.max_priority_fee_per_gas, tx.max_fee_per_gas)
-    assert {peek_nonce_and_fees(each) for each in (raw[:1], b"", b"\x7e" + raw[1:])} == {None}
+        assert peek_nonce(raw) == nonce
+    assert {peek_nonce(each) for each in (raw[:1], b"", b"\x7e" + raw[1:])} == {None}
 
 
 VALID_TRANSACTIONS = [
