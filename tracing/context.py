@@ -100,6 +100,12 @@ def forwarding_traceparent(tx_hash: bytes, *, is_requested: bool) -> str:
     return (stage_span(root, REQUESTED) if is_requested else root).traceparent
 
 
+def is_forwarding_traceparent(traceparent: str) -> bool:
+    """Return whether this is the `forwarding_traceparent` of any transaction, as one of our components sends it."""
+    caller = parse_traceparent(traceparent)
+    return caller is not None and caller in (root_context(caller), stage_span(root_context(caller), REQUESTED))
+
+
 def is_forwarded_request(tx_hash: bytes, traceparent: str) -> bool:
     """Return whether this is the `forwarding_traceparent` of a transaction whose sender asked for a trace."""
     caller = parse_traceparent(traceparent)

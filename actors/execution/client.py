@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +29,7 @@ from flashblocks.actors.execution.garbage_collection import collect_between_bloc
 from flashblocks.actors.execution.live_chain import ChainCallbacks, LiveChain
 from flashblocks.actors.execution.miner import MinerSwitches
 from flashblocks.actors.execution.pool_intake import PoolIntake
+from flashblocks.actors.execution.relay import Relay
 from flashblocks.actors.execution.rpc.call_executor import CallExecutor
 from flashblocks.actors.execution.rpc.eth_rpc import EthRpc
 from flashblocks.actors.execution.rpc.pool_admin import PoolAdmin
@@ -100,11 +102,12 @@ class ExecutionClient:
             clock=platform.schedule_time,
             accepts_era=live.accepts_era,
         )
+        relay = Relay(live)
         self.forwarding = port = platform.forwarding_endpoint(
-            intake.receive, secret, dropped=lambda: live.pool.drop_reasons
+            intake.receive, secret, dropped=lambda: live.pool.drop_reasons, relayed=relay.pooled
         )
         live.pool.on_dropped = port.notify_dropped
-        live.on_direct_send = port.notify_direct_send
+        live.on_direct_send = partial(relay.on_direct_send, port)
         engine = EngineApi(live, self.source, self.backfill)
         self.sync = engine.sync
         public = {

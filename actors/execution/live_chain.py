@@ -125,8 +125,8 @@ class LiveChain:
         self.log = log
         self.build_trace = BuildTrace(stages, chain.spec.chain_id)
         self._callbacks = callbacks
-        self.on_direct_send: Callable[[bytes, int], None] = lambda sender, nonce: None
-        """Called with the sender and the nonce of a transaction from `submit`, which an ingress may lack."""
+        self.on_direct_send: Callable[[Transaction], None] = lambda tx: None
+        """Called with a transaction from `submit`, which an ingress may lack."""
         self._request_block = request_block
 
         # Sealed blocks
@@ -185,7 +185,7 @@ class LiveChain:
         await self.fetch_accounts([tx])
         self.pool.add(tx, self.platform.schedule_time())
         self.on_submitted(tx.hash)
-        self.on_direct_send(tx.sender, tx.nonce)
+        self.on_direct_send(tx)
         return tx.hash
 
     def pending_transactions(self) -> list[Transaction]:

@@ -296,6 +296,9 @@ class AdmissionController:
         if account is not None and not self.core.backlog.is_executable(tx.sender, tx.nonce - 1):
             first_gap = table.next_nonce(tx.sender, max(account.nonce, pool_nonce))
         rejection = self._outbox.validate(tx, is_next=first_gap >= tx.nonce)
+        if rejection is ALREADY_KNOWN and table[tx.hash].is_only_relayed:  # its sender uses several ports at once
+            table[tx.hash].is_only_relayed = False
+            return self._reply_once_stored(request, None)
         if not request.was_at_limit and self._may_pass_limit(tx, first_gap, rejection):
             request.was_at_limit = True
             self._tasks.spawn(self._retry_at_limit(request, parameters, first_gap), "retry at a limit")

@@ -25,6 +25,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.hedging import HedgedRequest, Peer, PeerGroup
 from flashblocks.actors.links.jsonrpc.nonce_queries import NonceAnswer, first_free_nonce, query_pool
 from flashblocks.actors.links.platform import Platform
+from flashblocks.actors.links.websocket.transaction_link import RelayedTransaction
 from flashblocks.actors.outbox.admin import IngressAdmin
 from flashblocks.actors.outbox.admission import AdmissionController
 from flashblocks.actors.outbox.chain_view import ChainView
@@ -114,6 +115,7 @@ class OutboxService:
                 partial(self._report_target, self.outbox.on_target_building, url),
                 platform,
                 self._trace.is_requested,
+                self._on_relayed,
             ),
         )
         self.admin = IngressAdmin(self.outbox, self.targets, self._execute_actions, self._compact_journal)
@@ -343,12 +345,25 @@ class OutboxService:
                 return pooled
         return []
 
-    def take_over(self, raw: bytes) -> None:
-        """Enqueue and journal a transaction that another component has accepted, unless it is queued or was dropped."""
+    def take_over(self, raw: bytes) -> bool:
+        """Enqueue and journal what another component has accepted. Return False if it is queued or was dropped."""
         tx_hash = keccak256(raw)
         is_known = tx_hash in self.outbox.drop_reasons or self.get_queued(tx_hash) is not None
-        if not is_known and self._restore(self._now(), raw):
-            self._write(self._journal, lambda journal: journal.add(self._unix_time(), raw))
+        if is_known or not self._restore(self._now(), raw):
+            return False
+        self._write(self._journal, lambda journal: journal.add(self._unix_time(), raw))
+        return True
+
+    def _on_relayed(self, relayed: RelayedTransaction) -> None:
+        """Take over a transaction for which a pool has returned the hash to a user, unless the outbox is full."""
+        is_reverted = self.settings.rewindable and is_earlier_era(relayed.era, self._chain.era)
+        if is_reverted or self.outbox.table.is_full(len(relayed.raw)):
+            return
+        tx_hash = keccak256(relayed.raw)
+        if not relayed.is_repeat:  # a user may send a dropped transaction again
+            self.outbox.forget_drop(tx_hash)
+        if self.take_over(relayed.raw):
+            self.outbox.table[tx_hash].is_only_relayed = True
 
     async def _sync_loop(self) -> None:
         """Sync whenever a reply waits for it. Compact only between syncs, since a stalled disk would block the loop."""

@@ -11,7 +11,7 @@ from flashblocks.actors.links.deadlines import Deadlines
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
-from flashblocks.actors.links.websocket.transaction_link import OutgoingTransaction
+from flashblocks.actors.links.websocket.transaction_link import OutgoingTransaction, RelayedTransaction
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import PoolResult
 from flashblocks.ingress.rejections import Rejection
@@ -39,6 +39,7 @@ class PoolTarget:
         on_unincludable: Called with the hash and the error message of a transaction that the pool can never include.
         on_building: Called when the target starts building the next block.
         is_trace_requested: Returns whether the sender of the transaction with this hash asked for a trace.
+        on_relayed: Called with a transaction that a user has sent to the pool's own port.
     """
 
     def __init__(
@@ -50,6 +51,7 @@ class PoolTarget:
         on_building: Callable[[], None] = lambda: None,
         platform: Platform = REAL_PLATFORM,
         is_trace_requested: Callable[[bytes], bool] = lambda tx_hash: False,
+        on_relayed: Callable[[RelayedTransaction], None] = lambda relayed: None,
     ) -> None:
         self._is_trace_requested = is_trace_requested
         self._now = platform.monotonic
@@ -66,6 +68,7 @@ class PoolTarget:
             on_dropped=on_unincludable,
             on_building=on_building,
             on_direct_send=self._on_direct_send,
+            on_relayed=on_relayed,
         )
         self.rpc = platform.rpc_client(url, timeout_s=RESPONSE_S_MAX)
         self._admin = platform.rpc_client(url, timeout_s=RESPONSE_S_MAX, jwt_secret=secret)

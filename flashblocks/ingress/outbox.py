@@ -96,7 +96,7 @@ class Outbox:
         for evicted in () if replied else self.table.eviction_victims(transaction):
             actions += self._drop(evicted, POOL_FULL, "crowded out", EVICTED_DETAIL)
         self.table.add(entry)
-        self.drop_reasons.pop(transaction.hash, None)
+        self.forget_drop(transaction.hash)
         self.queues.add(transaction, self.router.immediate_targets(self.queues.targets))
         if is_bid:
             self.queues.prioritize(transaction.hash)
@@ -109,6 +109,10 @@ class Outbox:
         for entry in self._unincluded(hashes):
             actions += self._drop(entry, DROPPED_BY_OPERATOR, "dropped", DROPPED_BY_OPERATOR.message)
         return actions
+
+    def forget_drop(self, tx_hash: bytes) -> None:
+        """Forget that a transaction was dropped, because it has been sent again."""
+        self.drop_reasons.pop(tx_hash, None)
 
     def restore_drop_reasons(self, drop_reasons: Mapping[bytes, str]) -> None:
         """Restore the drop reasons that a previous ingress process recorded, given newest last."""

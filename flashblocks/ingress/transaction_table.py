@@ -127,6 +127,7 @@ class OutboxEntry:
     replied: bool  # whether its sender has been told that it is accepted
     replaces: Transaction | None = None  # restored if this transaction is rejected
     included_in: int | None = None  # the block whose flashblock includes it; only the table changes this
+    is_only_relayed: bool = False  # whether it came from a pool, and no sender has given it to this ingress
     stuck_since: float | None = None  # the first of the latest checks that have found it unable to run
     pool_results: dict[str, PoolResult] = field(default_factory=dict)  # by target
 

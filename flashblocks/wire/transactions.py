@@ -8,7 +8,7 @@ still recovers each sender, and a pool still checks nonce and balance. `client_a
 counts only from a trusted address.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Annotated
 
 import msgspec
@@ -26,6 +26,8 @@ CODE_ACCEPTED = 0
 NOTIFICATION_NUMBER = 0
 CODE_ACTIVE_BUILDER = 1
 CODE_DIRECT_SEND = 2
+CODE_RELAY = 3
+CODE_RELAY_AGAIN = 4
 UNKNOWN_ERA = -1
 EARLIER_ERA_MESSAGE = "busy: the chain is being rewound; try again"
 """The rejection of a transaction from before a rewind that has dropped all transactions."""
@@ -53,8 +55,10 @@ class ForwardResult(msgspec.Struct, frozen=True, array_like=True):
 
     A result with the number NOTIFICATION_NUMBER is unsolicited. With CODE_ACTIVE_BUILDER it announces that the receiver
     builds the next block. With CODE_DIRECT_SEND, it has accepted a transaction at its own port: `hash` is the sender's
-    address, and `message` the nonce in hex. With any other code it reports that the receiver dropped the previously
-    accepted transaction `hash`; such reports are replayed to later connections.
+    address, and `message` the nonce in hex. With CODE_RELAY, it passes on a user's transaction from that port: `hash`
+    is the raw transaction, and `message` the era in hex, if known. A later connection gets it with CODE_RELAY_AGAIN.
+    With any other code it reports that the receiver dropped the previously accepted transaction `hash`; such reports
+    are replayed to later connections.
     """
 
     number: int
@@ -84,6 +88,17 @@ def next_batch_size(queued: Sequence[ForwardedTransaction]) -> int:
             return count
         size_bytes += len(each.raw)
     return min(len(queued), MESSAGE_TRANSACTIONS_MAX)
+
+
+def split_results(results: Sequence[ForwardResult]) -> Iterator[Sequence[ForwardResult]]:
+    """Yield the results in batches that each fit into one message, although some carry a transaction."""
+    start = size_bytes = 0
+    for end, each in enumerate(results, 1):
+        size_bytes += len(each.hash)
+        if size_bytes >= MESSAGE_BYTES_TARGET or end == len(results):
+            yield results[start:end]
+            start = end
+            size_bytes = 0
 
 
 def decode_forwarded(message: bytes) -> tuple[ForwardedTransaction, ...]:

@@ -11,6 +11,7 @@ from flashblocks.wire.transactions import (
     decode_forwarded,
     decode_results,
     encode,
+    split_results,
 )
 
 
@@ -32,6 +33,13 @@ def test_encoding_matches_golden_bytes() -> None:
         assert decode_forwarded(bytes.fromhex(other_release)) == decode_forwarded(bytes.fromhex(expected))
     assert encode((ForwardedTransaction(7, b"\x01\x02"),)).hex() == expected
     assert encode((ForwardResult(7), ForwardResult(8, -32000, "no"))).hex() == "92940700a0c4009408d18300a26e6fc400"
+
+
+def test_results_with_large_transactions_are_split() -> None:
+    results = [ForwardResult(number, hash=bytes(128 << 10)) for number in range(20)]
+    batches = list(split_results(results))
+    assert [len(batch) for batch in batches] == [8, 8, 4]
+    assert [each for batch in batches for each in batch] == results
 
 
 def test_results_round_trip() -> None:

@@ -13,7 +13,7 @@ import asyncio
 import itertools
 import socket
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -32,6 +32,8 @@ from flashblocks.wire.keys import Secret
 from flashblocks.wire.transactions import (
     CODE_ACTIVE_BUILDER,
     CODE_DIRECT_SEND,
+    CODE_RELAY,
+    CODE_RELAY_AGAIN,
     MESSAGE_BYTES_MAX,
     NOTIFICATION_NUMBER,
     PATH,
@@ -43,6 +45,7 @@ from flashblocks.wire.transactions import (
     decode_results,
     encode,
     next_batch_size,
+    split_results,
 )
 from flashblocks.wire.urls import split_credentials
 
@@ -78,6 +81,19 @@ class OutgoingTransaction(NamedTuple):
     is_trace_requested: bool = False
 
 
+class RelayedTransaction(NamedTuple):
+    """A transaction that a pool has accepted from a user at its own port, in this era."""
+
+    raw: bytes
+    era: int
+    is_repeat: bool = False  # whether it was accepted before the link came up
+
+    def notice(self) -> ForwardResult:
+        """Return the result that carries it."""
+        code = CODE_RELAY_AGAIN if self.is_repeat else CODE_RELAY
+        return ForwardResult(NOTIFICATION_NUMBER, code, "" if self.era == UNKNOWN_ERA else quantity(self.era), self.raw)
+
+
 class _PendingBatch:
     """Transactions forwarded in one call, and a future that completes when all have an outcome."""
 
@@ -109,6 +125,7 @@ class ForwardingClient:
             happened while the link was down.
         on_building: Called when the receiver reports that it is building the next block.
         on_direct_send: Called with (sender, nonce) when the receiver has accepted a transaction at its own port.
+        on_relayed: Called with that transaction too, if it came from a user.
         chain: The sender's chain. A receiver of another chain refuses the link.
     """
 
@@ -121,6 +138,7 @@ class ForwardingClient:
         on_dropped: Callable[[bytes, str], None] = lambda tx_hash, reason: None,
         on_building: Callable[[], None] = lambda: None,
         on_direct_send: Callable[[bytes, int], None] = lambda sender, nonce: None,
+        on_relayed: Callable[[RelayedTransaction], None] = lambda relayed: None,
         chain: ChainIdentity = UNKNOWN_CHAIN,
     ) -> None:
         self.url = url
@@ -129,6 +147,7 @@ class ForwardingClient:
         self._on_dropped = on_dropped
         self._on_building = on_building
         self._on_direct_send = on_direct_send
+        self._on_relayed = on_relayed
         self._secret = secret
         self._renewal = TokenRenewal(secret)
         self._numbers = itertools.count(1)
@@ -249,6 +268,9 @@ class ForwardingClient:
                     self._on_building()
                 elif outcome.code == CODE_DIRECT_SEND:
                     self._on_direct_send(outcome.hash, to_int(outcome.message))
+                elif outcome.code in (CODE_RELAY, CODE_RELAY_AGAIN):
+                    era = to_int(outcome.message) if outcome.message else UNKNOWN_ERA
+                    self._on_relayed(RelayedTransaction(outcome.hash, era, outcome.code == CODE_RELAY_AGAIN))
                 else:
                     self._on_dropped(outcome.hash, outcome.message)
                 continue
@@ -291,6 +313,7 @@ class ForwardingEndpoint:
         secret: Secret | None = None,
         *,
         dropped: Callable[[], Mapping[bytes, str]] = dict,
+        relayed: Callable[[], Iterable[RelayedTransaction]] = tuple,
     ) -> None:
         self.pings = Pings()
         """The links that have a valid JWT."""
@@ -299,7 +322,8 @@ class ForwardingEndpoint:
         self._on_batch = on_batch
         self._secret = secret
         self._dropped = dropped
-        self._links: dict[_OutcomeWriter, None] = {}  # ordered, so that a simulation replays exactly
+        self._relayed = relayed
+        self._links: dict[_OutcomeWriter, bool] = {}  # whether each may get relayed transactions
 
     def notify_dropped(self, tx_hash: bytes, reason: str) -> None:
         """Notify all connected clients that a transaction was dropped. Later clients are sent `dropped()` instead."""
@@ -316,13 +340,21 @@ class ForwardingEndpoint:
         for outcome_writer in self._links:
             outcome_writer.add_notices((ForwardResult(NOTIFICATION_NUMBER, CODE_DIRECT_SEND, quantity(nonce), sender),))
 
+    def relay(self, transaction: RelayedTransaction) -> None:
+        """Pass a user's transaction to the connected clients with a JWT. Later ones are sent `relayed()` instead."""
+        for outcome_writer, is_trusted in self._links.items():
+            if is_trusted:
+                outcome_writer.add_notices((transaction.notice(),))
+
     async def serve(self, websocket: web.WebSocketResponse, request: web.Request) -> None:
         """Receive transactions until the client disconnects."""
         authorization = authenticate(self._secret, request.headers.get("Authorization"), time.time())
         outcome_writer = _OutcomeWriter(websocket)
-        self._links[outcome_writer] = None
+        self._links[outcome_writer] = is_trusted = authorization is not None or self._secret is None
         self.links_accepted += 1
         outcome_writer.add_dropped(self._dropped())
+        if is_trusted:
+            outcome_writer.add_notices([each.notice() for each in self._relayed()])
         writer = asyncio.create_task(outcome_writer.write())
         if authorization is not None:
             self.pings.add(outcome_writer, outcome_writer, outcome_writer.ping)
@@ -415,7 +447,7 @@ class _OutcomeWriter:
                 if self._is_ping_due:
                     self._is_ping_due = False
                     await self._websocket.ping()
-                if batch:
-                    await self._websocket.send_bytes(encode(batch))
+                for results in split_results(batch):
+                    await self._websocket.send_bytes(encode(results))
             except ConnectionError:
                 return

@@ -1,0 +1,34 @@
+"""The relay of users' transactions from an execution client's own port to the ingresses that are linked to it.
+
+Only the leader's builder can include a transaction, and only an ingress knows where that is. A client without an
+ingress relays nothing.
+"""
+
+from collections.abc import Iterator
+
+from flashblocks.actors.execution.live_chain import LiveChain
+from flashblocks.actors.links.jsonrpc.caller import CALLER
+from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoint, RelayedTransaction
+from flashblocks.execution.primitives.transaction import Transaction
+from flashblocks.tracing.context import is_forwarding_traceparent
+from flashblocks.wire.bounded_dict import BoundedDict
+
+
+class Relay:
+    """Remembers which pooled transactions came from users, for an ingress that links later."""
+
+    def __init__(self, live: LiveChain) -> None:
+        self._live = live
+        self._hashes = BoundedDict[bytes, None](live.pool.limits.transactions_max)
+
+    def on_direct_send(self, links: ForwardingEndpoint, tx: Transaction) -> None:
+        """Announce a transaction that `eth_sendRawTransaction` has pooled, and relay it unless an ingress sent it."""
+        links.notify_direct_send(tx.sender, tx.nonce)
+        if not is_forwarding_traceparent(CALLER.get().traceparent):
+            self._hashes[tx.hash] = None
+            links.relay(RelayedTransaction(tx.raw, self._live.era))
+
+    def pooled(self) -> Iterator[RelayedTransaction]:
+        """Yield the users' transactions that are still in the pool."""
+        for tx in filter(None, map(self._live.pool.get, self._hashes)):
+            yield RelayedTransaction(tx.raw, self._live.era, is_repeat=True)

@@ -1,0 +1,54 @@
+"""Which transactions an execution client relays from its own port, and to whom."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from flashblocks.actors.links.websocket.transaction_link import OutgoingTransaction, RelayedTransaction
+from flashblocks.tracing.context import forwarding_traceparent
+from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.keccak import keccak256
+from tests.actors.execution.execution_driver import SECRET, running_fallback_el
+from tests.execution.block_factory import BlockFactory
+from tests.support.virtual_clock import World, on_virtual_clock
+
+FORGE = BlockFactory()
+USERS_TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
+
+
+async def link_to(world: World, url: str, relayed: list[RelayedTransaction], secret: bytes | None = SECRET):
+    link = world.platform.forwarding_client(url, lambda up: None, secret=secret, on_relayed=relayed.append)
+    link.start()
+    world.cleanup.push_async_callback(link.close)
+    await asyncio.sleep(0.5)
+    return link
+
+
+@on_virtual_clock
+async def test_only_a_users_send_is_relayed_and_only_once(world: World, tmp_path: Path) -> None:
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (component, driver):
+        relayed: list[RelayedTransaction] = []
+        link = await link_to(world, component.client.rpc_server.url, relayed)
+        raws = [FORGE.transfer(0, nonce) for nonce in range(5)]
+        forwarded = [forwarding_traceparent(keccak256(raws[0]), is_requested=each) for each in (False, True)]
+        for raw, traceparent in zip(raws[:3], (*forwarded, USERS_TRACEPARENT), strict=True):
+            await driver.rpc.call("eth_sendRawTransaction", data(raw), headers={"traceparent": traceparent})
+        await driver.send(raws[3])
+        await link.forward([OutgoingTransaction(raws[4], b"")])
+        await asyncio.sleep(10.0)
+        assert [(each.raw, each.is_repeat) for each in relayed] == [(raws[2], False), (raws[3], False)]
+
+
+@pytest.mark.parametrize("has_token", [True, False])
+@on_virtual_clock
+async def test_later_link_with_a_token_gets_what_is_still_pooled(world: World, tmp_path: Path, has_token: bool) -> None:
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (component, driver):
+        await driver.send(FORGE.transfer(0, 0))
+        await driver.build_block()
+        await driver.send(before := FORGE.transfer(0, 1))
+        relayed: list[RelayedTransaction] = []
+        await link_to(world, component.client.rpc_server.url, relayed, SECRET if has_token else None)
+        await driver.send(after := FORGE.transfer(0, 2))
+        await asyncio.sleep(0.1)
+        assert [(each.raw, each.is_repeat) for each in relayed] == [(before, True), (after, False)] * has_token
