@@ -93,7 +93,7 @@ class ChainTracker:
     @property
     def lineage(self) -> Lineage | None:
         """The rewinds that the listener's transactions reflect, or None while that is unknown."""
-        return self._tracker.lineage if self._tracker.is_dated else None
+        return self._tracker.lineage if self._tracker.knows_last_rewind else None
 
     @property
     def rewind_epoch(self) -> int:
@@ -103,7 +103,7 @@ class ChainTracker:
     @property
     def era(self) -> int:
         """The era of the listener's transactions. Only a development chain's rewinds drop any."""
-        is_known = self._is_dev_chain and self._tracker.is_dated and self._streams
+        is_known = self._is_dev_chain and self._tracker.knows_last_rewind and self._streams
         return self._tracker.lineage.era if is_known else UNKNOWN_ERA
 
     def dev_chain_position(self) -> DevChainPosition | None:

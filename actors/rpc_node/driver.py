@@ -410,7 +410,7 @@ class PendingDriver:
             return
         self._head_verified.set()
         lineage = self.machine.lineage
-        if self.machine.is_dated and lineage.rewind_epoch != self._queued_rewind_epoch:
+        if self.machine.knows_last_rewind and lineage.rewind_epoch != self._queued_rewind_epoch:
             self._queued_rewind_epoch = lineage.rewind_epoch
             self._queue.put_nowait(_CompleteRewind(lineage))
 

@@ -343,9 +343,9 @@ class PendingStateMachine:
         return self._tracker.lineage
 
     @property
-    def is_dated(self) -> bool:
+    def knows_last_rewind(self) -> bool:
         """Whether the local chain reflects `lineage`, once the actions so far are executed."""
-        return self._tracker.is_dated
+        return self._tracker.knows_last_rewind
 
     @property
     def has_gap(self) -> bool:
@@ -500,12 +500,16 @@ class PendingStateMachine:
     # Rewinds
 
     def _record_head(self, now: float, head: SealedFrame) -> list[Action]:
-        """Record a head. An undated chain has missed the last rewind if the head is its target, or contradicts it."""
-        was_dated = self._tracker.is_dated
+        """Record a head.
+
+        A chain that was stored without its rewinds has missed the last one if the head is that rewind's target, or
+        contradicts the chain.
+        """
+        knew_last_rewind = self._tracker.knows_last_rewind
         self._tracker.on_head(now, head)
         rewinds = self.lineage.rewinds
         self.may_be_discarded &= head.block_hash != self.head.hash
-        if was_dated or not rewinds or head.epoch < rewinds[-1].epoch:
+        if knew_last_rewind or not rewinds or head.epoch < rewinds[-1].epoch:
             return []
         self.may_be_discarded = rewinds[0].number < self.head.number < head.number
         is_missed = head.number == rewinds[-1].number or self._local_hash(head.number) not in (None, head.block_hash)

@@ -68,7 +68,7 @@ class LineageTracker:
 
     def __init__(self, stored: Lineage | None) -> None:
         self.lineage = stored or Lineage()
-        self.is_dated = stored is not None
+        self.knows_last_rewind = stored is not None
         self._restart_detector = RestartDetector(HEAD_SILENCE_S)
         self._head_at: float | None = None
         self._client_heads: dict[str, int] = {}  # since `_head_at`
@@ -81,11 +81,11 @@ class LineageTracker:
         is_missed = self._advance(now, rewind) and is_earlier
         seen = head.number if is_missed and head is not None else 0
         self._highest_head = max(self._highest_head, rewind.highest_head, seen)
-        return is_missed and self.is_dated
+        return is_missed and self.knows_last_rewind
 
     def on_head(self, now: float, head: SealedFrame) -> bool:
         """Record a committed head, and return whether it is new."""
-        self.is_dated = True
+        self.knows_last_rewind = True
         known = self.lineage.head
         is_older = head.epoch < (self.lineage.rewind_epoch if known is None else known.epoch)
         if is_older and self._restart_detector.observe(head.epoch, (head.number, 0), now):

@@ -119,9 +119,9 @@ def test_restarted_node_applies_only_the_rewinds_that_it_has_missed() -> None:
 
 def test_chain_of_an_earlier_release_keeps_its_blocks_if_the_chain_has_grown_since_the_last_rewind() -> None:
     harness = restarted_node(None, rewind_to(0, 3), rewind_to(40, 5))
-    assert not harness.machine.is_dated
+    assert not harness.machine.knows_last_rewind
     harness.stream(*block_flashblocks(2))
-    assert harness.appended == [(101, 0), (101, 1)] and harness.machine.is_dated
+    assert harness.appended == [(101, 0), (101, 1)] and harness.machine.knows_last_rewind
     assert not any(isinstance(action, RewindAction) for action in harness.log)
 
 

@@ -7,7 +7,7 @@ from collections.abc import Container, Mapping, Sequence
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
-from flashblocks.actors.links.http.admission import is_foreign_origin, is_local_request
+from flashblocks.actors.links.http.connection_limits import is_foreign_origin, is_local_request
 from flashblocks.actors.links.jsonrpc.parsing import sanitize_header
 from flashblocks.wire.forwarded_for import client_address, join_forwarded_for
 

@@ -24,7 +24,6 @@ from prometheus_client import CollectorRegistry, Counter, Gauge
 
 from flashblocks.actors.component.open_files import fit_connection_limits
 from flashblocks.actors.component.version import versioned
-from flashblocks.actors.links.http.admission import ConnectionLimiter, check_origin_and_host, same_origin
 from flashblocks.actors.links.http.aiohttp_internals import HalfCloseHandler
 from flashblocks.actors.links.http.compression import (
     COMPRESSED_BYTES_MIN,
@@ -33,6 +32,7 @@ from flashblocks.actors.links.http.compression import (
     accepts_gzip,
     compress,
 )
+from flashblocks.actors.links.http.connection_limits import ConnectionLimiter, check_origin_and_host, same_origin
 from flashblocks.actors.links.http.cors import cors_headers
 from flashblocks.actors.links.http.fast_path import WRITE_BYTES_MAX, Headers, PostHandler, PostResponse, PostService
 from flashblocks.actors.links.http.half_close import is_client_gone

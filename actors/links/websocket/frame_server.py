@@ -18,7 +18,7 @@ from websockets.typing import Subprotocol
 
 from flashblocks.actors.component.open_files import fit_connection_limits
 from flashblocks.actors.component.tasks import Tasks
-from flashblocks.actors.links.http.admission import check_origin_and_host
+from flashblocks.actors.links.http.connection_limits import check_origin_and_host
 from flashblocks.actors.links.websocket.connections import (
     QUEUE_MESSAGES_DEFAULT,
     BadQuery,

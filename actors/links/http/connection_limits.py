@@ -1,4 +1,4 @@
-"""Admission control for a port: total and per-IP connection limits, and Origin and Host checks."""
+"""The limits on a port's connections: in total and per IP address, and by Origin and Host."""
 
 from __future__ import annotations
 
