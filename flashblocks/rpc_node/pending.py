@@ -29,7 +29,8 @@ from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent, Execution
 from flashblocks.rpc_node.reorder_buffer import ReorderBuffer
 from flashblocks.wire.base_time import BLOCKS_IN_TWO_SECONDS
 from flashblocks.wire.frames import RewindFrame, SealedFrame
-from flashblocks.wire.lineage import Lineage, LineageTracker
+from flashblocks.wire.lineage import HEAD_SILENCE_S, Lineage, LineageTracker
+from flashblocks.wire.restart_detector import RestartDetector
 
 FLASHBLOCK_TIME_MS = 200
 STALE_AFTER_FLASHBLOCKS = 3
@@ -37,7 +38,6 @@ GAP_GRACE_S = 0.02  # another proxy usually fills a gap within this time
 REQUEST_RETRY_S = 0.15
 STALE_POLL_S = 0.5
 MAX_UNCONFIRMED_BLOCKS = 8  # in 2 s blocks: how far the stream may run ahead of what an execution client confirmed
-EPOCH_RESET_S = 5.0  # once the newest epoch is silent this long, an older epoch is no longer taken for a stale leader
 REMEMBERED_BLOCKS = 64  # in 2 s blocks; allows late comparison of streamed with sealed blocks
 MAX_DISPUTES = 64
 NEVER_REWOUND = Lineage()
@@ -103,6 +103,7 @@ class EpochFence:
     def __init__(self) -> None:
         self.epoch = 0
         self._first_number = 0  # the lowest block that the newest epoch is known to have worked on
+        self._restart_detector = RestartDetector(HEAD_SILENCE_S)
 
     def observe(self, epoch: int, number: int) -> None:
         """Record that the leader of `epoch` worked on block `number`."""
@@ -110,15 +111,27 @@ class EpochFence:
             self.reset(epoch, number)
         elif epoch == self.epoch:
             self._first_number = min(self._first_number, number)
+            self._restart_detector.clear()
 
     def is_superseded(self, arrival: FlashblockEvent) -> bool:
         """Return whether a newer leader has worked on this flashblock's block or a lower one."""
         return arrival.epoch < self.epoch and arrival.number >= self._first_number
 
+    def follow_restart(self, now: float, arrival: FlashblockEvent) -> bool:
+        """Record a superseded flashblock. If such ones show a wiped Raft log, switch to its epoch and return True.
+
+        That is safe, because this node executes every flashblock itself.
+        """
+        has_restarted = self._restart_detector.observe(arrival.epoch, (arrival.number, arrival.index), now)
+        if has_restarted:
+            self.reset(arrival.epoch, arrival.number)
+        return has_restarted
+
     def reset(self, epoch: int, number: int) -> None:
         """Make `epoch` the newest one, starting at block `number`."""
         self.epoch = epoch
         self._first_number = number
+        self._restart_detector.clear()
 
 
 Requests = tuple[RequestResendAction | BackfillAction, ...]
@@ -548,13 +561,9 @@ class PendingStateMachine:
         if arrival.epoch and self.lineage.is_discarded(arrival.epoch, arrival.number):
             return STALE_EPOCH
         self._fence.observe(arrival.epoch, arrival.number)
-        if self._fence.is_superseded(arrival) and not self._buffer.is_continued_by_newer_epoch(arrival):
-            age = self.stream_age_s(now)
-            if age is not None and age < EPOCH_RESET_S:
-                return STALE_EPOCH
-            # The epoch counter restarted because the Raft log was wiped. Following it is safe: this node executes every
-            # flashblock itself.
-            self._fence.reset(arrival.epoch, arrival.number)
+        is_stale = self._fence.is_superseded(arrival) and not self._buffer.is_continued_by_newer_epoch(arrival)
+        if is_stale and not self._fence.follow_restart(now, arrival):
+            return STALE_EPOCH
         executing = self._executing
         if executing is not None and (executing.digest, executing.index) == (arrival.digest, arrival.index):
             return DUPLICATE

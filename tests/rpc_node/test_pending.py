@@ -13,8 +13,8 @@ from flashblocks.rpc_node.actions import (
     SealAction,
 )
 from flashblocks.rpc_node.events import BlockRef, CanonicalBlockEvent
-from flashblocks.rpc_node.pending import EPOCH_RESET_S
 from flashblocks.rpc_node.reorder_buffer import MAX_BUFFERED_PER_BLOCK
+from flashblocks.wire.lineage import HEAD_SILENCE_S
 from tests.rpc_node.harness import HEAD, PendingHarness, block_flashblocks, fake_hash, flashblock
 
 
@@ -175,18 +175,21 @@ def block_larger_than_buffer(harness: PendingHarness) -> None:
 
 
 def epoch_counter_reset(harness: PendingHarness) -> None:
-    """After a wiped Raft log restarts at epoch 1, that epoch is dropped until the newest epoch has gone silent."""
-    zero, one, two = block_flashblocks(3)
-    harness.stream(zero, one)
-    after_reset = replace(two, epoch=1)
-    harness.now += EPOCH_RESET_S - 0.1
-    harness.stream(after_reset)
-    assert harness.dropped == ["stale_epoch"]
-    harness.now += 0.2
-    harness.stream(after_reset)
-    assert harness.appended == [(101, 0), (101, 1), (101, 2)]
+    """After a wiped Raft log restarts at epoch 1, that epoch is dropped until it alone has advanced for a while."""
+    zero, *later = block_flashblocks(5)
+    one, two, three, four = (replace(each, epoch=1) for each in later)
+    harness.stream(zero)
+    harness.now += 2 * HEAD_SILENCE_S
+    for each in (one, two, three):
+        harness.stream(each)
+        harness.now += 0.4 * HEAD_SILENCE_S
+    assert harness.dropped == ["stale_epoch"] * 3
+    harness.stream(four)
     assert harness.machine.epoch == 1
-    harness.stream(flashblock(102, 0, parent=two.block_hash, epoch=2))
+    assert RequestResendAction(101, 1) in harness.wait(0.05)
+    harness.stream(one, two, three)
+    assert harness.appended == [(101, index) for index in range(5)]
+    harness.stream(flashblock(102, 0, parent=four.block_hash, epoch=2))
     assert (harness.machine.epoch, harness.appended[-1]) == (2, (102, 0))
 
 
