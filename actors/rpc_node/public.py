@@ -11,7 +11,7 @@ from aiohttp import web
 
 from flashblocks.actors.links.http.client import USER_AGENT
 from flashblocks.actors.links.injected_faults import NOT_AVAILABLE, InjectedFaults
-from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
+from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.operator_methods import Operators
 from flashblocks.actors.rpc_node.divergence_guard import DivergenceGuard
 from flashblocks.execution.chain.chain import Chain
@@ -82,10 +82,9 @@ class PublicEndpoint:
                 raise _http_error(web.HTTPForbidden, NOT_AVAILABLE)
             key = caller.client_ip(self._trusted_proxies), request.query.get("client", ""), selection
             faults = self._faults_of(key) if request.method == "POST" else RpcFaults(selection)
-        # Without a User-Agent, a receipt waits until ethers' cached nonce has expired.
         is_known = caller.user_agent == USER_AGENT or caller.user_agent.lower().startswith(NO_NONCE_CACHE_USER_AGENTS)
-        agent = caller.user_agent if is_known else ""
-        CALLER.set(Caller(caller.address, caller.forwarded_for, caller.traceparent, user_agent=agent, is_public=True))
+        anonymous = caller._replace(authorization="", is_local=False, is_foreign_origin=False)
+        CALLER.set(anonymous._replace(is_public=True, may_be_ethers=not is_known))
         return PublicCalls(None if faults is None else partial(self._call_with_faults, faults))
 
     def _faults_of(self, key: tuple[str, str, Selection]) -> RpcFaults:

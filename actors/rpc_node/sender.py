@@ -332,7 +332,7 @@ class RpcSender:
             if not self._view.is_included(transaction):
                 with self._waiters.watch(transaction.hash) as included:
                     await asyncio.wait((included,), timeout=max(0.0, sent_at + self._receipt_s_max - self._now()))
-            if not caller.user_agent:
+            if caller.delays_receipts:
                 await asyncio.sleep(min(queried_at, sent_at) + ETHERS_NONCE_CACHE_S - self._now())
 
     def _on_update(self, update: ChainUpdate) -> None:

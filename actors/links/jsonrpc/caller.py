@@ -24,6 +24,7 @@ class Caller(NamedTuple):
         is_local: Whether a program on this machine sent the request directly, not through a proxy.
         is_foreign_origin: Whether a browser sent the request for a page served by another machine.
         is_public: Whether it came to the rpc-node's public endpoint, where all callers are treated alike.
+        may_be_ethers: Whether the public endpoint cannot rule that out, although there is a User-Agent.
     """
 
     address: str = ""
@@ -34,6 +35,12 @@ class Caller(NamedTuple):
     is_local: bool = False
     is_foreign_origin: bool = False
     is_public: bool = False
+    may_be_ethers: bool = False
+
+    @property
+    def delays_receipts(self) -> bool:
+        """Whether a receipt waits until ethers' cached nonce has expired. In Node.js, ethers sends no User-Agent."""
+        return self.may_be_ethers or not self.user_agent
 
     def client_ip(self, trusted: Container[str]) -> str:
         """Return the IP address to rate-limit: the last hop that is not a trusted proxy."""

@@ -60,20 +60,18 @@ async def test_latest_is_the_sealed_block_whatever_the_client_has_seen(session, 
 
 
 @pytest.mark.parametrize(
-    ("user_agent", "seen"),
+    ("user_agent", "waits"),
     [
-        *((each, each) for each in ("web3.py/8.0.0", "Web3.py/6.20.0", "foundry/1.7.1")),
-        *((each, "") for each in ("Mozilla/5.0", "node", "Bun/1.3.0", "my-app/1.0")),
+        *((each, False) for each in ("web3.py/8.0.0", "Web3.py/6.20.0", "foundry/1.7.1")),
+        *((each, True) for each in ("Mozilla/5.0", "node", "Bun/1.3.0", "my-app/1.0")),
     ],
 )
-async def test_client_that_may_be_ethers_loses_its_user_agent(session, node, user_agent, seen):
-    """Without one, its receipts take at least 250 ms."""
-
+async def test_client_that_may_be_ethers_waits_for_its_receipts(session, node, user_agent, waits):
     async def echo():
-        return CALLER.get().user_agent
+        return CALLER.get().delays_receipts
 
     node.server.methods["eth_echo"] = echo
-    assert (await post(session, "/public", request("eth_echo"), {"User-Agent": user_agent}))[2]["result"] == seen
+    assert (await post(session, "/public", request("eth_echo"), {"User-Agent": user_agent}))[2]["result"] == waits
 
 
 async def test_subscriptions_work(session, sequencer):
