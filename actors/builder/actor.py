@@ -159,7 +159,7 @@ class Builder:
         return self.source
 
     def _on_build_started(self) -> None:
-        self.client.forwarding.notify_building()  # the client exists before the first build starts
+        self.client.announce_building()  # the client exists before the first build starts
 
     async def start(self) -> None:
         """Bind the three ports."""
@@ -200,8 +200,9 @@ class Builder:
         self.source.on_flashblock_applied(flashblock)
 
     def _on_flashblock_validated(self, result: ValidationResult, took_s: float) -> None:
-        """Record the validation result of another builder's flashblock in the metrics."""
+        """Record the validation result of another builder's flashblock."""
         if result.status == "VALID":
+            self.client.pool_age.on_following()
             self.metrics.count("block_synced_success")
             self.metrics.observe("flashblock_sync_duration", took_s)
         elif result.status == "INVALID":

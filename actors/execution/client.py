@@ -47,6 +47,7 @@ from flashblocks.actors.links.jsonrpc.server import Access, ExtraPaths, Method, 
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.links.websocket.pings import PING_INGRESSES_METHOD, parse_ping_params
 from flashblocks.execution.pool.pool import PoolLimits
+from flashblocks.ingress.routing import PoolAge
 from flashblocks.tracing.logs import Logger, last_warning
 from flashblocks.wire import transactions as handover
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
@@ -87,6 +88,8 @@ class ExecutionClient:
         self._log = log
         self._status = status or (lambda: {})
         self.live = live = self._open(callbacks)
+        has_run = live.chain.head.number > live.chain.genesis_number
+        self.pool_age = PoolAge(platform.monotonic() if has_run else None)
         self.source = create_source(live)
         self._executor = CallExecutor(
             active_threads_max=1, throttled=True, wait_s_max=settings.call_wait_s_max, platform=platform
@@ -231,6 +234,11 @@ class ExecutionClient:
         self.live.close()
         await asyncio.to_thread(self.live.stages.close)
 
+    def announce_building(self) -> None:
+        """Tell the ingresses that this client builds the next block."""
+        self.pool_age.on_building(self._platform.monotonic())
+        self.forwarding.notify_building()
+
     def status(self) -> dict[str, Any]:
         """Return the result of `flashblocks_status`."""
         head = self.live.chain.head
@@ -247,6 +255,7 @@ class ExecutionClient:
             "following": followed[-1].number if followed else None,
             "pool": len(self.live.pool),
             "links_accepted": self.forwarding.links_accepted,
+            "pool_age": self.pool_age.describe(self._platform.monotonic()),
             "era": self.live.era,
             "dev_chain": self.live.is_dev_chain,
             "last_warning": last_warning(self.live.log),

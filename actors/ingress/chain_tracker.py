@@ -260,16 +260,15 @@ class ChainTracker:
             self._committed[head.number] = data(head.block_hash)
 
     def _on_rewind_frame(self, rewind: RewindFrame) -> None:
+        is_revert = self._is_dev_chain and rewind.reason != OUTVOTED_REASON
+        clear = is_revert and self._tracker.lineage.ends_with_rewind_to(rewind.era)
         if self._tracker.lineage.is_new(rewind):
             _forget_from(self._committed, rewind.number)
             self._committed[rewind.number] = data(rewind.block_hash)
         if self._tracker.on_rewind(self._now(), rewind):  # a repeated rewind may have a higher `highest_head`
             self.stream_number = min(self.stream_number, rewind.number)
             self._forget_blocks_after(rewind.number)
-            if rewind.reason == OUTVOTED_REASON:
-                self.listener.on_override_outvoted(rewind.number)
-            else:
-                self.listener.on_rewind(rewind.number)
+            self.listener.on_rewind(rewind.number, clear=clear)
 
     def _forget_blocks_after(self, number: int) -> None:
         if self.sealed_number is not None:

@@ -25,11 +25,8 @@ class ChainListener(Protocol):
     def on_sealed(self, number: int, hashes: Sequence[bytes]) -> None:
         """Handle the transactions of a sealed block."""
 
-    def on_rewind(self, number: int) -> None:
-        """Handle a rewind of the chain to block `number`."""
-
-    def on_override_outvoted(self, number: int) -> None:
-        """Handle a rewind to block `number` with which a quorum replaces an override's blocks."""
+    def on_rewind(self, number: int, *, clear: bool) -> None:
+        """Handle a rewind of the chain to block `number`. With `clear`, it drops all transactions."""
 
     def on_reorg(self, number: int) -> None:
         """Handle the discovery that the sealed blocks reported after `number` are not canonical."""

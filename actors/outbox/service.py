@@ -45,8 +45,9 @@ from flashblocks.ingress.target_queues import BATCH_INTERVAL_S
 from flashblocks.ingress.transaction_table import OutboxLimits
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.transaction_spans import SendTrace
+from flashblocks.wire import transactions as forwarding
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes
-from flashblocks.wire.jsonrpc import SERVER_ERROR
+from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.payload_id import is_earlier_era
 
@@ -54,7 +55,9 @@ SYNC_INTERVAL_S = 0.5  # for records that no reply waits for, and between attemp
 SYNC_INTERVAL_S_MIN = BATCH_INTERVAL_S  # more syncs than batches would only cost CPU time
 TICK_S = 0.1
 EXPIRY_CHECK_PAUSE_S = 0.02  # between two senders, so that a long queue does not add to an overload
-RELINK_S_MAX = 2.0  # after a start, until the rpc-nodes have forwarded the transactions that bypassed this ingress
+RELINK_S_MAX = 2.0  # after a start, until the rpc-nodes have handed over what their standbys have accepted
+IDLE_S_MAX = 5.0  # after which an empty standby goes back to sleep
+OTHER_POOLS_S_MAX = 0.3
 POOL_READ_ATTEMPTS_MAX = 3  # each time that its link comes up; a read holds up the forwarding to that pool
 
 JournalT = TypeVar("JournalT", OutboxJournal, SealedJournal)
@@ -64,6 +67,9 @@ class OutboxService:
     """Is responsible for each accepted transaction until a sealed block includes it.
 
     `on_dropped` is called with the hash and the reason when an accepted transaction will not be included.
+
+    A standby differs in three ways. It sleeps, without timers and links, while it is empty. It forwards to all pools at
+    once. And it takes over the pools' transactions only if its journal is damaged.
     """
 
     def __init__(
@@ -75,7 +81,13 @@ class OutboxService:
         registry: CollectorRegistry,
         log: Logger,
         platform: Platform,
+        *,
+        is_standby: bool = False,
     ) -> None:
+        self._is_standby = is_standby
+        self._awake = asyncio.Event()
+        self._busy_at = -math.inf
+        self._pool_responded = asyncio.Event()
         self.settings = settings
         self._now = platform.monotonic
         self._started_at_s = self._now()
@@ -91,6 +103,7 @@ class OutboxService:
             ),
             resend_after_s=settings.resend_after_ms / 1000,
             lifetime_s=settings.lifetime_s,
+            broadcasts=is_standby,
         )
         self._journal = OutboxJournal(Path(settings.data_dir) / "outbox") if settings.data_dir else None
         self._sealed_journal = None
@@ -156,9 +169,34 @@ class OutboxService:
 
     def start(self) -> None:
         """Restore the journal, and start connecting to the targets, which may come up later."""
-        for target in self.targets:
-            target.start()
+        if not self._is_standby:
+            self.wake()
         self._restore_from_journal()
+
+    @property
+    def is_awake(self) -> bool:
+        """Whether the timers and the links run."""
+        return self._awake.is_set()
+
+    def wake(self) -> None:
+        """Start the timers and the links, unless they run."""
+        self._busy_at = self._now()
+        if not self.is_awake:
+            self._awake.set()
+            for target in self.targets:
+                target.start()
+            if self._is_standby:
+                self._log.info("standby ingress is in use")
+
+    async def _sleep_if_idle(self) -> None:
+        if len(self.outbox.table) or self.admission.in_progress:
+            self._busy_at = self._now()
+        elif self._is_standby and self._now() >= self._busy_at + IDLE_S_MAX:
+            self._awake.clear()
+            self._log.info("standby ingress is idle")
+            for target in self.targets:
+                self.outbox.on_target_down(self._now(), target.url)
+            await asyncio.gather(self.pools.close(), *(target.stop() for target in self.targets))
 
     async def run(self) -> None:
         """Run the timers and the background tasks until cancelled. An exception is a bug."""
@@ -174,7 +212,8 @@ class OutboxService:
         self._public_names = _public_names(settings.target_urls)
         self._execute_actions(self.outbox.set_targets(self._now(), settings.target_urls))
         for target in await self.targets.set_urls(settings.target_urls):
-            target.start()
+            if self.is_awake:
+                target.start()
         await self.pools.retain(settings.target_urls)
 
     async def close(self) -> None:
@@ -194,24 +233,54 @@ class OutboxService:
         self._require_sync(transaction.hash)
         self._execute_actions(self.outbox.enqueue(self._now(), transaction, is_bid=is_bid))
 
+    def drop(self, tx_hash: bytes, reason: str) -> None:
+        """Drop a transaction that another ingress has dropped. That ingress tells the pools."""
+        self._execute_actions(self.outbox.drop((tx_hash,), reason))
+
+    async def wait_for_pools(self, tx_hash: bytes) -> None:
+        """Wait briefly until every responsive pool has had a transaction, since a nonce query may ask only one."""
+
+        def is_awaited(target: PoolTarget) -> bool:
+            entry = self.outbox.table.get_unincluded(tx_hash)
+            if entry is None or target.url in entry.pool_results or self.pools[target.url].is_silent:
+                return False
+            return target.is_up or self.outbox.queues.is_in_flight(target.url, tx_hash)
+
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(OTHER_POOLS_S_MAX):
+                while any(map(is_awaited, self.targets)):
+                    self._pool_responded.clear()
+                    await self._pool_responded.wait()
+
+    def next_queued_nonce(self, sender: bytes, from_nonce: int) -> int:
+        """Return the account's first nonce at or after `from_nonce` that no transaction in this outbox has."""
+        # A revert discards sealed transactions, so on a rewindable chain only the pools know if their nonces are used.
+        next_nonce = self.outbox.table.next_nonce if self.settings.rewindable else self.outbox.next_unused_nonce
+        return next_nonce(sender, from_nonce)
+
     async def next_nonce(self, sender: bytes, from_nonce: int) -> int:
         """Return the account's first nonce at or after `from_nonce` that no accepted transaction has.
 
-        The outbox alone is not enough. It lacks transactions that are sealed, that bypassed this ingress, or that were
+        The outbox alone is not enough. It lacks transactions that are sealed, that a standby has accepted, or that were
         lost with the end of the journal. The active builder has those. Without one, or while the pools are being read
         after a start, any pool may have them.
+
+        Raises:
+            RpcError: If the active builder is silent, and has accepted that nonce at its own port.
         """
-        # A revert discards sealed transactions, so on a rewindable chain only the pools know if their nonces are used.
-        next_nonce = self.outbox.table.next_nonce if self.settings.rewindable else self.outbox.next_unused_nonce
-        nonce = next_nonce(sender, from_nonce)
-        return next_nonce(sender, first_free_nonce(await self._query_pools(sender, nonce), nonce))
+        nonce = self.next_queued_nonce(sender, from_nonce)
+        nonce = self.next_queued_nonce(sender, first_free_nonce(await self._query_pools(sender, nonce), nonce))
+        builder = self.targets.by_url.get(self.outbox.router.active_builder or "")
+        if builder and self.pools[builder.url].is_silent and builder.direct_nonces.get(sender, -1) >= nonce:
+            raise RpcError(SERVER_ERROR, forwarding.NONCE_UNKNOWN_MESSAGE)
+        return nonce
 
     async def _query_pools(self, sender: bytes, nonce: int) -> list[NonceAnswer]:
         """Return the answer of the active builder, or else those of the other pools.
 
-        A silent builder is waited for if the sender has used its own port, and the others lack that transaction.
+        A builder that falls silent is waited for if the sender has used its port, and the others lack that nonce.
         """
-        # Shortly after a start, a silent pool may have the only copy of a transaction, and is waited for.
+        # Shortly after a start, any pool may have the only copy of a transaction.
         is_restored = self._now() - self._started_at_s >= RELINK_S_MAX and not self._pool_reads_in_progress
         builder = self.outbox.router.active_builder if is_restored else None
         position = self._chain.dev_chain_position()
@@ -228,11 +297,9 @@ class OutboxService:
                     request.ask(pools, ask)
                     await request.wait(lambda: request.is_exhausted)
             if not request.results or not is_restored:
-                request.ask(clients, ask, even_silent=True)
                 await request.wait(lambda: not request.pending)
             nonce = first_free_nonce(request.results.values(), nonce)
             ahead = [pool for pool in builders if direct_nonces[pool] >= nonce]
-            request.ask(ahead, ask, even_silent=True)
             await request.wait(lambda: request.pending.keys().isdisjoint(ahead))
         return list(request.results.values())
 
@@ -263,14 +330,9 @@ class OutboxService:
         self._execute_actions(self.outbox.on_sealed(self._now(), number, hashes))
         self._trace.on_included("", number, None, hashes, time.time(), time.time())
 
-    def on_rewind(self, number: int) -> None:
-        """Handle a rewind of the chain to block `number`."""
-        self._execute_actions(self.outbox.on_rewind(self._now(), number, clear=self.settings.rewindable))
-        self._rewrite_journals()
-
-    def on_override_outvoted(self, number: int) -> None:
-        """Resend the transactions of the blocks after `number`. Unlike a revert, this drops none on any chain."""
-        self._execute_actions(self.outbox.on_rewind(self._now(), number, clear=False))
+    def on_rewind(self, number: int, *, clear: bool) -> None:
+        """Resend the transactions of the blocks after `number`, or with `clear` drop all transactions."""
+        self._execute_actions(self.outbox.on_rewind(self._now(), number, clear=clear))
         self._rewrite_journals()
 
     def on_reorg(self, number: int) -> None:
@@ -300,8 +362,9 @@ class OutboxService:
             self._journal_errors.inc()
             self._log.error("journal is damaged; restoring the rest from the pools", error=self._journal.damage)
         # A power loss takes the newest records unnoticed. On a development chain, a pool may have missed a revert.
-        if self._journal.damage is not None or not self.settings.rewindable:
+        if self._journal.damage is not None or not (self.settings.rewindable or self._is_standby):
             self._unread_pools = set(self.targets.by_url)
+            self.wake()
 
     def _restore(self, arrived_at: float, raw: bytes) -> bool:
         """Enqueue a transaction whose sender has had its reply, and return whether it was new."""
@@ -357,7 +420,7 @@ class OutboxService:
     def _on_relayed(self, relayed: RelayedTransaction) -> None:
         """Take over a transaction for which a pool has returned the hash to a user, unless the outbox is full."""
         is_reverted = self.settings.rewindable and is_earlier_era(relayed.era, self._chain.era)
-        if is_reverted or self.outbox.table.is_full(len(relayed.raw)):
+        if self._is_standby or is_reverted or self.outbox.table.is_full(len(relayed.raw)):
             return
         tx_hash = keccak256(relayed.raw)
         if not relayed.is_repeat:  # a user may send a dropped transaction again
@@ -369,6 +432,7 @@ class OutboxService:
         """Sync whenever a reply waits for it. Compact only between syncs, since a stalled disk would block the loop."""
         compact_at = -math.inf
         while self._journal is not None:
+            await self._awake.wait()
             started_at = self._now()
             if started_at >= compact_at:
                 compact_at = started_at + SYNC_INTERVAL_S
@@ -440,7 +504,7 @@ class OutboxService:
 
     def _rewrite_journals(self) -> None:
         """Store what a rewind has changed. Its transactions leave the sealed journal once the outbox's has them."""
-        if self._compact_journal():
+        if self.is_awake and self._compact_journal():
             self._write(self._sealed_journal, lambda journal: journal.replace(self.outbox.sealed))
 
     # Executing actions
@@ -471,6 +535,8 @@ class OutboxService:
             self._execute_actions(self.outbox.on_receipt_lookup(tx_hash, number))
 
     def _execute_actions(self, actions: list[Action]) -> None:
+        if not self.is_awake and len(self.outbox.table):
+            self.wake()
         self._schedule_flush()
         removed: dict[bytes, str] = {}
         sealed_count = 0
@@ -529,6 +595,7 @@ class OutboxService:
             outcomes = await self.pools[target.url].watch(target.forward(transactions, self._chain.era))
         except (RpcNoResponse, RpcRejected):
             outcomes = None
+        self._pool_responded.set()
         if self.targets.by_url.get(action.target) is not target:  # it was removed meanwhile
             return
         if outcomes is None:
@@ -539,6 +606,7 @@ class OutboxService:
 
     async def _tick_loop(self) -> None:
         while True:
+            await self._awake.wait()
             await asyncio.sleep(TICK_S)
             for tx_hash in self.admission.overdue_hashes(self._now()):
                 self._execute_actions(self.outbox.on_reply_timeout(tx_hash))
@@ -547,10 +615,12 @@ class OutboxService:
                 self._execute_actions(self.outbox.bypass_targets(self._now(), absent, self.admission.awaiting_hashes()))
             self._execute_actions(self.outbox.tick(self._now()))
             self.admission.fail_unsynced()
+            await self._sleep_if_idle()
 
     async def _expiry_loop(self) -> None:
         interval_s = max(self.settings.lifetime_s / CHECKS_PER_LIFETIME, TICK_S)
         while True:
+            await self._awake.wait()
             started_at = self._now()
             for sender in self.outbox.waiting_senders(started_at - interval_s):
                 await self.check_sender(sender)

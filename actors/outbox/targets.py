@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any
 
 from flashblocks.actors.links.deadlines import Deadlines
@@ -60,8 +61,9 @@ class PoolTarget:
         self.direct_nonces = BoundedDict[bytes, int](DIRECT_SENDERS_MAX)
         """The highest nonce of each of the latest senders that have used the pool's own port."""
         self._on_change = on_change
-        self._expects_link_until = self._now() + FIRST_LINK_S_MAX
-        self._link = platform.forwarding_client(
+        self._expects_link_until = 0.0
+        self._create_link = partial(
+            platform.forwarding_client,
             url,
             self._on_link_change,
             secret=secret,
@@ -70,6 +72,7 @@ class PoolTarget:
             on_direct_send=self._on_direct_send,
             on_relayed=on_relayed,
         )
+        self._link = self._create_link()
         self.rpc = platform.rpc_client(url, timeout_s=RESPONSE_S_MAX)
         self._admin = platform.rpc_client(url, timeout_s=RESPONSE_S_MAX, jwt_secret=secret)
         self._send_lock = asyncio.Lock()
@@ -82,7 +85,15 @@ class PoolTarget:
 
     def start(self) -> None:
         """Start connecting the link."""
+        self._expects_link_until = self._expects_link_until or self._now() + FIRST_LINK_S_MAX
         self._link.start()
+
+    def stop(self) -> Awaitable[None]:
+        """Give up the link until the next `start`. Await the result to close it."""
+        link = self._link
+        self._link = self._create_link()
+        self.responded = False
+        return link.close()
 
     async def close(self) -> None:
         """Close the connections."""

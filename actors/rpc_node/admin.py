@@ -1,7 +1,8 @@
 """The rpc-node's `admin_drop…` methods: one call reaches every ingress, and through them every pool.
 
 The node does not authenticate these calls itself. It forwards the caller's token and lets the ingresses decide.
-Afterwards it removes the transactions from its own table, so that the `pending` nonce no longer counts them.
+Afterwards it removes the transactions from its standby and its own table, so that they are not resent, and the
+`pending` nonce no longer counts them.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.fan_out import ask_all
 from flashblocks.actors.links.jsonrpc.operator_methods import DropMethods
 from flashblocks.actors.links.platform import Platform
+from flashblocks.actors.rpc_node.standby import Standby
 from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import to_bytes
@@ -27,9 +29,12 @@ RESPONSE_S_MAX = 20.0  # an ingress waits for its slowest pool
 class RpcAdmin(DropMethods):
     """Forwards `admin_drop…` calls to `urls`: the ingresses, or the execution clients if there is no ingress."""
 
-    def __init__(self, view: ChainView, sent: SentTransactions, urls: Sequence[str], platform: Platform) -> None:
+    def __init__(
+        self, view: ChainView, sent: SentTransactions, standby: Standby, urls: Sequence[str], platform: Platform
+    ) -> None:
         self._view = view
         self._sent = sent
+        self._standby = standby
         self._backends = [platform.rpc_client(url, timeout_s=RESPONSE_S_MAX) for url in urls]
 
     async def close(self) -> None:
@@ -57,6 +62,7 @@ class RpcAdmin(DropMethods):
         outcomes = (await ask_all(self._backends, lambda each: each.call(method, *params, headers=headers))).values()
         responses = [outcome for outcome in outcomes if not isinstance(outcome, Exception)]
         if responses:
+            await self._standby.drop(method, *params)
             for tx_hash in local_hashes:
                 if self._view.find_transaction(tx_hash) is None:
                     self._sent.discard(tx_hash)

@@ -129,7 +129,7 @@ class PendingDriver:
         self.flashblock_count = 0
         self.on_diverged: Callable[[], None] = lambda: None
         self._was_contradicted = False  # after the last poll, and the search for a rewind that followed it
-        self._is_dev_chain = is_dev_chain
+        self.is_dev_chain = is_dev_chain
         self._now = platform.monotonic
         self._log = log
         self._trace = trace
@@ -230,7 +230,7 @@ class PendingDriver:
     def forwarded_era(self) -> int:
         """Return the era with which a transaction is forwarded now. Only a development chain's rewinds drop any."""
         lineage = self.machine.lineage
-        return lineage.era if self._is_dev_chain and lineage.head is not None else UNKNOWN_ERA
+        return lineage.era if self.is_dev_chain and lineage.head is not None else UNKNOWN_ERA
 
     def dev_chain_position(self) -> DevChainPosition | None:
         """Return what a pool must agree with, or None unless this is a development chain that has been rewound."""
@@ -317,7 +317,7 @@ class PendingDriver:
             self.metrics.upstream.count("unexpected_block_order", reason=DUPLICATE)  # another proxy's copy: not decoded
             return
         try:
-            arrival = event_from_frame(frame, is_dev_chain=self._is_dev_chain)
+            arrival = event_from_frame(frame, is_dev_chain=self.is_dev_chain)
         except WireError as error:
             self._on_malformed_flashblock(error)
             return
@@ -331,7 +331,7 @@ class PendingDriver:
             return  # upstream websocket-proxy implementations send empty messages as pings
         self.metrics.upstream.count("upstream_messages")
         try:
-            arrival = event_from_foreign(self._foreign.read(message), is_dev_chain=self._is_dev_chain)
+            arrival = event_from_foreign(self._foreign.read(message), is_dev_chain=self.is_dev_chain)
         except WireError as error:
             self._on_malformed_flashblock(error)
             return
@@ -439,11 +439,12 @@ class PendingDriver:
                 self._log.error("chain rewound", block=block.number, hash=block.hash)
                 self._publisher.publish_head_change(await self._local.rewind(block), self.chain.head)
             case _CompleteRewind(lineage):
+                begins_era = self._local.lineage is None or self._local.lineage.ends_with_rewind_to(lineage.era)
                 self._local.lineage = lineage
                 before, self.rewind_epoch = self.rewind_epoch, lineage.rewind_epoch
                 if self.rewind_epoch > before:
                     self.era = lineage.era
-                    self._publisher.publish(ChainRewound(self.rewind_epoch))
+                    self._publisher.publish(ChainRewound(self.rewind_epoch, begins_era))
             case actions.InvalidateAction():
                 self._invalidate(action)
             case actions.ReportDropAction(reason, number, index):

@@ -14,15 +14,16 @@ from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
 from flashblocks.actors.links.jsonrpc.caller import CALLER, EARLIER_CALLS
-from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.actors.rpc_node.forwarder import TransactionForwarder
+from flashblocks.actors.rpc_node.hand_over import HandOver
 from flashblocks.actors.rpc_node.inclusion_waiters import InclusionWaiters
 from flashblocks.actors.rpc_node.ingresses import Ingresses
 from flashblocks.actors.rpc_node.pool_lookup import PoolLookup
 from flashblocks.actors.rpc_node.send_pacer import SendPacer
+from flashblocks.actors.rpc_node.standby import Standby
 from flashblocks.actors.rpc_node.suggested_tip import SuggestedTip
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import authorities_of
@@ -32,13 +33,11 @@ from flashblocks.execution.rpc.serialization import receipt_json
 from flashblocks.fork.requests import StateKey
 from flashblocks.rpc_node.chain_updates import ChainUpdate, FlashblockAppended, HeadChanged, TransactionAccepted
 from flashblocks.rpc_node.sent_transactions import SentTransactions
-from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 from flashblocks.wire.keys import Secret
-from flashblocks.wire.transactions import UNKNOWN_ERA
 
 SENDS_IN_FLIGHT_MAX = 2_048
 """From their arrival until an ingress has decided. Two full JSON-RPC batches fit."""
@@ -49,8 +48,7 @@ NONCE_QUERIES_MAX = 10_000  # accounts whose last nonce query is remembered
 ETHERS_NONCE_CACHE_S = 0.25
 """How long ethers caches a nonce query (ethers issue 5165).
 
-If it gets a receipt sooner, it reuses the nonce for the next transaction. In Node.js, ethers is the client that sends
-no User-Agent.
+If it gets a receipt sooner, it reuses the nonce for the next transaction.
 """
 GAP_GRACE_S = 0.25  # for transactions sent concurrently, which may arrive out of order
 GAP_POLL_S = 0.05
@@ -77,10 +75,9 @@ class RpcSender:
         driver: PendingDriver,
         sent: SentTransactions,
         ingress_urls: Sequence[str],
-        peers: ExecutionPeers,
+        standby: Standby,
         publish: Callable[[ChainUpdate], None],
         trace: SendTrace,
-        log: Logger,
         *,
         receipt_s_max: float,
         trusted_proxies: Container[str] = (),
@@ -97,24 +94,17 @@ class RpcSender:
         self._sent = sent
         self._publish = publish
         self._trace = trace
-        self.ingresses = Ingresses(ingress_urls, platform)
+        self.standby = standby
+        standby.on_dropped = self._on_dropped
+        self.ingresses = Ingresses(ingress_urls, secret, self._on_dropped, platform)
+        self._hand_over = HandOver(standby, self.ingresses)
         self._forwarder = TransactionForwarder(
-            self.ingresses,
-            peers,
-            sent,
-            self._is_executable,
-            view.is_included,
-            driver.forwarded_era,
-            self._on_dropped,
-            secret,
-            trace.peer_waits,
-            log,
-            platform,
+            self.ingresses, standby, self._is_executable, view.is_included, driver.forwarded_era, trace.peer_waits
         )
         self._pacer = SendPacer()
         self._in_flight = 0
         self._tip = SuggestedTip(self.ingresses, platform.monotonic)
-        self._lookup = PoolLookup(sent, self.ingresses, peers, driver.dev_chain_position)
+        self._lookup = PoolLookup(sent, standby, self.ingresses, driver.peers, driver.dev_chain_position)
         self._waiters = InclusionWaiters()
         self._forwarding: dict[tuple[bytes, int], _Forwarding] = {}  # by sender and nonce
         self._nonce_queried_at = BoundedDict[bytes, float](NONCE_QUERIES_MAX)  # account → time of its last nonce query
@@ -131,13 +121,20 @@ class RpcSender:
         }
 
     def start(self) -> None:
-        """Start connecting to the ingresses."""
-        self._forwarder.start()
+        """Restore the standby's transactions, and start connecting to the ingresses."""
+        self.standby.start()
+        self.ingresses.start()
+
+    async def run(self) -> None:
+        """Run the standby until cancelled. An exception is a bug."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.standby.service.run())
+            tasks.create_task(self._hand_over.run())
 
     async def close(self) -> None:
-        """Close the connections."""
-        await self._forwarder.close()
+        """Close the connections and the standby's journal."""
         await self.ingresses.close()
+        await self.standby.service.close()
 
     # RPC methods
 
@@ -337,8 +334,8 @@ class RpcSender:
 
     def _on_update(self, update: ChainUpdate) -> None:
         if isinstance(update, HeadChanged):
-            if self._driver.forwarded_era() == UNKNOWN_ERA:  # a development chain drops them
-                self._forwarder.on_discarded(tx for block in reversed(update.removed) for tx in block.transactions)
+            if update.removed:
+                self.ingresses.hand_over_due.set()  # the standby has enqueued its transactions again
             for block in update.added:
                 self._sent.on_sealed(block.transactions)
                 self._waiters.wake(tx.hash for tx in block.transactions)
@@ -347,6 +344,7 @@ class RpcSender:
 
     def _on_dropped(self, tx_hash: bytes, reason: str) -> None:
         """Free the nonce of a transaction that an ingress dropped, and wake the calls that wait for it."""
+        self._hand_over.on_dropped(tx_hash, reason)
         if self._sent.on_dropped(tx_hash, reason):
             self._trace.on_dropped(tx_hash, time.time(), reason)
         self._waiters.wake([tx_hash])

@@ -20,6 +20,7 @@ from flashblocks.actors.component.options import (
 from flashblocks.actors.component.trusted_proxies import LOCAL, named_proxies
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import excluded
+from flashblocks.actors.outbox.settings import Settings as IngressSettings
 from flashblocks.actors.rpc_node.keys import UnlockAccounts
 
 
@@ -33,7 +34,8 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
         int, Meta(description="Port for JSON-RPC (HTTP and WebSocket), health checks and metrics; 0 picks a free port")
     ] = 8545
     data_dir: Annotated[
-        str, Meta(description="Directory for the chain and traces; if empty, the chain is kept in memory only")
+        str,
+        Meta(description="Directory for the chain, the standby's journal and traces; if empty, nothing is stored"),
     ] = ""
     archive: Annotated[bool, Meta(description="Serve the state of every block, not only of the last 128")] = True
     keep_blocks: KeepBlocks = 0
@@ -49,7 +51,7 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
         tuple[str, ...],
         Meta(
             description="JSON-RPC URLs of the ingresses to forward transactions to, in order of preference; if empty, "
-            "transactions go directly to the execution clients"
+            "the node's standby ingress forwards them to the execution clients"
         ),
     ] = ()
     conductor_urls: Annotated[
@@ -140,6 +142,19 @@ class Settings(CallLimits, frozen=True, kw_only=True, forbid_unknown_fields=True
             "for operator methods. `*` is every peer; `local` trusts localhost's header without requiring a JWT"
         ),
     ] = (LOCAL,)
+
+    def of_standby(self, *, is_dev_chain: bool) -> IngressSettings:
+        """Return the settings of the standby ingress. Its limits are an ingress's defaults."""
+        return IngressSettings(
+            name=self.name,
+            data_dir=self.data_dir,
+            genesis_path=self.genesis_path,
+            target_urls=self.execution_urls,
+            jwt_secret_path=self.jwt_secret_path,
+            rewindable=is_dev_chain,
+            per_ip_rate=0,  # the node has its own
+            trusted_proxy_addresses=(),
+        )
 
     @property
     def deposit_urls(self) -> tuple[str, ...]:

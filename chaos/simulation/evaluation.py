@@ -15,7 +15,7 @@ The simulator's rules make these allowances:
   conductor has no L1 client, and learns of the reorg only from that reset.
 - "nonce reused" does not apply if no copy of the transaction can be reached: no reachable pool has it throughout the
   query, and the ingress is down or has lost a sector of its disk. A power loss of the ingress, or its restart together
-  with a builder, counts only if the transaction has bypassed it, or after a rewind.
+  with a builder, counts only if a standby has accepted the transaction, or after a rewind.
 - "dropped transaction mined" exempts a transaction that waited at the snapshot, or until a rewind that the rpc-node had
   yet to receive, if no rewind followed that revert: a revert queues it again. It also exempts one whose send got no
   response, which may arrive after the rewind.

@@ -22,6 +22,7 @@ from flashblocks.actors.rpc_node.divergence_guard import DIVERGED
 from flashblocks.chaos import history
 from flashblocks.chaos.checking.checker import Violation
 from flashblocks.chaos.simulation.commit_log import CommitLog
+from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.network import Network, split_url
 from flashblocks.chaos.simulation.observer import EventRecorder
 from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
@@ -80,7 +81,8 @@ class _Sent:
     builders: list[object]
     rewind_count: int
     ingress_power_losses: int = 0
-    has_bypassed_ingress: bool = False
+    standby_disk: DataDirectory | None = None
+    """That of the accepting rpc-node, if the transaction has not reached the ingress."""
     accepted_at: float = math.inf
     description: str = ""
     is_in_flight: bool = False
@@ -101,8 +103,8 @@ class Wallets:
     design. So a transaction must be sealed only if no rewind follows it, and must not be sealed after one that does.
 
     The ingress and the pools back each other up. While neither can report a transaction, its nonce can be offered
-    again. A restarted ingress must have it, also after a power loss. The wallet resends it only if it has bypassed
-    the ingress, if the ingress's disk is damaged, or after a rewind: its flashblock may have stood in for the sync.
+    again. A restarted ingress or standby must have it, also after a power loss. The wallet resends it only if
+    that disk is damaged, or after a rewind: its flashblock may have stood in for the sync.
     """
 
     def __init__(
@@ -245,7 +247,8 @@ class Wallets:
             if not self._rewindable:
                 used[nonce] = sent
             sent.accepted_at = now()
-            sent.has_bypassed_ingress = not self._has_reached_ingress(sent, sent_at)
+            if not self._has_reached_ingress(sent, sent_at):
+                sent.standby_disk = self._network.slots[_name_of(accepted_by)].disk
             sent.description = (
                 f"{tx_hash} (nonce {nonce} of {data(account.address)[:8]}, "
                 f"accepted by {_name_of(accepted_by)} at {now():.3f} s)"
@@ -266,10 +269,13 @@ class Wallets:
             if not is_ingress_up and (has_builder_restarted or is_rewound):
                 return
             disk = self._ingress.disk
-            may_be_unsynced = earlier.has_bypassed_ingress or is_rewound or disk.is_damaged
+            keeper = earlier.standby_disk or disk
+            may_be_lost = is_rewound or keeper.is_damaged or keeper.is_replaced
+            may_lack_it = may_be_lost or earlier.standby_disk is not None
             has_lost_power = disk.power_losses != earlier.ingress_power_losses
-            if ingress is not earlier.ingress and may_be_unsynced and (has_builder_restarted or has_lost_power):
-                await self._send(earlier, node)
+            if ingress is not earlier.ingress and may_lack_it and (has_builder_restarted or has_lost_power):
+                if may_be_lost:
+                    await self._send(earlier, node)
                 return
         text = f"at {self._platform.monotonic():.3f} s {_name_of(node)} offered the nonce of {earlier.description}"
         self._reuses.append((earlier.hash, text))

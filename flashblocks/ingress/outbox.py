@@ -56,10 +56,11 @@ class Outbox:
         resend_after_s: float = RESEND_AFTER_S,
         lifetime_s: float = LIFETIME_S,
         batch_interval_s: float = BATCH_INTERVAL_S,
+        broadcasts: bool = False,
     ) -> None:
         self.table = TransactionTable(limits)
         self.queues = TargetQueues(targets, batch_interval_s)
-        self.router = TargetRouter()
+        self.router = TargetRouter(broadcasts=broadcasts)
         self.drop_reasons = BoundedDict[bytes, str](DROPPED_REMEMBERED_MAX)
         """The reason, by hash, for each accepted transaction that was dropped and not resent; newest last."""
         self._unincludable = BoundedDict[bytes, Rejection](DROPPED_REMEMBERED_MAX)
@@ -103,11 +104,11 @@ class Outbox:
         self.router.defer_broadcast(now, transaction.hash)
         return actions
 
-    def drop(self, hashes: Iterable[bytes]) -> list[Action]:
-        """Drop transactions at the operator's request. Preconfirmed transactions are committed and stay."""
+    def drop(self, hashes: Iterable[bytes], reason: str = DROPPED_BY_OPERATOR.message) -> list[Action]:
+        """Drop transactions at the request of an operator or another ingress. Preconfirmed transactions stay."""
         actions: list[Action] = []
         for entry in self._unincluded(hashes):
-            actions += self._drop(entry, DROPPED_BY_OPERATOR, "dropped", DROPPED_BY_OPERATOR.message)
+            actions += self._drop(entry, DROPPED_BY_OPERATOR, "dropped", reason)
         return actions
 
     def forget_drop(self, tx_hash: bytes) -> None:

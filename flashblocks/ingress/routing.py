@@ -9,6 +9,7 @@ A single report does not prove that a builder has taken over: a former leader's 
 restarts or wakes up. The previous builder therefore gets transactions at once too, until the next report.
 """
 
+import math
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
@@ -23,10 +24,43 @@ After this long without a report, assume that a fallback EL or an external build
 """
 
 
-class TargetRouter:
-    """Tracks the active builder and the transactions not yet broadcast to the other targets. Times are in seconds."""
+class PoolAge:
+    """Since when a pool has kept what it was sent, and since when it is the active builder's.
 
-    def __init__(self) -> None:
+    `restarted_at` is None at a client's first start, before which its pool can have lost nothing.
+    """
+
+    def __init__(self, restarted_at: float | None) -> None:
+        self._restarted_at = restarted_at
+        self._building_since = self._reported_at = -math.inf
+
+    def on_building(self, now: float) -> None:
+        """Record that the pool's builder reports a block."""
+        if not self._is_building(now):
+            self._building_since = now
+        self._reported_at = now
+
+    def on_following(self) -> None:
+        """Record that another client has built a flashblock."""
+        self._reported_at = -math.inf
+
+    def describe(self, now: float) -> dict[str, float]:
+        """Return `pool_age` for `flashblocks_status`."""
+        age = {} if self._restarted_at is None else {"up_s": now - self._restarted_at}
+        return age | ({"building_s": now - self._building_since} if self._is_building(now) else {})
+
+    def _is_building(self, now: float) -> bool:
+        return now <= self._reported_at + BUILDER_SILENCE_S_MAX
+
+
+class TargetRouter:
+    """Tracks the active builder and the transactions not yet broadcast to the other targets. Times are in seconds.
+
+    A standby `broadcasts` every transaction at once, because other rpc-nodes cannot ask it, but only the pools.
+    """
+
+    def __init__(self, *, broadcasts: bool = False) -> None:
+        self._broadcasts = broadcasts
         self._builder: str | None = None  # the target that builds the next block
         self._previous_builder: str | None = None  # the one that made the report before the last
         self._builder_reported_at = 0.0
@@ -61,9 +95,9 @@ class TargetRouter:
     def immediate_targets(self, targets: Iterable[str]) -> list[str]:
         """Return the targets that receive every transaction immediately."""
         builders = self._builder, self._previous_builder
-        return [
-            target for target in targets if self._builder is None or target in builders or target not in self._linked
-        ]
+        if self._builder is None or self._broadcasts:
+            return list(targets)
+        return [target for target in targets if target in builders or target not in self._linked]
 
     def defer_broadcast(self, now: float, tx_hash: bytes) -> None:
         """Schedule a later broadcast for a transaction that was forwarded to the immediate targets only."""

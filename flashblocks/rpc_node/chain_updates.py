@@ -95,6 +95,7 @@ class ChainRewound(msgspec.Struct, frozen=True):
     """A rewind, possibly of only the open block, has been fully applied to this node's chain."""
 
     epoch: int
+    begins_era: bool = True
 
 
 class TransactionAccepted(msgspec.Struct, frozen=True):

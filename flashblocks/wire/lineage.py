@@ -53,6 +53,13 @@ class Lineage(msgspec.Struct, frozen=True):
         """Return whether a report from `epoch` is older than the newest rewind, which may have kept its block."""
         return 0 < epoch < self.rewind_epoch
 
+    def ends_with_rewind_to(self, era: int) -> bool:
+        """Return whether a newer rewind into `era` ends this era. One that is only committed again does not.
+
+        After the Raft log was wiped, the eras count from the start again, so that an equal one is a coincidence.
+        """
+        return era != self.era or (self.rewind_epoch > 0 and not self.rewinds)
+
     def restarted_in(self, epoch: int) -> Lineage:
         """Return the lineage after the Raft log was wiped and has reached `epoch` again, so that its rewinds apply."""
         return Lineage(min(self.rewind_epoch, epoch), self.era)

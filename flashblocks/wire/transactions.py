@@ -31,6 +31,8 @@ CODE_RELAY_AGAIN = 4
 UNKNOWN_ERA = -1
 EARLIER_ERA_MESSAGE = "busy: the chain is being rewound; try again"
 """The rejection of a transaction from before a rewind that has dropped all transactions."""
+NONCE_UNKNOWN = "the pending nonce is unknown"
+NONCE_UNKNOWN_MESSAGE = f"{NONCE_UNKNOWN}: an ingress or a pool that may have a transaction does not respond; try again"
 MAYBE_SENT = "the transaction may have been sent"
 NOT_STORED_MESSAGE = f"the ingress cannot write to its disk; {MAYBE_SENT}"
 """The reply of an ingress that forwards the transaction, but would lose it in a power loss."""

@@ -15,6 +15,7 @@ import math
 import time
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, Self, TypeVar
 from urllib.parse import urlsplit
@@ -120,15 +121,37 @@ class Peer:
         self._unanswered_since = 0.0
         self._pinged_at: float | None = None
         self._silent_since = 0.0
+        self._heard_at = -math.inf
+        self._lost_at = math.inf
         self._stalls = deque[tuple[float, float]](maxlen=STALLS_MAX)  # when a ping was answered, and after how long
         self._timer: asyncio.TimerHandle | None = None
         self._ping_client: RpcClient | None = None  # its own, so that a ping does not queue behind slow calls
         self._ping_task: asyncio.Task[None] | None = None
         self._tasks = Tasks()
 
-    def is_silent_for(self, seconds: float) -> bool:
-        """Return whether the peer has counted as silent for at least this long."""
-        return self.is_silent and self.group.now() >= self._silent_since + seconds
+    @property
+    def silent_s(self) -> float | None:
+        """For how long the peer has counted as silent, or None if it does not."""
+        return self.group.now() - self._silent_since if self.is_silent else None
+
+    @property
+    def unheard_s(self) -> float:
+        """The time since the peer was last known to run."""
+        return self.group.now() - self._heard_at
+
+    @property
+    def lost_s(self) -> float:
+        """The time since the peer was found to be silent or down, or 0 if it has been heard since."""
+        return max(self.group.now() - self._lost_at, 0.0)
+
+    def on_heard(self) -> None:
+        """Record that the peer runs."""
+        self._heard_at = self.group.now()
+        self._lost_at = math.inf
+
+    def on_lost(self) -> None:
+        """Record that the peer is silent or down."""
+        self._lost_at = min(self._lost_at, self.group.now())
 
     def deprioritize(self) -> None:
         """Prefer the other peers for the next `DEPRIORITIZE_S` seconds."""
@@ -154,9 +177,15 @@ class Peer:
 
     def _on_call_done(self, started_at: float, future: asyncio.Future[Any]) -> None:
         self._calls -= 1
-        if not future.cancelled() and (
-            not isinstance(future.exception(), RpcNoResponse) or self._is_prompt(started_at)
-        ):
+        if not future.cancelled():
+            self._on_outcome(started_at, has_responded=not isinstance(future.exception(), RpcNoResponse))
+
+    def _on_outcome(self, started_at: float, *, has_responded: bool) -> None:
+        if has_responded:
+            self.on_heard()
+        else:
+            self.on_lost()
+        if has_responded or self._is_prompt(started_at):
             self._on_response()
 
     def _is_prompt(self, started_at: float) -> bool:
@@ -196,6 +225,7 @@ class Peer:
                 self._set_timer(now + min(OWN_STALL_FACTOR * (now - due), PING_S_MAX))
             else:
                 self._silent_since = now
+                self.on_lost()
                 self._set_silent(True)
         elif due < self._unanswered_since + HEDGE_AFTER_S:
             self._set_timer(self._unanswered_since + HEDGE_AFTER_S)
@@ -219,13 +249,12 @@ class Peer:
             started_at = self.group.now()
             self.group.calls["ping"] += 1
             try:
-                await self._ping_client.call(PING_METHOD)
-            except RpcRejected:
-                pass
+                with suppress(RpcRejected):
+                    await self._ping_client.call(PING_METHOD)
             except RpcNoResponse:
-                if not self._is_prompt(started_at):
-                    continue
-            self._on_response()
+                self._on_outcome(started_at, has_responded=False)
+            else:
+                self._on_outcome(started_at, has_responded=True)
 
     def _set_silent(self, is_silent: bool) -> None:
         self.is_silent = is_silent

@@ -31,8 +31,10 @@ class NonceAnswer(NamedTuple):
     next_nonce: int
     pooled: Container[str] = ()
     """The decimal nonces of a pool's transactions, including those behind a gap."""
-    links: float = math.inf
-    """How many links a pool has accepted since its start, if it was asked and says so."""
+    up_s: float = math.inf
+    """The time since a pool's restart, if it was asked and says so."""
+    building_s: float | None = None
+    """Likewise, for how long it has been the active builder's."""
 
 
 async def query_pool(
@@ -41,25 +43,26 @@ async def query_pool(
     position: DevChainPosition | None,
     *,
     lists_pooled: bool = True,
-    counts_links: bool = False,
+    asks_age: bool = False,
     timeout_s: float = POOL_QUERY_S_MAX,
 ) -> NonceAnswer:
     """Ask an execution client for the sender's `pending` nonce, and optionally for those in its pool.
 
-    The list and the count of links have requests of their own, so that the nonce counts even if they fail or are late,
+    The list and the pool's age have requests of their own, so that the nonce counts even if they fail or are late,
     or if the client refuses batches.
     """
     ask = partial(_query_object, client, timeout_s)
     listing = asyncio.create_task(ask("txpool_contentFrom", data(sender))) if lists_pooled else None
-    counting = asyncio.create_task(ask("flashblocks_status")) if counts_links else None
+    reporting = asyncio.create_task(ask("flashblocks_status")) if asks_age else None
     try:
         nonce = await _query_nonce(client, sender, position, timeout_s)
-        content, status = [{} if each is None else await each for each in (listing, counting)]
+        content, status = [{} if each is None else await each for each in (listing, reporting)]
     finally:
-        for task in filter(None, (listing, counting)):
+        for task in filter(None, (listing, reporting)):
             task.cancel()
     pooled = {each for listed in content.values() if isinstance(listed, dict) for each in listed}
-    return NonceAnswer(nonce, pooled, status.get("links_accepted", math.inf))
+    age = status.get("pool_age", {})
+    return NonceAnswer(nonce, pooled, age.get("up_s", math.inf), age.get("building_s"))
 
 
 async def _query_nonce(client: RpcClient, sender: bytes, position: DevChainPosition | None, timeout_s: float) -> int:

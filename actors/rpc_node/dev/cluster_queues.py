@@ -102,10 +102,12 @@ class ClusterQueues:
 
     def _with_sent_here(self, queues: Iterable[list[bytes]]) -> list[bytes]:
         local = [tx.raw for tx_hash in self._sent.hashes() if (tx := self._sent.get(tx_hash)) is not None]
+        local += [tx.raw for tx in self._sender.standby.transactions()]
         return list(dict.fromkeys([*local, *(raw for raws in queues for raw in raws)]))
 
     async def drop(self, method: str, *params: Any) -> None:
         """Call an `admin_` drop method on every ingress and pool. Raise RpcError if one may keep the transactions."""
+        await self._sender.standby.drop(method, *params)
         await asyncio.gather(*(_drop_at_ingress(ingress, method, params) for ingress in self.ingresses))
         await asyncio.gather(*(_drop_at_pool(pool, method, params) for pool in self._pools))
 
@@ -123,6 +125,7 @@ class ClusterQueues:
 
         builders = [pool for pool in self._pools if pool.url in kept.bundles]
         pools = await call_all(builders, "admin_exportTxpool")
+        await self._sender.standby.drop("admin_clearTxpool")
         # An ingress responds once it has cleared every pool.
         await asyncio.gather(call_all(self.ingresses, "admin_clearTxpool"), drop_deposits())
         return {url: pool["era"] for url, pool in pools.items()}
@@ -147,8 +150,8 @@ class ClusterQueues:
         return era == UNKNOWN_ERA or report.get("era", UNKNOWN_ERA) in (UNKNOWN_ERA, era, self._driver.era)
 
     def _on_update(self, update: ChainUpdate) -> None:
-        """Empty this node's queue at any rewind, as the ingresses and pools do. Another node may have asked for it."""
-        if isinstance(update, ChainRewound):
+        """Empty this node's queue at any revert, as the ingresses and pools do. Another node may have asked for it."""
+        if isinstance(update, ChainRewound) and update.begins_era:
             self._sent.clear()
 
     async def _deposits(self) -> tuple[frozenset[str], set[bytes]]:

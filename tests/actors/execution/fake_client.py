@@ -18,6 +18,7 @@ from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import TransactionPool
 from flashblocks.execution.pool.validation import PoolHead, decode_for_pool
 from flashblocks.execution.primitives.transaction import Transaction, recover_sender
+from flashblocks.ingress.routing import PoolAge
 from flashblocks.wire import transactions as handover
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes
 from flashblocks.wire.jsonrpc import RpcError
@@ -50,6 +51,8 @@ class FakeExecutionClient:
         self.spec, self.genesis, self.state = load_genesis(default_genesis())
         self.pool = TransactionPool(self.spec, PoolHead.from_header(self.spec, self.genesis.header, self.state))
         self.recovered = 0
+        self._now = platform.monotonic
+        self.age = PoolAge(None)
         intake = PoolIntake(self.pool, self.recover, lambda tx_hash: None, trust_senders=secret is not None)
         self.blocks: list[list[str]] = [[]]
         self.forwarding = ForwardingEndpoint(intake.receive, secret, dropped=lambda: self.pool.drop_reasons)
@@ -65,6 +68,7 @@ class FakeExecutionClient:
                 "eth_getTransactionCount": self.nonce,
                 "txpool_contentFrom": self.content_from,
                 "eth_getBalance": self.balance,
+                "flashblocks_status": self.status,
                 "eth_sendRawTransaction": self.send,
             },
             name="fake execution client",
@@ -86,6 +90,13 @@ class FakeExecutionClient:
     async def drop(self, tx_hash: str) -> bool:
         """Drop a transaction, like a real client's admin_dropTransaction."""
         return bool(self.pool.drop_by_operator((to_bytes(tx_hash),)))
+
+    def announce_building(self) -> None:
+        self.age.on_building(self._now())
+        self.forwarding.notify_building()
+
+    async def status(self) -> dict[str, Any]:
+        return {"pool_age": self.age.describe(self._now())}
 
     async def chain_id(self) -> str:
         return quantity(self.spec.chain_id)

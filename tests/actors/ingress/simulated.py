@@ -47,8 +47,13 @@ async def spawn_ingress(
 
 async def announce_builder(pool: ComponentSlot) -> None:
     """Make the ingresses treat this pool as that of the active builder."""
-    pool.process.run_inside(pool.component.forwarding.notify_building)
+    pool.process.run_inside(pool.component.announce_building)
     await asyncio.sleep(0.01)
+
+
+def accepted_by(slot: ComponentSlot) -> float:
+    """Return how many transactions an ingress, or an rpc-node's standby, has accepted."""
+    return slot.component.server.registry.get_sample_value("ingress_transactions_accepted_total")
 
 
 def rejections_by_cause(ingress: ComponentSlot) -> dict[str, float]:

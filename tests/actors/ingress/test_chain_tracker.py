@@ -33,7 +33,7 @@ class Listener:
     def on_sealed(self, number: int, hashes: Sequence[bytes]) -> None:
         self.calls.append(f"sealed {number}")
 
-    def on_rewind(self, number: int) -> None:
+    def on_rewind(self, number: int, *, clear: bool) -> None:
         self.calls.append(f"rewind {number}")
 
 

@@ -9,15 +9,15 @@ from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.links.jsonrpc.hedging import DEPRIORITIZE_S
 from flashblocks.actors.links.websocket.transaction_link import OutgoingTransaction
 from flashblocks.actors.outbox.service import SYNC_INTERVAL_S
-from flashblocks.actors.rpc_node.forwarder import NOT_STORED_S_MAX
 from flashblocks.chaos.simulation.data_directory import DISK_OVERRIDES, DataDirectory
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.ingress.sync_gate import SYNC_S_MAX
+from flashblocks.rpc_node.send_rules import NOT_STORED_S_MAX
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.transactions import MAYBE_SENT, NOT_STORED_MESSAGE
 from tests.actors.ingress.ingress_harness import DELIVERY_S, IngressHarness, transfer
-from tests.actors.ingress.simulated import SEND, announce_builder, client_of, spawn_ingress, url_of
+from tests.actors.ingress.simulated import SEND, accepted_by, announce_builder, client_of, spawn_ingress, url_of
 from tests.actors.ingress.wallet import Wallet
 from tests.support.stubs import raising
 from tests.support.virtual_clock import World, now, on_virtual_clock
@@ -213,10 +213,6 @@ class Edge(Wallet):
     def held(self) -> list[int]:
         return [ingress.component.status()["held"] for ingress in self.ingresses]
 
-    def count_bypasses(self) -> float:
-        labels = {"peer": "execution client", "purpose": "send"}
-        return self.nodes[0].component.server.registry.get_sample_value("flashblocks_peer_calls_total", labels) or 0
-
 
 @pytest.mark.parametrize("fault", FAULTS)
 @on_virtual_clock
@@ -234,18 +230,18 @@ async def test_sends_go_to_another_ingress_and_return_once_the_disk_has_recovere
     setattr(edge.ingresses[0].disk, fault, 0)
     await asyncio.sleep(STALL_S)
     await edge.send(4)
-    assert (edge.held(), edge.count_bypasses()) == ([3, 4], 0)
+    assert (edge.held(), accepted_by(edge.nodes[0])) == ([3, 4], 0)
 
 
 @pytest.mark.parametrize("fault", FAULTS)
 @on_virtual_clock
-async def test_only_ingress_is_not_bypassed_for_its_disk(world, tmp_path, fault):
+async def test_standby_does_not_replace_an_ingress_for_its_disk(world, tmp_path, fault):
     edge = await Edge.start(world, tmp_path, 1)
     setattr(edge.ingresses[0].disk, fault, FAULTS[fault])
     async with asyncio.timeout(NOT_STORED_S_MAX + 0.2):
         with pytest.raises(RpcRejected, match=NOT_STORED_MESSAGE):
             await edge.send(0)
-    assert (len(edge.builder.component.pool), edge.count_bypasses()) == (1, 0)
+    assert (len(edge.builder.component.pool), accepted_by(edge.nodes[0])) == (1, 0)
 
 
 @on_virtual_clock
@@ -258,5 +254,5 @@ async def test_slow_disks_neither_fail_sends_nor_multiply_them(world, tmp_path):
         sends.append(asyncio.create_task(edge.send(nonce)))
         await asyncio.sleep(0.1)
     await asyncio.gather(*sends)
-    assert (edge.held()[0], edge.count_bypasses()) == (40, 0)
+    assert (edge.held()[0], accepted_by(edge.nodes[0])) == (40, 0)
     assert edge.held()[1] <= 4, "the budget of hedged sends"

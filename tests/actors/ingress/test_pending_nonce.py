@@ -13,6 +13,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.outbox.journal import JOURNAL_FILE
 from flashblocks.actors.outbox.service import POOL_READ_ATTEMPTS_MAX, RELINK_S_MAX
 from flashblocks.actors.outbox.targets import RESPONSE_S_MAX
+from flashblocks.rpc_node.nonce_rules import DOUBT_S_MAX
 from tests.actors.execution.fake_client import signed_transfer_hex
 from tests.actors.ingress.simulated import (
     CONNECT_S,
@@ -192,11 +193,12 @@ async def test_standby_pools_have_a_transaction_behind_a_gap(world: World, tmp_p
     ingress.kill()
     wallet.builder.kill()
     await client_of(world, wallet.nodes[1]).call("eth_sendRawTransaction", signed_transfer_hex(1))
+    await asyncio.sleep(DOUBT_S_MAX)
     assert await wallet.pending_nonce(wallet.nodes[0]) == 2
 
 
 @on_virtual_clock
-async def test_ingress_and_builder_restart_before_a_bypassed_transaction_is_forwarded(world, tmp_path) -> None:
+async def test_ingress_and_builder_restart_before_a_standby_hands_over(world, tmp_path) -> None:
     wallet = Wallet(world, tmp_path)
     ingress = await wallet.add_ingress_and_two_nodes()
     ingress.kill()

@@ -10,24 +10,25 @@ from typing import Any
 import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
-from flashblocks.actors.rpc_node.forwarder import DIRECT_FORWARDS_MAX, LINK_STALL_S, MAYBE_SENT, SILENT_INGRESS_S_MAX
-from flashblocks.actors.rpc_node.pool_lookup import NONCE_S_MAX, OVERDUE_POOL_S_MAX
+from flashblocks.actors.rpc_node.forwarder import LINK_STALL_S, MAYBE_SENT
+from flashblocks.actors.rpc_node.pool_lookup import NONCE_S_MAX
 from flashblocks.chaos.simulation.network import ComponentSlot
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.ingress.rejections import Rejection
 from flashblocks.ingress.routing import BUILDER_SILENCE_S_MAX
+from flashblocks.rpc_node.nonce_rules import DOUBT_S_MAX
+from flashblocks.rpc_node.send_rules import SILENT_INGRESS_S_MAX
 from flashblocks.tracing import names
 from flashblocks.tracing.context import SLOW_S, transaction_root
 from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED
 from flashblocks.wire.keccak import keccak256
-from flashblocks.wire.transactions import PATH
+from flashblocks.wire.transactions import NONCE_UNKNOWN, PATH
 from tests.actors.execution.fake_client import signed_transfer_hex
-from tests.actors.ingress.simulated import SEND, announce_builder, client_of, spawn_ingress, url_of
+from tests.actors.ingress.simulated import SEND, accepted_by, announce_builder, client_of, spawn_ingress, url_of
 from tests.actors.ingress.wallet import ALICE, Wallet
 from tests.support.virtual_clock import World, now, on_virtual_clock
-from tests.support.waiting import until
 from tests.tracing.tracer_harness import TracerHarness, hex_id
 
 DETECTION_S = 0.4
@@ -70,6 +71,9 @@ class Edge(Wallet):
                 if sample.name == "flashblocks_peer_calls_total":
                     found[sample.labels["peer"], sample.labels["purpose"]] += int(sample.value)
         return found
+
+    def has_used_a_standby(self) -> bool:
+        return any(map(accepted_by, self.nodes))
 
     def hang(self, slot: ComponentSlot, seconds: float) -> None:
         slot.pause()
@@ -121,7 +125,7 @@ async def test_only_the_first_request_waits_for_one_of_two_ingresses(world: Worl
         assert await seconds_for(edge.send_in_turn(1, edge.nodes[:1])) < PROMPT_S
     assert await seconds_for(edge.call("eth_getTransactionByHash", UNKNOWN_HASH)) < PROMPT_S
     assert await seconds_for(edge.call("eth_maxPriorityFeePerGas")) < PROMPT_S
-    assert edge.calls()["execution client", "send"] == 0
+    assert not edge.has_used_a_standby()
     await asyncio.sleep(0.5)
     assert edge.held()[hung] == 0, "the hung ingress was tested with pings, and with no send"
     await edge.send_in_turn(1)
@@ -129,7 +133,7 @@ async def test_only_the_first_request_waits_for_one_of_two_ingresses(world: Worl
 
 
 @on_virtual_clock
-async def test_only_ingress_is_bypassed_within_a_second_and_catches_up(world: World, tmp_path: Path) -> None:
+async def test_standby_replaces_the_only_ingress_within_a_second_and_hands_over(world: World, tmp_path: Path) -> None:
     edge = await Edge.start(world, tmp_path, 1)
     edge.hang(edge.ingresses[0], 2.0)
     assert 0.7 < await seconds_for(edge.send(0)) < 1.0
@@ -139,42 +143,21 @@ async def test_only_ingress_is_bypassed_within_a_second_and_catches_up(world: Wo
     assert edge.held() == [2]
 
 
-@pytest.mark.parametrize("slow_pools", [slice(3), slice(1, 2)], ids=["all", "builder"])
 @on_virtual_clock
-async def test_burst_bypasses_a_silent_ingress_in_turns(world: World, tmp_path: Path, slow_pools: slice) -> None:
-    edge = await Edge.start(world, tmp_path, 1)
-    for pool in edge.pools[slow_pools]:
-        delay_method(pool, SEND, 0.1)
-    edge.ingresses[0].pause()
-    count = DIRECT_FORWARDS_MAX + 8
-    sends = asyncio.gather(*map(edge.send, range(count)))
-    await until(lambda: len(edge.builder.component.pool))
-    await asyncio.sleep(PROMPT_S)
-    assert len(edge.builder.component.pool) == DIRECT_FORWARDS_MAX
-    assert await seconds_for(sends) < 0.15
-    assert edge.pooled() == [count] * 3
-
-
-@on_virtual_clock
-async def test_pools_are_asked_again_while_the_ingress_is_silent(world: World, tmp_path: Path) -> None:
+async def test_standby_accepts_without_a_pool_and_delivers_later(world: World, tmp_path: Path) -> None:
     edge = await Edge.start(world, tmp_path, 1)
     edge.ingresses[0].pause()
     for pool in edge.pools:
         pool.kill()
-        asyncio.get_running_loop().call_later(2.0, pool.start)
-    assert await seconds_for(edge.send(0)) < 2.6
+    assert await seconds_for(edge.send(0)) < 3.0
+    for pool in edge.pools:
+        pool.start()
+    await asyncio.sleep(1.0)
     assert edge.pooled() == [1, 1, 1]
-    for pool in edge.pools:
-        edge.hang(pool, 5.0)
-    await edge.send(1)
-    for pool in edge.pools:
-        pool.pause()
-    with pytest.raises(RpcRejected, match=f"no execution client responds; {MAYBE_SENT}"):
-        await edge.send(2)
 
 
 @on_virtual_clock
-async def test_slow_ingress_that_answers_pings_is_never_bypassed(world: World, tmp_path: Path) -> None:
+async def test_slow_ingress_that_answers_pings_is_never_replaced(world: World, tmp_path: Path) -> None:
     edge = await Edge.start(world, tmp_path, 1)
     delay_admission(edge.ingresses[0], 12.0)
     send = asyncio.create_task(edge.send())
@@ -184,11 +167,13 @@ async def test_slow_ingress_that_answers_pings_is_never_bypassed(world: World, t
     delay_admission(edge.ingresses[0], 100.0)
     with pytest.raises(RpcRejected, match=MAYBE_SENT):
         await edge.send(1)
-    assert edge.calls()["execution client", "send"] == 0
+    assert not edge.has_used_a_standby()
 
 
 @on_virtual_clock
-async def test_full_link_is_no_reason_to_bypass(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_full_link_is_no_reason_to_use_the_standby(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     edge = await Edge.start(world, tmp_path, 1)
     monkeypatch.setattr("flashblocks.actors.links.websocket.transaction_link.IN_FLIGHT_MAX", 0)
     with pytest.raises(RpcRejected, match="the ingress is busy"):
@@ -323,6 +308,7 @@ async def test_rejection_waits_only_for_a_silent_pool_that_was_sent_it(world, tm
         pool.component.pool.add = reject
     edge.pools[2].pause()
     assert await seconds_for(rejected(0)) > 1.9
+    await announce_builder(edge.builder)  # the standby has had no link until now
     assert await seconds_for(rejected(1)) < 0.15
 
 
@@ -405,13 +391,17 @@ async def test_nonce_waits_while_both_copies_are_silent(world, tmp_path, ingress
 
 
 @on_virtual_clock
-async def test_nonce_waits_for_peers_that_are_known_to_be_silent(world: World, tmp_path: Path) -> None:
+async def test_nonce_is_unknown_at_once_if_its_copies_are_known_to_be_out_of_reach(world, tmp_path) -> None:
     edge = await Edge.start(world, tmp_path, 1)
     await edge.send()
     edge.builder.kill()
     edge.hang(edge.ingresses[0], 2.9)
     await client_of(world, edge.nodes[1]).call("eth_getTransactionByHash", UNKNOWN_HASH)
-    await asyncio.sleep(0.5)
+    started_at = now()
+    with pytest.raises(RpcRejected, match=NONCE_UNKNOWN):
+        await edge.pending_nonce(edge.nodes[1])
+    assert now() - started_at < PROMPT_S
+    await asyncio.sleep(2.9)
     assert await edge.pending_nonce(edge.nodes[1]) == 1
 
 
@@ -424,13 +414,45 @@ async def test_nonce_waits_for_the_builder_if_the_other_ingress_is_down(world: W
     assert await edge.pending_nonce(edge.nodes[1]) == 1
 
 
+@pytest.mark.parametrize("ingresses", [1, 2])
 @on_virtual_clock
-async def test_nonce_waits_less_for_peers_that_stay_silent(world: World, tmp_path: Path) -> None:
+async def test_lost_host_with_an_ingress_and_a_standby_pool_delays_one_nonce(world, tmp_path, ingresses: int) -> None:
+    edge = await Edge.start(world, tmp_path, ingresses)
+    await edge.send()
+    edge.ingresses[-1].pause()
+    edge.pools[0].pause()
+    for _ in range(3):
+        await asyncio.sleep(2.0)
+        await announce_builder(edge.builder)
+    for seconds_max in (2 * DETECTION_S, PROMPT_S, PROMPT_S):
+        async with asyncio.timeout(seconds_max):
+            assert await edge.pending_nonce(edge.nodes[1]) == 1
+
+
+@on_virtual_clock
+async def test_nonce_is_unknown_for_a_bounded_time_without_a_builder(world: World, tmp_path: Path) -> None:
     edge = await Edge.start(world, tmp_path, 1)
     edge.ingresses[0].pause()
-    edge.pools[0].pause()
-    assert await seconds_for(edge.pending_nonce(edge.nodes[0])) < NONCE_S_MAX + DETECTION_S
-    assert await seconds_for(edge.pending_nonce(edge.nodes[0])) < OVERDUE_POOL_S_MAX + PROMPT_S
+    edge.builder.pause()
+    with pytest.raises(RpcRejected, match=NONCE_UNKNOWN):
+        await edge.pending_nonce(edge.nodes[0])
+    await asyncio.sleep(DOUBT_S_MAX - NONCE_S_MAX + PROMPT_S)
+    assert await seconds_for(edge.pending_nonce(edge.nodes[0])) < PROMPT_S
+
+
+@on_virtual_clock
+async def test_nonce_is_unknown_while_a_silent_builder_has_the_senders_direct_send(world, tmp_path) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    await edge.send(to=edge.builder)
+    edge.builder.process.run_inside(edge.builder.component.forwarding.notify_direct_send, to_bytes(ALICE), 0)
+    await asyncio.sleep(PROMPT_S)
+    edge.hang(edge.builder, 2.0)
+    for seconds_max in (1.1, PROMPT_S):
+        with pytest.raises(RpcRejected, match=NONCE_UNKNOWN):
+            async with asyncio.timeout(seconds_max):
+                await edge.pending_nonce(edge.nodes[0])
+    await asyncio.sleep(1.0 + PROMPT_S)
+    assert await edge.pending_nonce(edge.nodes[0]) == 1
 
 
 @on_virtual_clock
@@ -477,7 +499,7 @@ async def extra_share(edge: Edge, wallets: int = 400) -> float:
 
     await asyncio.gather(*map(pay, range(wallets)))
     calls = edge.calls()
-    assert calls["execution client", "send"] == 0, "admission was bypassed"
+    assert not edge.has_used_a_standby()
     extra = calls.total() - 2 * calls["ingress", "nonce"] - wallets - calls["execution client", "account"]
     return extra / (calls.total() - extra)
 

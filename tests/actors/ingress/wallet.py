@@ -10,6 +10,7 @@ from typing import Any
 import structlog
 
 from flashblocks.actors.rpc_node.actor import RpcNode, Settings
+from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.network import ComponentSlot
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.block.genesis import default_genesis
@@ -41,17 +42,18 @@ class Wallet:
         self._genesis_path = directory / "genesis.json"
         self._genesis_path.write_text(json.dumps(default_genesis()))
 
-    async def add_node(self, *ingress_urls: str) -> None:
+    async def add_node(self, *ingress_urls: str, disk: DataDirectory | None = None) -> None:
         settings = Settings(
             name=f"rpc-{len(self.nodes)}",
             port=PORT,
+            data_dir="" if disk is None else str(disk.path),
             genesis_path=str(self._genesis_path),
             stream_urls=[],
             execution_urls=[url_of(pool) for pool in self.pools],
             ingress_urls=ingress_urls,
         )
         log = structlog.get_logger()
-        self.nodes.append(self.world.spawn(settings.name, lambda platform: RpcNode(settings, log, platform)))
+        self.nodes.append(self.world.spawn(settings.name, lambda platform: RpcNode(settings, log, platform), disk))
         await asyncio.sleep(CONNECT_S)
 
     async def add_ingress_and_two_nodes(self, **settings: Any) -> ComponentSlot:

@@ -358,7 +358,7 @@ async def test_sending_without_an_ingress_reaches_the_clients_pool(
     await wait_for_pending(node, 1, 1)
     assert (await wallet.call("eth_getTransactionReceipt", tx_hash))["status"] == "0x1"
     with pytest.raises(RpcRejected, match="insufficient funds"):
-        await wallet.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 0, value=10**30)))
+        await wallet.call("eth_sendRawTransaction", data(sequencer.forge.transfer(0, 1, value=10**30)))
 
 
 async def test_simple_method_results(wallet: RpcClient) -> None:

@@ -1,7 +1,7 @@
 """Tests of the rpc-node's transaction forwarding.
 
-When an ingress drops a transaction, the rpc-node frees its nonce and fails the calls that wait for it. When the ingress
-is too slow, the rpc-node rejects new transactions.
+When an ingress drops a transaction, the rpc-node frees its nonce and fails the calls that wait for it. An ingress that
+is back is handed what the standby has accepted.
 """
 
 import asyncio
@@ -63,7 +63,7 @@ async def test_ingress_drop_fails_sync_call_and_frees_nonce(sequencer: SingleSeq
         raw = data(sequencer.forge.transfer(0, 0))
         sequencer.start_block()
         await until(node.driver.pending, "the node has a flashblock")
-        (link,) = node._sender._forwarder._links.values()
+        (link,) = node._sender.ingresses.links.values()
         await until(lambda: link.connected, "the link is connected")
         waiting = asyncio.create_task(wallet.call("eth_sendRawTransactionSync", raw))
         await until(lambda: ingress.received, "the ingress receives the transaction")
@@ -81,7 +81,7 @@ async def test_ingress_drop_fails_sync_call_and_frees_nonce(sequencer: SingleSeq
         await wallet.close()
 
 
-async def test_recovered_ingress_receives_bypassed_transactions(sequencer: SingleSequencer) -> None:
+async def test_recovered_ingress_receives_the_standbys_transactions(sequencer: SingleSequencer) -> None:
     late = FakeIngress()
     await late.server.start()
     port = late.server.port
@@ -94,7 +94,7 @@ async def test_recovered_ingress_receives_bypassed_transactions(sequencer: Singl
             "127.0.0.1", port, {}, name="ingress", log=structlog.get_logger(), paths=ExtraPaths(links=links)
         )
         await server.start()
-        await until(lambda: late.received, "the ingress receives the bypassed transaction")
+        await until(lambda: late.received, "the ingress receives the standby's transaction")
         assert data(late.received[0]) == tx_hash
         await wallet.close()
         await server.close()

@@ -266,11 +266,6 @@ def test_rewind_that_only_the_override_has_carried_out_is_committed_again():
         assert_adopted(s, leader, ["a test"])
 
 
-@pytest.mark.xfail(
-    strict=True,
-    raises=AssertionError,
-    reason="the rewind gets a new epoch, which empties the ingress, but no new era, which would empty the pools",
-)
 def test_ingress_and_pools_of_a_development_chain_agree_on_a_rewind_that_is_committed_again():
     with DefaultScenario(rewindable=True) as s:
         s.wait(2.0)
@@ -282,10 +277,10 @@ def test_ingress_and_pools_of_a_development_chain_agree_on_a_rewind_that_is_comm
         s.reconnect()
         require(s.until(lambda: s.conductor(leader).state_selector.standalone is None, 6.0), "the override has ended")
         s.wait(0.5)
-        is_kept = ingress.service.get_queued(to_bytes(waiting)) is not None
+        assert ingress.service.get_queued(to_bytes(waiting)), "the rewind has dropped its transactions once already"
         first = s.send(TEST_ACCOUNTS[5], nonce=0)
         require(s.until(lambda: s.is_streamed(first), 4.0), "the gap is filled")
-        assert s.until(lambda: s.is_streamed(waiting), 1.0) == is_kept
+        assert s.until(lambda: s.is_streamed(waiting), 1.0)
 
 
 def test_quorum_does_not_claim_the_epoch_that_only_the_standalone_group_knows():

@@ -230,7 +230,7 @@ def test_accepted_transactions_survive_a_rewind_while_their_senders_are_at_their
     assert scenario.finish() <= {STALLED}
 
 
-def test_transactions_that_bypassed_the_ingress_survive_a_rewind():
+def test_transactions_that_a_standby_accepted_survive_a_rewind():
     scenario = scenario_with_pools_that_take_nothing_back()
     scenario.until(lambda: scenario.clock.now > 2)
     target = scenario.state.head_number

@@ -162,7 +162,6 @@ def test_snapshot_omits_the_queue_of_a_component_that_has_missed_a_revert(laggin
 
 
 @pytest.mark.extended
-@pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="direct forwarding to a pool carries no era")
 def test_snapshot_omits_a_restarted_pool_that_has_missed_a_revert_without_an_ingress():
     async def scenario(chain):
         await asyncio.sleep(1)  # the first leader may hand over while its peers start
@@ -180,9 +179,6 @@ def test_snapshot_omits_a_restarted_pool_that_has_missed_a_revert_without_an_ing
             assert await chain.call("evm_revert", snapshot)
             snapshot = await chain.call("evm_snapshot")
             await chain.call("evm_mine")
-        receipts.append(await chain.call("eth_getTransactionReceipt", dropped))
+        assert await chain.call("eth_getTransactionReceipt", dropped) is None
 
-    receipts = []
     run_on_dev_chain(scenario, groups=3)
-    if receipts != [None]:
-        pytest.fail("the dropped transaction was mined")

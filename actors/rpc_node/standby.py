@@ -1,0 +1,179 @@
+"""The standby: an ingress inside the rpc-node, which accepts transactions while no other ingress responds.
+
+It is the ingress's `OutboxService`, and reads the node's own chain. It has no timer and no link until it is needed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from prometheus_client import CollectorRegistry
+
+from flashblocks.actors.links.jsonrpc.caller import Caller
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
+from flashblocks.actors.links.jsonrpc.hedging import WaitListener
+from flashblocks.actors.links.jsonrpc.nonce_queries import DevChainPosition
+from flashblocks.actors.links.platform import Platform
+from flashblocks.actors.outbox.chain_view import ChainListener
+from flashblocks.actors.outbox.service import OutboxService
+from flashblocks.actors.outbox.settings import Settings
+from flashblocks.actors.rpc_node.driver import PendingDriver
+from flashblocks.execution.primitives.transaction import Transaction
+from flashblocks.ingress.rejections import Rejection
+from flashblocks.ingress.validation import AccountState, BlockParameters
+from flashblocks.rpc_node.chain_updates import ChainUpdate, FlashblockAppended, HeadChanged
+from flashblocks.tracing import names
+from flashblocks.tracing.logs import Logger
+from flashblocks.tracing.stages import StageRecorder
+from flashblocks.tracing.transaction_spans import SendTrace
+from flashblocks.wire.jsonrpc import RpcError
+from flashblocks.wire.lineage import Lineage
+from flashblocks.wire.transactions import UNKNOWN_ERA
+
+
+class Standby:
+    """Accepts transactions in place of the ingresses, and is responsible for each until a sealed block includes it.
+
+    Attributes:
+        on_dropped: Called with the hash and the reason when an accepted transaction will not be included.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        driver: PendingDriver,
+        stages: StageRecorder,
+        registry: CollectorRegistry,
+        log: Logger,
+        platform: Platform,
+    ) -> None:
+        self.on_dropped: Callable[[bytes, str], None] = lambda tx_hash, reason: None
+        self.chain = _OwnChain(driver)
+        self.service = OutboxService(
+            settings,
+            self.chain,
+            self._report_drop,
+            SendTrace(stages, names.ADMIT),
+            registry,
+            log,
+            platform,
+            is_standby=True,
+        )
+        driver.listeners.append(self._on_update)
+
+    def start(self) -> None:
+        """Restore the journal."""
+        self.service.start()
+        self.service.on_reorg(self.chain.driver.chain.head.number)  # the node may have lost its newest blocks
+
+    async def send(self, transaction: Transaction, client_ip: str, *, is_trace_requested: bool) -> Rejection | None:
+        """Return the rejection of a transaction, or None once it is accepted."""
+        self.chain.follow_era()
+        self.service.wake()
+        replies = asyncio.Queue[Rejection | None]()
+        self.service.admission.receive(
+            transaction.raw,
+            Caller(client_ip),
+            replies.put_nowait,
+            traced=True,
+            is_trace_requested=is_trace_requested,
+            sender=transaction.sender,
+        )
+        if (rejection := await replies.get()) is None:
+            await self.service.wait_for_pools(transaction.hash)
+        return rejection
+
+    def transactions(self) -> list[Transaction]:
+        """Return the accepted transactions that no flashblock includes, oldest first."""
+        self.chain.follow_era()
+        return [entry.transaction for entry in self.service.outbox.table if entry.replied and entry.included_in is None]
+
+    async def drop(self, method: str, *params: Any) -> None:
+        """Call an `admin_` drop method of the ingress. The caller drops from the pools too, and reports a failure."""
+        if self.service.outbox.table.unincluded_count:
+            with suppress(RpcError):
+                await self.service.admin.methods()[method](*params)
+
+    def _report_drop(self, tx_hash: bytes, reason: str) -> None:
+        self.on_dropped(tx_hash, reason)
+
+    def _on_update(self, update: ChainUpdate) -> None:
+        service = self.service
+        self.chain.follow_era()
+        if isinstance(update, HeadChanged) and update.removed and not self.chain.driver.is_dev_chain:
+            service.on_rewind(update.removed[-1].number - 1, clear=False)
+        if not service.is_awake:
+            return
+        if isinstance(update, HeadChanged):
+            for block in update.added:
+                service.on_sealed(block.number, list(block.transaction_hashes()))
+        elif isinstance(update, FlashblockAppended):
+            snapshot = update.snapshot
+            hashes = [transaction.hash for transaction in snapshot.transactions[snapshot.first_new_position :]]
+            service.on_preconfirmed("", snapshot.number, snapshot.index, hashes)
+
+
+class _OwnChain:
+    """The node's chain as a `ChainView`. While the node is behind, the pools check accounts and the base fee."""
+
+    listener: ChainListener
+
+    def __init__(self, driver: PendingDriver) -> None:
+        self.driver = driver
+        self.lineage: Lineage | None = None  # only on a development chain
+
+    @property
+    def block_parameters(self) -> BlockParameters:
+        header = (self.driver.pending() or self.driver.chain.head).header
+        base_fee = header.base_fee_per_gas if self._is_in_sync() else 0
+        return BlockParameters(self.driver.chain.spec.chain_id, header.gas_limit, base_fee)
+
+    @property
+    def rewind_epoch(self) -> int:
+        return self.driver.rewind_epoch
+
+    @property
+    def era(self) -> int:
+        return UNKNOWN_ERA if self.lineage is None else self.lineage.era
+
+    def follow_era(self) -> None:
+        """Have the outbox emptied if a development chain was reverted, also while this node was down."""
+        if self.driver.forwarded_era() == UNKNOWN_ERA:
+            return
+        known = self.lineage
+        self.lineage = lineage = self.driver.machine.lineage
+        if known is not None and known.rewind_epoch != lineage.rewind_epoch and known.ends_with_rewind_to(lineage.era):
+            self.listener.on_rewind(self.driver.chain.head.number, clear=True)
+
+    def dev_chain_position(self) -> DevChainPosition | None:
+        return self.driver.dev_chain_position()
+
+    def restore(self, stored: Lineage | None) -> None:
+        self.lineage = stored
+
+    def cached_account(self, sender: bytes) -> AccountState | None:
+        state = (self.driver.pending() or self.driver.chain.head).state
+        if state is None or not self._is_in_sync() or (state.is_forked and state.stored_account(sender) is None):
+            return None
+        return AccountState(state.nonce(sender), state.balance(sender))
+
+    async def fetch_account(self, sender: bytes, on_wait: WaitListener | None = None) -> AccountState | None:
+        return self.cached_account(sender)
+
+    async def get_block_parameters(self, on_wait: WaitListener | None = None) -> BlockParameters:
+        return self.block_parameters
+
+    async def find_block_number(self, transaction: Transaction) -> int | None:
+        chain = self.driver.chain
+        if (found := chain.find_transaction(transaction.hash)) is not None:
+            return found[0].number
+        account = None if chain.head.state is None else chain.head.state.stored_account(transaction.sender)
+        if account is None or account.nonce <= transaction.nonce:
+            raise RpcNoResponse("no sealed block has used the nonce")
+        return None
+
+    def _is_in_sync(self) -> bool:
+        return self.driver.sync.has_heard and self.driver.sync.highest_block() is None
