@@ -25,7 +25,7 @@ class RandomChain(Model):
 
     def __init__(self, seed: int) -> None:
         self.random = random = Random(seed)
-        super().__init__(random.choice([40, 100]))
+        super().__init__(random.choice([40, 100]), latency_s=random.choice([0.03, 0.04, 0.05, 0.06]))
         for _ in range(3):
             self._add_crowd()
         self.load(2 * self.capacity_per_s, 0, SECONDS, self.users(lambda: TIP // 2))
