@@ -1,1 +1,1 @@
-"""Sans-I/O admission of transactions under overload, for the rpc-node and the ingress: docs/design/admission.md."""
+"""Sans-I/O admission of transactions under overload at an ingress: docs/design/admission.md."""

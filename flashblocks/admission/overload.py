@@ -25,7 +25,7 @@ BACKLOG_LIMIT_MIN = 64
 GROWING_FLASHBLOCKS = 5
 """A backlog that this many consecutive flashblocks have each left larger keeps growing."""
 FLASHBLOCK_S_MIN = 0.15
-"""Flashblocks that follow sooner do not count for that, as when a node catches up, or blocks are mined on demand."""
+"""Flashblocks that follow sooner do not count for that, as during a catch-up, or if blocks are mined on demand."""
 STEADY_BACKLOG_MAX = 256
 """A backlog up to this size is overload only if it keeps growing: the machine may be slow, or may have stalled."""
 BURST_TRANSACTIONS_MAX = 1_024  # such as one full JSON-RPC batch
@@ -70,7 +70,7 @@ class Overload:
     def is_active(self, now: float) -> bool:
         """Return whether the chain is overloaded.
 
-        It is not if nothing joins or leaves the backlog, which may be below a minimum tip that no node knows.
+        It is not if nothing joins or leaves the backlog, which may be below a minimum tip that no ingress knows.
         """
         return now < min(self._limited_until, self._contested_until)
 
