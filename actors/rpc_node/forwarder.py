@@ -108,6 +108,8 @@ class TransactionForwarder:
             step = decide()
 
     async def _ask_standby(self, transaction: Transaction, client_ip: str) -> RpcRejected | None:
+        if not self._ingresses.clients and not self._standby.service.targets:
+            return RpcRejected(SERVER_ERROR, "this node cannot forward transactions: set its --ingress-urls")
         rejection = await self._standby.send(transaction, client_ip, is_trace_requested=_is_trace_requested())
         self._ingresses.hand_over_due.set()  # one may have come back meanwhile, and is handed the transaction
         return None if rejection is None else RpcRejected(rejection.code, rejection.message)

@@ -7,6 +7,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
 from flashblocks.actors.links.websocket.transaction_link import ForwardingClient, OutgoingTransaction
 from flashblocks.actors.rpc_node.ingresses import RESPONSE_S_MAX, Ingresses
 from flashblocks.actors.rpc_node.standby import Standby
+from flashblocks.ingress.rejections import ALREADY_KNOWN
 from flashblocks.wire.transactions import CODE_ACCEPTED
 
 
@@ -43,5 +44,5 @@ class HandOver:
                 outgoing = OutgoingTransaction(transaction.raw, transaction.sender, era=era, is_accepted=True)
                 async with asyncio.timeout(RESPONSE_S_MAX):
                     (outcome,) = await link.forward([outgoing])
-                if outcome.code == CODE_ACCEPTED:
+                if outcome.code == CODE_ACCEPTED or outcome.message == ALREADY_KNOWN.message:
                     self._copied.add(transaction.hash)

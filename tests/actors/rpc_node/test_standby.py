@@ -92,6 +92,15 @@ async def test_standby_rejects_as_an_ingress_does(world: World, tmp_path: Path) 
 
 
 @on_virtual_clock
+async def test_node_without_any_peer_returns_no_hash(world: World, tmp_path: Path) -> None:
+    wallet = Wallet(world, tmp_path)
+    wallet.pools = []
+    await wallet.add_node()
+    with pytest.raises(RpcRejected, match="cannot forward transactions"):
+        await wallet.send_in_turn(1)
+
+
+@on_virtual_clock
 async def test_reply_waits_until_a_slow_builder_has_the_transaction(world: World, tmp_path: Path) -> None:
     wallet = Wallet(world, tmp_path)
     await wallet.add_node()
