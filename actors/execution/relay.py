@@ -22,8 +22,7 @@ class Relay:
         self._hashes = BoundedDict[bytes, None](live.pool.limits.transactions_max)
 
     def on_direct_send(self, links: ForwardingEndpoint, tx: Transaction) -> None:
-        """Announce a transaction that `eth_sendRawTransaction` has pooled, and relay it unless an ingress sent it."""
-        links.notify_direct_send(tx.sender, tx.nonce)
+        """Relay a transaction that `eth_sendRawTransaction` has pooled, unless an ingress sent it."""
         if not is_forwarding_traceparent(CALLER.get().traceparent):
             self._hashes[tx.hash] = None
             links.relay(RelayedTransaction(tx.raw, self._live.era))

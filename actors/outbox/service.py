@@ -45,9 +45,8 @@ from flashblocks.ingress.target_queues import BATCH_INTERVAL_S
 from flashblocks.ingress.transaction_table import OutboxLimits
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.transaction_spans import SendTrace
-from flashblocks.wire import transactions as forwarding
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes
-from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.payload_id import is_earlier_era
 
@@ -264,29 +263,18 @@ class OutboxService:
         The outbox alone is not enough. It lacks transactions that are sealed, that a standby has accepted, or that were
         lost with the end of the journal. The active builder has those. Without one, or while the pools are being read
         after a start, any pool may have them.
-
-        Raises:
-            RpcError: If the active builder is silent, and has accepted that nonce at its own port.
         """
         nonce = self.next_queued_nonce(sender, from_nonce)
-        nonce = self.next_queued_nonce(sender, first_free_nonce(await self._query_pools(sender, nonce), nonce))
-        builder = self.targets.by_url.get(self.outbox.router.active_builder or "")
-        if builder and self.pools[builder.url].is_silent and builder.direct_nonces.get(sender, -1) >= nonce:
-            raise RpcError(SERVER_ERROR, forwarding.NONCE_UNKNOWN_MESSAGE)
-        return nonce
+        return self.next_queued_nonce(sender, first_free_nonce(await self._query_pools(sender), nonce))
 
-    async def _query_pools(self, sender: bytes, nonce: int) -> list[NonceAnswer]:
-        """Return the answer of the active builder, or else those of the other pools.
-
-        A builder that falls silent is waited for if the sender has used its port, and the others lack that nonce.
-        """
+    async def _query_pools(self, sender: bytes) -> list[NonceAnswer]:
+        """Return the answer of the active builder, or else those of the other pools."""
         # Shortly after a start, any pool may have the only copy of a transaction.
         is_restored = self._now() - self._started_at_s >= RELINK_S_MAX and not self._pool_reads_in_progress
         builder = self.outbox.router.active_builder if is_restored else None
         position = self._chain.dev_chain_position()
         clients = {self.pools[url]: target.rpc for url, target in self.targets.by_url.items()}
         builders = [pool for pool in clients if builder in (None, pool.url)]
-        direct_nonces = {pool: self.targets.by_url[pool.url].direct_nonces.get(sender, -1) for pool in builders}
 
         def ask(pool: Peer) -> Awaitable[NonceAnswer]:
             return query_pool(clients[pool], sender, position, lists_pooled=pool.url != builder)
@@ -298,9 +286,6 @@ class OutboxService:
                     await request.wait(lambda: request.is_exhausted)
             if not request.results or not is_restored:
                 await request.wait(lambda: not request.pending)
-            nonce = first_free_nonce(request.results.values(), nonce)
-            ahead = [pool for pool in builders if direct_nonces[pool] >= nonce]
-            await request.wait(lambda: request.pending.keys().isdisjoint(ahead))
         return list(request.results.values())
 
     # ChainListener callbacks
@@ -629,7 +614,7 @@ class OutboxService:
 
     async def pool_nonce(self, sender: bytes, from_nonce: int) -> int | None:
         """Return the sender's first nonce from `from_nonce` on that no pool or entry has; None if no pool responds."""
-        answers = await self._query_pools(sender, from_nonce)
+        answers = await self._query_pools(sender)
         return first_free_nonce(answers, self.outbox.next_unused_nonce(sender, from_nonce)) if answers else None
 
     async def check_sender(self, sender: bytes) -> None:

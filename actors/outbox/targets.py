@@ -17,7 +17,6 @@ from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import PoolResult
 from flashblocks.ingress.rejections import Rejection
 from flashblocks.tracing.context import forwarding_traceparent
-from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.keys import Secret
@@ -27,7 +26,6 @@ RESPONSE_S_MAX = 3.0
 # long, because the link detects a dead pool; a slow pool gets no duplicate work and delays no other
 LINK_RESPONSE_S_MAX = 15.0
 FIRST_LINK_S_MAX = 2.0  # a pool that has not accepted a link by then may be a third party's
-DIRECT_SENDERS_MAX = 10_000
 
 
 class PoolTarget:
@@ -58,8 +56,6 @@ class PoolTarget:
         self._now = platform.monotonic
         self.url = url
         self.responded = False  # whether the last batch got a response
-        self.direct_nonces = BoundedDict[bytes, int](DIRECT_SENDERS_MAX)
-        """The highest nonce of each of the latest senders that have used the pool's own port."""
         self._on_change = on_change
         self._expects_link_until = 0.0
         self._create_link = partial(
@@ -69,7 +65,6 @@ class PoolTarget:
             secret=secret,
             on_dropped=on_unincludable,
             on_building=on_building,
-            on_direct_send=self._on_direct_send,
             on_relayed=on_relayed,
         )
         self._link = self._create_link()
@@ -132,9 +127,6 @@ class PoolTarget:
                 return await self._admin.call(method, *params)
         except TimeoutError:
             raise RpcNoResponse("no response") from None
-
-    def _on_direct_send(self, sender: bytes, nonce: int) -> None:
-        self.direct_nonces[sender] = max(nonce, self.direct_nonces.pop(sender, nonce))
 
     def _on_link_change(self, up: bool) -> None:
         self.responded = self.responded and up

@@ -18,11 +18,11 @@ from flashblocks.rpc_node.nonce_rules import IngressReply, NonceQuery, NonceStep
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import data, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
-from flashblocks.wire.transactions import NONCE_UNKNOWN, NONCE_UNKNOWN_MESSAGE
 
 NONCE_S_MAX = 4.0
 """For each peer. An ingress that wakes up may itself have to wait for the active builder, and then for other pools."""
 NONCE_ROUNDS_MAX = 64
+NONCE_UNKNOWN = "the pending nonce is unknown"
 
 
 class PoolLookup:
@@ -110,7 +110,8 @@ class PoolLookup:
             request.ask(ingresses, ask_ingress)
             while (step := decide()) is not NonceStep.ANSWER:
                 if step is NonceStep.REPORT_UNKNOWN:
-                    raise RpcError(SERVER_ERROR, NONCE_UNKNOWN_MESSAGE)
+                    cause = "an ingress or a pool that may have a transaction does not respond"
+                    raise RpcError(SERVER_ERROR, f"{NONCE_UNKNOWN}: {cause}; try again")
                 if step is NonceStep.ASK_POOLS:
                     request.ask(pools, ask_pool)
                 await request.wait(lambda: decide() is not NonceStep.WAIT)
@@ -126,10 +127,6 @@ def _pool_reply(request: HedgedRequest[NonceAnswer], pool: Peer) -> PoolReply:
 def _reply(request: HedgedRequest[NonceAnswer], peer: Peer) -> Reply:
     if peer in request.results:
         return Reply.ANSWERED
-    match request.errors.get(peer):
-        case None:
-            return Reply.PENDING if peer in request.pending else Reply.UNASKED
-        case RpcNoResponse():
-            return Reply.FAILED
-        case error:
-            return Reply.UNSURE if NONCE_UNKNOWN in str(error) else Reply.REJECTED
+    if peer in request.errors:
+        return Reply.FAILED if isinstance(request.errors[peer], RpcNoResponse) else Reply.REJECTED
+    return Reply.PENDING if peer in request.pending else Reply.UNASKED

@@ -20,7 +20,6 @@ class Reply(Enum):
     PENDING = auto()
     ANSWERED = auto()
     REJECTED = auto()  # it has nothing that counts, as after a revert that it has missed
-    UNSURE = auto()  # an ingress knows of a transaction that only a silent builder has
     FAILED = auto()  # no response
 
 
@@ -92,7 +91,6 @@ def _pools_answered_for_the_missing(query: NonceQuery) -> bool:
 
 RULES: Final[tuple[tuple[Callable[[NonceQuery], bool], NonceStep], ...]] = (
     (lambda query: _has_responsive(query.ingresses, Reply.PENDING), NonceStep.WAIT),
-    (lambda query: query.has(Reply.UNSURE), NonceStep.REPORT_UNKNOWN),
     (_every_ingress_answered, NonceStep.ANSWER),
     (lambda query: _has_responsive(query.pools, Reply.UNASKED), NonceStep.ASK_POOLS),
     (lambda query: _has_responsive(query.pools, Reply.PENDING), NonceStep.WAIT),

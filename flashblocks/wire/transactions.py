@@ -25,14 +25,11 @@ ADDRESS_BYTES = 20
 CODE_ACCEPTED = 0
 NOTIFICATION_NUMBER = 0
 CODE_ACTIVE_BUILDER = 1
-CODE_DIRECT_SEND = 2
-CODE_RELAY = 3
+CODE_RELAY = 3  # 0.7.0 sends 2 with an address, which reads as the drop of an unknown transaction
 CODE_RELAY_AGAIN = 4
 UNKNOWN_ERA = -1
 EARLIER_ERA_MESSAGE = "busy: the chain is being rewound; try again"
 """The rejection of a transaction from before a rewind that has dropped all transactions."""
-NONCE_UNKNOWN = "the pending nonce is unknown"
-NONCE_UNKNOWN_MESSAGE = f"{NONCE_UNKNOWN}: an ingress or a pool that may have a transaction does not respond; try again"
 MAYBE_SENT = "the transaction may have been sent"
 NOT_STORED_MESSAGE = f"the ingress cannot write to its disk; {MAYBE_SENT}"
 """The reply of an ingress that forwards the transaction, but would lose it in a power loss."""
@@ -56,11 +53,10 @@ class ForwardResult(msgspec.Struct, frozen=True, array_like=True):
     """The result for one sequence number: `code` is CODE_ACCEPTED or a JSON-RPC error code with `message`.
 
     A result with the number NOTIFICATION_NUMBER is unsolicited. With CODE_ACTIVE_BUILDER it announces that the receiver
-    builds the next block. With CODE_DIRECT_SEND, it has accepted a transaction at its own port: `hash` is the sender's
-    address, and `message` the nonce in hex. With CODE_RELAY, it passes on a user's transaction from that port: `hash`
-    is the raw transaction, and `message` the era in hex, if known. A later connection gets it with CODE_RELAY_AGAIN.
-    With any other code it reports that the receiver dropped the previously accepted transaction `hash`; such reports
-    are replayed to later connections.
+    builds the next block. With CODE_RELAY, it passes on a user's transaction from its own port: `hash` is the raw
+    transaction, and `message` the era in hex, if known. A later connection gets it with CODE_RELAY_AGAIN. With any
+    other code it reports that the receiver dropped the previously accepted transaction `hash`; such reports are
+    replayed to later connections.
     """
 
     number: int

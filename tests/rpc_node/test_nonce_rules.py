@@ -25,7 +25,6 @@ SILENT_POOL = PoolReply(Reply.UNASKED, is_silent=True)
 
 CASES = {
     "a slow ingress": ([ANSWERED, IngressReply(Reply.PENDING)], [POOL], NonceStep.WAIT),
-    "an ingress is unsure": ([ANSWERED, IngressReply(Reply.UNSURE)], [POOL], NonceStep.REPORT_UNKNOWN),
     "every ingress": ([ANSWERED, ANSWERED], [PoolReply(Reply.UNASKED)], NonceStep.ANSWER),
     "no peer at all": ([], [], NonceStep.ANSWER),
     "the builder of that time": ([SILENT], [POOL._replace(building_s=2.0), DEAD_POOL], NonceStep.ANSWER),
@@ -64,7 +63,7 @@ def may_hide_a_transaction(ingress: IngressReply, pools: tuple[PoolReply, ...]) 
 )
 def test_every_combination(ingress_count: int, pool_count: int) -> None:
     ingresses = [IngressReply(*each) for each in product(Reply, (False, True), (2.0, math.inf), (0.0, DOUBT_S_MAX))]
-    pools = [PoolReply(*each) for each in product(Reply, (False, True)) if each[0] is not Reply.UNSURE]
+    pools = [PoolReply(*each) for each in product(Reply, (False, True))]
     pools += [POOL._replace(up_s=1.0), *(POOL._replace(building_s=each) for each in (1.0, 2.0, DOUBT_S_MAX))]
     for fields in product(
         combinations_with_replacement(ingresses, ingress_count), combinations_with_replacement(pools, pool_count)
@@ -79,7 +78,7 @@ def test_every_combination(ingress_count: int, pool_count: int) -> None:
             awaited = (*query.ingresses, *(query.pools if needs_pools else ()))
             assert all(each.is_silent or each.reply is not Reply.PENDING for each in awaited), query
         elif step is NonceStep.REPORT_UNKNOWN:
-            assert is_in_doubt or Reply.UNSURE in replies or Reply.ANSWERED not in replies, query
+            assert is_in_doubt or Reply.ANSWERED not in replies, query
         elif step is NonceStep.ASK_POOLS:
             assert PoolReply(Reply.UNASKED) in query.pools, query
         else:

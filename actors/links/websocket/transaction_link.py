@@ -31,7 +31,6 @@ from flashblocks.wire.jwt import REVOKED_MESSAGE, TokenError, TokenRenewal, auth
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.transactions import (
     CODE_ACTIVE_BUILDER,
-    CODE_DIRECT_SEND,
     CODE_RELAY,
     CODE_RELAY_AGAIN,
     MESSAGE_BYTES_MAX,
@@ -124,8 +123,7 @@ class ForwardingClient:
         on_dropped: Called with (hash, reason) when the receiver drops a transaction that it had accepted, even if that
             happened while the link was down.
         on_building: Called when the receiver reports that it is building the next block.
-        on_direct_send: Called with (sender, nonce) when the receiver has accepted a transaction at its own port.
-        on_relayed: Called with that transaction too, if it came from a user.
+        on_relayed: Called with a transaction that the receiver has accepted from a user at its own port.
         chain: The sender's chain. A receiver of another chain refuses the link.
     """
 
@@ -137,7 +135,6 @@ class ForwardingClient:
         secret: Secret | None = None,
         on_dropped: Callable[[bytes, str], None] = lambda tx_hash, reason: None,
         on_building: Callable[[], None] = lambda: None,
-        on_direct_send: Callable[[bytes, int], None] = lambda sender, nonce: None,
         on_relayed: Callable[[RelayedTransaction], None] = lambda relayed: None,
         chain: ChainIdentity = UNKNOWN_CHAIN,
     ) -> None:
@@ -146,7 +143,6 @@ class ForwardingClient:
         self._on_change = on_change
         self._on_dropped = on_dropped
         self._on_building = on_building
-        self._on_direct_send = on_direct_send
         self._on_relayed = on_relayed
         self._secret = secret
         self._renewal = TokenRenewal(secret)
@@ -266,8 +262,6 @@ class ForwardingClient:
             if outcome.number == NOTIFICATION_NUMBER:
                 if outcome.code == CODE_ACTIVE_BUILDER:
                     self._on_building()
-                elif outcome.code == CODE_DIRECT_SEND:
-                    self._on_direct_send(outcome.hash, to_int(outcome.message))
                 elif outcome.code in (CODE_RELAY, CODE_RELAY_AGAIN):
                     era = to_int(outcome.message) if outcome.message else UNKNOWN_ERA
                     self._on_relayed(RelayedTransaction(outcome.hash, era, outcome.code == CODE_RELAY_AGAIN))
@@ -334,11 +328,6 @@ class ForwardingEndpoint:
         """Notify all connected clients that this node is building the next block."""
         for outcome_writer in self._links:
             outcome_writer.add((ForwardResult(NOTIFICATION_NUMBER, CODE_ACTIVE_BUILDER),))
-
-    def notify_direct_send(self, sender: bytes, nonce: int) -> None:
-        """Notify all connected clients that this node has a transaction which did not come through them."""
-        for outcome_writer in self._links:
-            outcome_writer.add_notices((ForwardResult(NOTIFICATION_NUMBER, CODE_DIRECT_SEND, quantity(nonce), sender),))
 
     def relay(self, transaction: RelayedTransaction) -> None:
         """Pass a user's transaction to the connected clients with a JWT. Later ones are sent `relayed()` instead."""

@@ -11,7 +11,7 @@ import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.rpc_node.forwarder import LINK_STALL_S, MAYBE_SENT
-from flashblocks.actors.rpc_node.pool_lookup import NONCE_S_MAX
+from flashblocks.actors.rpc_node.pool_lookup import NONCE_S_MAX, NONCE_UNKNOWN
 from flashblocks.chaos.simulation.network import ComponentSlot
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.ingress.rejections import Rejection
@@ -24,7 +24,7 @@ from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED
 from flashblocks.wire.keccak import keccak256
-from flashblocks.wire.transactions import NONCE_UNKNOWN, PATH
+from flashblocks.wire.transactions import PATH
 from tests.actors.execution.fake_client import signed_transfer_hex
 from tests.actors.ingress.simulated import SEND, accepted_by, announce_builder, client_of, spawn_ingress, url_of
 from tests.actors.ingress.wallet import ALICE, Wallet
@@ -438,21 +438,6 @@ async def test_nonce_is_unknown_for_a_bounded_time_without_a_builder(world: Worl
         await edge.pending_nonce(edge.nodes[0])
     await asyncio.sleep(DOUBT_S_MAX - NONCE_S_MAX + PROMPT_S)
     assert await seconds_for(edge.pending_nonce(edge.nodes[0])) < PROMPT_S
-
-
-@on_virtual_clock
-async def test_nonce_is_unknown_while_a_silent_builder_has_the_senders_direct_send(world, tmp_path) -> None:
-    edge = await Edge.start(world, tmp_path, 1)
-    await edge.send(to=edge.builder)
-    edge.builder.process.run_inside(edge.builder.component.forwarding.notify_direct_send, to_bytes(ALICE), 0)
-    await asyncio.sleep(PROMPT_S)
-    edge.hang(edge.builder, 2.0)
-    for seconds_max in (1.1, PROMPT_S):
-        with pytest.raises(RpcRejected, match=NONCE_UNKNOWN):
-            async with asyncio.timeout(seconds_max):
-                await edge.pending_nonce(edge.nodes[0])
-    await asyncio.sleep(1.0 + PROMPT_S)
-    assert await edge.pending_nonce(edge.nodes[0]) == 1
 
 
 @on_virtual_clock

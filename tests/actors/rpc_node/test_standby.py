@@ -7,6 +7,7 @@ import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.outbox.service import IDLE_S_MAX
+from flashblocks.actors.rpc_node.pool_lookup import NONCE_UNKNOWN
 from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.network import ComponentSlot
 from flashblocks.chaos.simulation.schedule import INGRESS, RPC_NODES
@@ -14,7 +15,6 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.ingress.outbox import Outbox
 from flashblocks.rpc_node.nonce_rules import DOUBT_S_MAX
 from flashblocks.wire.hexadecimal import data
-from flashblocks.wire.transactions import NONCE_UNKNOWN
 from tests.actors.execution.fake_client import signed_transfer_hex
 from tests.actors.ingress.simulated import CONNECT_S, SEND, accepted_by, announce_builder, client_of
 from tests.actors.ingress.wallet import Wallet
@@ -180,5 +180,19 @@ def test_nonce_is_unknown_and_not_too_low_while_both_copies_are_lost(fault: str)
         await asyncio.sleep(lost_at + DOUBT_S_MAX + 2.0 - chain.now)
         async with asyncio.timeout(0.5):
             await chain.nodes[1].call("eth_getTransactionCount", ACCOUNT, "pending")
+
+    run_on_dev_chain(scenario, groups=3)
+
+
+@pytest.mark.extended
+def test_nonce_counts_a_send_to_the_port_of_a_builder_that_then_hangs() -> None:
+    async def scenario(chain: SimulatedChain) -> None:
+        await asyncio.sleep(3.0)
+        builder = chain.cluster.network.slots[f"{chain.leader}/builder"]
+        await builder.process.spawn(builder.component.client.rpc_server.call(SEND, [signed(5, 0)]))
+        await asyncio.sleep(0.005)
+        builder.pause()
+        async with asyncio.timeout(0.5):
+            assert await chain.number("eth_getTransactionCount", ACCOUNT, "pending") == 1
 
     run_on_dev_chain(scenario, groups=3)
