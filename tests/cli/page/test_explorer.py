@@ -101,7 +101,16 @@ async def test_transaction_is_followed_until_it_is_replaced_or_rewound(
         sequencer.start_block()
         await wait_for_text(tab, "✓ sealed", "block 3")
         sequencer.rewind_to(first)
-        assert "sealed" not in await wait_for_text(tab, "no longer known", "It was in block 3", "rewound")
+        assert "sealed" not in await wait_for_text(tab, "… waiting")  # the node has accepted it, and sends it again
+
+        sequencer.start_block()
+        sequencer.publish_flashblock(foreign := sequencer.forge.transfer(2, 0))
+        await sequencer.seal()
+        sequencer.start_block()
+        await search(tab, data(keccak256(foreign)))
+        await wait_for_text(tab, "✓ sealed", "block 2")
+        sequencer.rewind_to(first)
+        assert "sealed" not in await wait_for_text(tab, "no longer known", "It was in block 2", "rewound")
         assert tab.errors == []
 
 
