@@ -176,13 +176,14 @@ async def test_caller_context_is_set(server):
         await send_requests(server, request(body)),
         await send_requests(server, request(body, *more)),
     )
-    assert orjson.loads(direct[2])["result"] == ["127.0.0.1", "", "", "", "", True, False, False]
+    assert orjson.loads(direct[2])["result"] == ["127.0.0.1", "", "", "", "", True, False, False, False]
     assert orjson.loads(proxied[2])["result"] == [
         "127.0.0.1",
         "10.0.0.1",
         "00-1-2-03",
         "",
         "wallet",
+        False,
         False,
         False,
         False,
