@@ -236,12 +236,12 @@ class OutboxService:
         """Drop a transaction that another ingress has dropped. That ingress tells the pools."""
         self._execute_actions(self.outbox.drop((tx_hash,), reason))
 
-    async def wait_for_pools(self, tx_hash: bytes) -> None:
+    async def wait_for_pools(self, tx_hash: bytes, is_silent: Callable[[str], bool]) -> None:
         """Wait briefly until every responsive pool has had a transaction, since a nonce query may ask only one."""
 
         def is_awaited(target: PoolTarget) -> bool:
             entry = self.outbox.table.get_unincluded(tx_hash)
-            if entry is None or target.url in entry.pool_results or self.pools[target.url].is_silent:
+            if entry is None or target.url in entry.pool_results or is_silent(target.url):
                 return False
             return target.is_up or self.outbox.queues.is_in_flight(target.url, tx_hash)
 

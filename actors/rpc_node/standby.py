@@ -83,7 +83,7 @@ class Standby:
             sender=transaction.sender,
         )
         if (rejection := await replies.get()) is None:
-            await self.service.wait_for_pools(transaction.hash)
+            await self.service.wait_for_pools(transaction.hash, self._is_silent)
         return rejection
 
     def transactions(self) -> list[Transaction]:
@@ -96,6 +96,10 @@ class Standby:
         if self.service.outbox.table.unincluded_count:
             with suppress(RpcError):
                 await self.service.admin.methods()[method](*params)
+
+    def _is_silent(self, url: str) -> bool:
+        """Return whether the node or the standby knows a pool to be silent. The standby forgets that when it sleeps."""
+        return self.chain.driver.peers.group[url].is_silent or self.service.pools[url].is_silent
 
     def _report_drop(self, tx_hash: bytes, reason: str) -> None:
         self.on_dropped(tx_hash, reason)

@@ -113,6 +113,16 @@ async def test_reply_waits_until_a_slow_builder_has_the_transaction(world: World
     assert pooled(wallet) == [2, 2, 2]
 
 
+@on_virtual_clock
+async def test_reply_does_not_wait_for_a_pool_that_the_node_knows_to_be_silent(world: World, tmp_path: Path) -> None:
+    wallet = Wallet(world, tmp_path)
+    await wallet.add_node()
+    wallet.pools[2].pause()
+    await wallet.pending_nonce(wallet.nodes[0])
+    async with asyncio.timeout(0.05):
+        await wallet.send_in_turn(1)
+
+
 async def assert_never_mined(chain: SimulatedChain, waiting: str) -> None:
     """Fill the gap before a transaction with nonce 1, after the time for a resend."""
     await asyncio.sleep(6.0)
