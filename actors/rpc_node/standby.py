@@ -33,6 +33,8 @@ from flashblocks.wire.jsonrpc import RpcError
 from flashblocks.wire.lineage import Lineage
 from flashblocks.wire.transactions import UNKNOWN_ERA
 
+ANY_BALANCE = 2**256 - 1
+
 
 class Standby:
     """Accepts transactions in place of the ingresses, and is responsible for each until a sealed block includes it.
@@ -51,7 +53,7 @@ class Standby:
         platform: Platform,
     ) -> None:
         self.on_dropped: Callable[[bytes, str], None] = lambda tx_hash, reason: None
-        self.chain = _OwnChain(driver)
+        self.chain = _OwnChain(driver, platform.monotonic)
         self.service = OutboxService(
             settings,
             self.chain,
@@ -121,12 +123,16 @@ class Standby:
 
 
 class _OwnChain:
-    """The node's chain as a `ChainView`. While the node is behind, the pools check accounts and the base fee."""
+    """The node's chain as a `ChainView`.
+
+    While the node is behind, the pools check accounts and the base fee. While its stream is silent, they check funds.
+    """
 
     listener: ChainListener
 
-    def __init__(self, driver: PendingDriver) -> None:
+    def __init__(self, driver: PendingDriver, now: Callable[[], float]) -> None:
         self.driver = driver
+        self._now = now
         self.lineage: Lineage | None = None  # only on a development chain
 
     @property
@@ -162,7 +168,8 @@ class _OwnChain:
         state = (self.driver.pending() or self.driver.chain.head).state
         if state is None or not self._is_in_sync() or (state.is_forked and state.stored_account(sender) is None):
             return None
-        return AccountState(state.nonce(sender), state.balance(sender))
+        is_stale = self.driver.machine.is_stale(self._now())  # the sender may have been funded since
+        return AccountState(state.nonce(sender), ANY_BALANCE if is_stale else state.balance(sender))
 
     async def fetch_account(self, sender: bytes, on_wait: WaitListener | None = None) -> AccountState | None:
         return self.cached_account(sender)

@@ -140,6 +140,24 @@ async def send_without_the_ingress(chain: SimulatedChain, down_s: float) -> str:
 
 
 @pytest.mark.extended
+def test_node_without_a_stream_accepts_from_a_sender_that_was_just_funded() -> None:
+    async def scenario(chain: SimulatedChain) -> None:
+        chain.kill(chain.cluster.network.slots[INGRESS], 0, 100.0)
+        await chain.nodes[1].call("anvil_setBalance", ACCOUNT, "0x0")
+        slot = chain.cluster.network.slots[RPC_NODES[0]]
+        await slot.process.spawn(slot.component.driver.set_urls([], slot.component.driver.peers.urls))
+        await asyncio.sleep(4.0)
+        with pytest.raises(RpcRejected, match="insufficient funds"):
+            await chain.call(SEND, signed(5, 0))
+        await chain.nodes[1].call("anvil_setBalance", ACCOUNT, hex(10**20))
+        funded = await chain.call(SEND, signed(5, 0))
+        await chain.nodes[1].call("evm_mine")
+        assert await chain.nodes[1].call("eth_getTransactionReceipt", funded)
+
+    run_on_dev_chain(scenario)
+
+
+@pytest.mark.extended
 @pytest.mark.parametrize("node", [0, 1])
 def test_drop_at_any_node_reaches_the_standby(node: int) -> None:
     async def scenario(chain: SimulatedChain) -> None:
