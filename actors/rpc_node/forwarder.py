@@ -104,7 +104,8 @@ class TransactionForwarder:
                     errors = *request.errors.values(), standby_error
                     first = _rejections(errors)[0]
                     is_open = request.pending or any(isinstance(error, _LinkLost) for error in errors)
-                    raise RpcError(first.code, first.message + (f"; {MAYBE_SENT}" if is_open else ""), first.data)
+                    suffix = f"; {MAYBE_SENT}" if is_open and not first.message.endswith(MAYBE_SENT) else ""
+                    raise RpcError(first.code, first.message + suffix, first.data)
             step = decide()
 
     async def _ask_standby(self, transaction: Transaction, client_ip: str) -> RpcRejected | None:

@@ -22,18 +22,19 @@ from flashblocks.actors.outbox.service import OutboxService
 from flashblocks.actors.outbox.settings import Settings
 from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.execution.primitives.transaction import Transaction
-from flashblocks.ingress.rejections import Rejection
+from flashblocks.ingress.rejections import ALREADY_KNOWN, Rejection
 from flashblocks.ingress.validation import AccountState, BlockParameters
 from flashblocks.rpc_node.chain_updates import ChainUpdate, FlashblockAppended, HeadChanged
 from flashblocks.tracing import names
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.transaction_spans import SendTrace
-from flashblocks.wire.jsonrpc import RpcError
+from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.lineage import Lineage
-from flashblocks.wire.transactions import UNKNOWN_ERA
+from flashblocks.wire.transactions import MAYBE_SENT, UNKNOWN_ERA
 
 ANY_BALANCE = 2**256 - 1
+CUT_OFF = Rejection(SERVER_ERROR, f"no ingress and no execution client responds; {MAYBE_SENT}")
 
 
 class Standby:
@@ -72,7 +73,7 @@ class Standby:
         self.service.on_reorg(self.chain.driver.chain.head.number)  # the node may have lost its newest blocks
 
     async def send(self, transaction: Transaction, client_ip: str, *, is_trace_requested: bool) -> Rejection | None:
-        """Return the rejection of a transaction, or None once it is accepted."""
+        """Return the rejection of a transaction, or None once it is accepted. After `CUT_OFF`, it is still resent."""
         self.chain.follow_era()
         self.service.wake()
         replies = asyncio.Queue[Rejection | None]()
@@ -86,7 +87,7 @@ class Standby:
         )
         if (rejection := await replies.get()) is None:
             await self.service.wait_for_pools(transaction.hash, self._is_silent)
-        return rejection
+        return CUT_OFF if rejection in (None, ALREADY_KNOWN) and self._may_be_cut_off(transaction.hash) else rejection
 
     def transactions(self) -> list[Transaction]:
         """Return the accepted transactions that no flashblock includes, oldest first."""
@@ -98,6 +99,12 @@ class Standby:
         if self.service.outbox.table.unincluded_count:
             with suppress(RpcError):
                 await self.service.admin.methods()[method](*params)
+
+    def _may_be_cut_off(self, tx_hash: bytes) -> bool:
+        """Return whether no pool has a transaction, while a silent one may be giving other nodes a nonce without it."""
+        entry = self.service.outbox.table.get_unincluded(tx_hash)
+        is_only_here = entry is not None and None not in entry.pool_results.values()
+        return is_only_here and any(map(self._is_silent, self.service.targets.by_url))
 
     def _is_silent(self, url: str) -> bool:
         """Return whether the node or the standby knows a pool to be silent. The standby forgets that when it sleeps."""

@@ -15,8 +15,9 @@ from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.ingress.outbox import Outbox
 from flashblocks.rpc_node.nonce_rules import DOUBT_S_MAX
 from flashblocks.wire.hexadecimal import data
+from flashblocks.wire.transactions import MAYBE_SENT
 from tests.actors.execution.fake_client import signed_transfer_hex
-from tests.actors.ingress.simulated import CONNECT_S, SEND, accepted_by, announce_builder, client_of
+from tests.actors.ingress.simulated import CONNECT_S, PORT, SEND, accepted_by, announce_builder, client_of
 from tests.actors.ingress.wallet import Wallet
 from tests.actors.rpc_node.dev.simulated_chain import SimulatedChain, run_on_dev_chain, signed
 from tests.actors.rpc_node.following_node import start_node
@@ -121,6 +122,23 @@ async def test_reply_does_not_wait_for_a_pool_that_the_node_knows_to_be_silent(w
     await wallet.pending_nonce(wallet.nodes[0])
     async with asyncio.timeout(0.05):
         await wallet.send_in_turn(1)
+
+
+@on_virtual_clock
+async def test_node_that_is_cut_off_returns_no_hash_until_a_pool_has_the_transaction(world, tmp_path) -> None:
+    wallet = Wallet(world, tmp_path)
+    ingress = await wallet.add_ingress_and_two_nodes()
+    node = wallet.nodes[0]
+    node.host = "far"
+    await restart(node)
+    for peer in (ingress, *wallet.pools):
+        world.network.cut_path(node.host, f"{peer.name}:{PORT}")
+    for _ in range(2):
+        with pytest.raises(RpcRejected, match=f"^no ingress and no execution client responds; {MAYBE_SENT} "):
+            await client_of(world, node).call(SEND, signed_transfer_hex(0))
+    world.network.restore_all()
+    await asyncio.sleep(5.0)
+    assert (pooled(wallet), await wallet.pending_nonce(wallet.nodes[1])) == ([1, 1, 1], 1)
 
 
 async def assert_never_mined(chain: SimulatedChain, waiting: str) -> None:
