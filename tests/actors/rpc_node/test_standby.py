@@ -188,6 +188,20 @@ def test_drop_at_any_node_reaches_the_standby(node: int) -> None:
 
 
 @pytest.mark.extended
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the journal does not say what an ingress has taken over")
+def test_drop_reaches_a_standby_whose_node_is_down() -> None:
+    async def scenario(chain: SimulatedChain) -> None:
+        waiting = await send_without_the_ingress(chain, 1.0)
+        await asyncio.sleep(2.0)
+        chain.kill(chain.cluster.network.slots[RPC_NODES[0]], 0, 3.0)
+        await asyncio.sleep(0.1)
+        await chain.nodes[1].call("anvil_dropTransaction", waiting)
+        await assert_never_mined(chain, waiting)
+
+    run_on_dev_chain(scenario)
+
+
+@pytest.mark.extended
 @pytest.mark.parametrize("is_down", [False, True])
 def test_revert_at_another_node_empties_the_standby(is_down: bool) -> None:
     async def scenario(chain: SimulatedChain) -> None:
