@@ -111,6 +111,7 @@ class ExecutionClient:
         )
         live.pool.on_dropped = port.notify_dropped
         live.on_direct_send = partial(relay.on_direct_send, port)
+        live.on_pool_head = partial(relay.repeat, port)
         engine = EngineApi(live, self.source, self.backfill)
         self.sync = engine.sync
         public = {

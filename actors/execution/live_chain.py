@@ -127,6 +127,8 @@ class LiveChain:
         self._callbacks = callbacks
         self.on_direct_send: Callable[[Transaction], None] = lambda tx: None
         """Called with a transaction from `submit`, which an ingress may lack."""
+        self.on_pool_head: Callable[[], None] = lambda: None
+        """Called when the pool has followed a change of the head."""
         self._request_block = request_block
 
         # Sealed blocks
@@ -428,6 +430,7 @@ class LiveChain:
             self.pool.set_head(self._pool_head(), now, senders)
             for block in () if self.is_dev_chain else reversed(change.removed):
                 self.pool.reinject([tx for tx in block.transactions if tx.hash not in joined], now)
+            self.on_pool_head()
             self.bundles.on_new_head(self.chain.head.number, joined)
             self.executor.prune_below(self.chain.head.number)
             if change.removed:

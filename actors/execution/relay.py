@@ -13,9 +13,11 @@ from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.tracing.context import is_forwarding_traceparent
 from flashblocks.wire.bounded_dict import BoundedDict
 
+REPEATS_PER_BLOCK_MAX = 256
+
 
 class Relay:
-    """Remembers which pooled transactions came from users, for an ingress that links later."""
+    """Remembers which pooled transactions came from users, for an ingress that has refused them or links later."""
 
     def __init__(self, live: LiveChain) -> None:
         self._live = live
@@ -26,6 +28,16 @@ class Relay:
         if not is_forwarding_traceparent(CALLER.get().traceparent):
             self._hashes[tx.hash] = None
             links.relay(RelayedTransaction(tx.raw, self._live.era))
+
+    def repeat(self, links: ForwardingEndpoint) -> None:
+        """Relay again the users' transactions whose turn it is, and forget those that have left the pool."""
+        due: list[Transaction] = []
+        while self._hashes and len(due) < REPEATS_PER_BLOCK_MAX:
+            if (tx := self._live.pool.get(self._hashes.popitem(last=False)[0])) is not None:
+                due.append(tx)
+        for tx in due:
+            self._hashes[tx.hash] = None
+            links.relay(RelayedTransaction(tx.raw, self._live.era, is_repeat=True))
 
     def pooled(self) -> Iterator[RelayedTransaction]:
         """Yield the users' transactions that are still in the pool."""

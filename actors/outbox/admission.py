@@ -49,6 +49,7 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.peer_waits import WAIT_S_MIN, PeerWait
 from flashblocks.tracing.transaction_spans import CALLER_RECORDS_ROOT, SendTrace
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
+from flashblocks.wire.payload_id import is_earlier_era
 from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE
 
 FIRST_RESPONSE_S_MAX = 2.0
@@ -66,6 +67,7 @@ class _Request(msgspec.Struct):
     traceparent: str
     client_ip: str
     reply: ReplyCallback
+    relayed_in_era: int | None
     account: AccountState | None = None  # None if it is unknown
     deadline: float = 0.0  # monotonic time at which the sender gets a reply even if the pools have not responded
     builder: str | None = None  # the active one when the transaction was enqueued
@@ -135,6 +137,7 @@ class AdmissionController:
         is_trace_requested: bool = False,
         sender: bytes = b"",
         is_executable: bool = False,
+        relayed_in_era: int | None = None,
     ) -> None:
         """Start admitting a raw transaction.
 
@@ -147,6 +150,7 @@ class AdmissionController:
             sender: The sender's address from a trusted peer; empty to recover it from the signature.
             is_executable: Whether a trusted peer has checked the nonce and the balance. The account of a new sender
                 is then not fetched; the pool checks it again before it responds.
+            relayed_in_era: The era of the pool that relays the transaction, or None if its sender waits for the reply.
         """
         started_at = time.time()
         client_ip = caller.client_ip(self.trusted_proxies)
@@ -162,7 +166,7 @@ class AdmissionController:
         traceparent = CALLER_RECORDS_ROOT if traced else caller.traceparent
         if traced and is_trace_requested:
             traceparent = forwarding_traceparent(transaction.hash, is_requested=True)
-        request = _Request(transaction, started_at, traceparent, client_ip, reply)
+        request = _Request(transaction, started_at, traceparent, client_ip, reply, relayed_in_era)
         self._report_base_fee()
         parameters = self._chain.block_parameters
         account = self._chain.cached_account(transaction.sender)
@@ -282,6 +286,9 @@ class AdmissionController:
         now = self._now()
         table = self._outbox.table
         account = request.account
+        era = request.relayed_in_era
+        if era is not None and self._settings.rewindable and is_earlier_era(era, self._chain.era):
+            return self._reply(request, Rejection(LIMIT_EXCEEDED, EARLIER_ERA_MESSAGE))  # a revert has dropped it
         self._trace.peer_waits.on_sent(tx.hash, tx.sender, request.started_at)
         if account is not None and tx.nonce > account.nonce:  # a fetched nonce is that of the sealed head
             account = AccountState(
@@ -296,8 +303,8 @@ class AdmissionController:
         if account is not None and not self.core.backlog.is_executable(tx.sender, tx.nonce - 1):
             first_gap = table.next_nonce(tx.sender, max(account.nonce, pool_nonce))
         rejection = self._outbox.validate(tx, is_next=first_gap >= tx.nonce)
-        if rejection is ALREADY_KNOWN and table[tx.hash].is_only_relayed:  # its sender uses several ports at once
-            table[tx.hash].is_only_relayed = False
+        if rejection is ALREADY_KNOWN and era is None and table[tx.hash].is_only_relayed:
+            table[tx.hash].is_only_relayed = False  # its sender uses several ports at once
             return self._reply_once_stored(request, None)
         if not request.was_at_limit and self._may_pass_limit(tx, first_gap, rejection):
             request.was_at_limit = True
@@ -316,6 +323,7 @@ class AdmissionController:
                 request.builder = self._outbox.router.active_builder
                 self._trace.on_accepted(tx.hash, request.started_at, time.time(), request.traceparent)
                 self._owner.enqueue(tx, self.core.goes_first(now, candidate))
+                table[tx.hash].is_only_relayed = era is not None
             case Decision.HOLD:
                 request.was_held = True
                 if tx.sender not in self._watched_senders:

@@ -21,6 +21,7 @@ from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.component.trusted_proxies import trusted_proxies
 from flashblocks.actors.links.client_list import ClientList
+from flashblocks.actors.links.jsonrpc.caller import Caller
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.hedging import HedgedRequest, Peer, PeerGroup
 from flashblocks.actors.links.jsonrpc.nonce_queries import NonceAnswer, first_free_nonce, query_pool
@@ -58,6 +59,7 @@ RELINK_S_MAX = 2.0  # after a start, until the rpc-nodes have handed over what t
 IDLE_S_MAX = 5.0  # after which an empty standby goes back to sleep
 OTHER_POOLS_S_MAX = 0.3
 POOL_READ_ATTEMPTS_MAX = 3  # each time that its link comes up; a read holds up the forwarding to that pool
+RELAYING_POOLS = Caller("0.0.0.0")  # they share the rate limit of one client
 
 JournalT = TypeVar("JournalT", OutboxJournal, SealedJournal)
 
@@ -403,15 +405,11 @@ class OutboxService:
         return True
 
     def _on_relayed(self, relayed: RelayedTransaction) -> None:
-        """Take over a transaction for which a pool has returned the hash to a user, unless the outbox is full."""
-        is_reverted = self.settings.rewindable and is_earlier_era(relayed.era, self._chain.era)
-        if self._is_standby or is_reverted or self.outbox.table.is_full(len(relayed.raw)):
-            return
+        """Admit a transaction from a pool's own port like any other. The pool repeats it while it is not included."""
         tx_hash = keccak256(relayed.raw)
-        if not relayed.is_repeat:  # a user may send a dropped transaction again
-            self.outbox.forget_drop(tx_hash)
-        if self.take_over(relayed.raw):
-            self.outbox.table[tx_hash].is_only_relayed = True
+        is_dropped = relayed.is_repeat and tx_hash in self.outbox.drop_reasons  # a user may send it again
+        if not (self._is_standby or is_dropped or self.get_queued(tx_hash)):
+            self.admission.receive(relayed.raw, RELAYING_POOLS, lambda rejection: None, relayed_in_era=relayed.era)
 
     async def _sync_loop(self) -> None:
         """Sync whenever a reply waits for it. Compact only between syncs, since a stalled disk would block the loop."""

@@ -54,7 +54,7 @@ class ForwardResult(msgspec.Struct, frozen=True, array_like=True):
 
     A result with the number NOTIFICATION_NUMBER is unsolicited. With CODE_ACTIVE_BUILDER it announces that the receiver
     builds the next block. With CODE_RELAY, it passes on a user's transaction from its own port: `hash` is the raw
-    transaction, and `message` the era in hex, if known. A later connection gets it with CODE_RELAY_AGAIN. With any
+    transaction, and `message` the era in hex, if known. A repeat or a later link has CODE_RELAY_AGAIN. With any
     other code it reports that the receiver dropped the previously accepted transaction `hash`; such reports are
     replayed to later connections.
     """

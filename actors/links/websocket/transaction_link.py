@@ -85,7 +85,7 @@ class RelayedTransaction(NamedTuple):
 
     raw: bytes
     era: int
-    is_repeat: bool = False  # whether it was accepted before the link came up
+    is_repeat: bool = False  # whether the pool has had it for a while, and no user has just sent it
 
     def notice(self) -> ForwardResult:
         """Return the result that carries it."""

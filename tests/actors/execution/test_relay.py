@@ -26,7 +26,7 @@ async def link_to(world: World, url: str, relayed: list[RelayedTransaction], sec
 
 
 @on_virtual_clock
-async def test_only_a_users_send_is_relayed_and_only_once(world: World, tmp_path: Path) -> None:
+async def test_only_a_users_send_is_relayed_and_only_once_per_block(world: World, tmp_path: Path) -> None:
     async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (component, driver):
         relayed: list[RelayedTransaction] = []
         link = await link_to(world, component.client.rpc_server.url, relayed)
@@ -52,3 +52,18 @@ async def test_later_link_with_a_token_gets_what_is_still_pooled(world: World, t
         await driver.send(after := FORGE.transfer(0, 2))
         await asyncio.sleep(0.1)
         assert [(each.raw, each.is_repeat) for each in relayed] == [(before, True), (after, False)] * has_token
+
+
+@on_virtual_clock
+async def test_blocks_repeat_what_is_still_pooled_in_turn(world: World, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("flashblocks.actors.execution.relay.REPEATS_PER_BLOCK_MAX", 2)
+    async with running_fallback_el(tmp_path, FORGE, platform=world.platform) as (component, driver):
+        relayed: list[RelayedTransaction] = []
+        await link_to(world, component.client.rpc_server.url, relayed)
+        raws = [FORGE.transfer(0, nonce) for nonce in (0, 2, 3, 4)]
+        for raw in raws:
+            await driver.send(raw)
+        for _ in range(2):
+            await driver.build_block()
+        await asyncio.sleep(0.1)
+        assert [raws.index(each.raw) for each in relayed if each.is_repeat] == [1, 2, 3, 1]

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
+from flashblocks.actors.links.websocket.transaction_link import RelayedTransaction
 from flashblocks.admission.core import HOLD_S
 from flashblocks.admission.places import Places
 from flashblocks.chaos.simulation.network import ComponentSlot
@@ -99,6 +100,17 @@ async def test_overload_rejects_senders_with_queued_transactions(world: World) -
     assert await wallet.call(SEND, NEWCOMER)
     assert rejections_by_cause(ingress) == {"overload": 1}
     assert await wallet.call("ingress_suggestedTip") == hex(110)
+
+
+@on_virtual_clock
+async def test_overload_rejects_a_relayed_transaction_unless_it_outbids(world: World) -> None:
+    pools = spawn_pools(world)
+    ingress = await spawn_ingress(world, pools)
+    for raw in await overload(world, ingress), transfer(1, 0, tip=200):
+        pools[0].process.run_inside(partial(pools[0].component.forwarding.relay, RelayedTransaction(to_bytes(raw), 0)))
+    await asyncio.sleep(0.05)
+    assert rejections_by_cause(ingress) == {"overload": 2}
+    assert pools[1].component.pool.next_nonce(TEST_ACCOUNTS[1].address) == 1
 
 
 @pytest.mark.parametrize("arrival", ["before", "during the hold", "never"])

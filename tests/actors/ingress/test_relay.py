@@ -55,3 +55,19 @@ async def test_sender_that_also_uses_the_ingress_gets_the_hash_once(world, tmp_p
     await harness.send(0)
     with pytest.raises(RpcRejected, match="already known"):
         await harness.send(0)
+
+
+@pytest.mark.parametrize(
+    "limit",
+    [{"per_sender_max": 1}, {"per_sender_rate": 1, "per_sender_burst": 1}, {"per_ip_rate": 1, "per_ip_burst": 1}],
+    ids=str,
+)
+@on_virtual_clock
+async def test_relayed_transaction_is_subject_to_the_limits_until_a_repeat_passes(world, tmp_path, limit):
+    harness = await IngressHarness.start(world, tmp_path, **limit)
+    for nonce in range(2):
+        await relay(harness, nonce)
+    assert await harness.queued() == [0]
+    await harness.seal(0)
+    await relay(harness, 1, is_repeat=True)
+    assert await harness.queued() == [1]
