@@ -311,6 +311,11 @@ class OutboxService:
         now = time.time()
         self._trace.on_included(context, number, index, hashes, now, now)
 
+    def on_sealed_ahead(self, number: int, hashes: Sequence[bytes]) -> None:
+        """Treat the transactions of a block that the chain view has yet to reach as preconfirmed until it does."""
+        self.admission.core.backlog.complete(self._now(), self.admission.nonces_of(hashes))
+        self._execute_actions(self.outbox.on_included(number, hashes))
+
     def on_sealed(self, number: int, hashes: Sequence[bytes]) -> None:
         """Remove the transactions of a sealed block from the outbox."""
         self.admission.core.backlog.complete(self._now(), self.admission.nonces_of(hashes))

@@ -129,6 +129,7 @@ class RpcSender:
         """Run the standby until cancelled. An exception is a bug."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.standby.service.run())
+            tasks.create_task(self.standby.read_ahead())
             tasks.create_task(self._hand_over.run())
 
     async def close(self) -> None:

@@ -13,7 +13,7 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 
 from flashblocks.actors.links.jsonrpc.caller import Caller
-from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
+from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.hedging import WaitListener
 from flashblocks.actors.links.jsonrpc.nonce_queries import DevChainPosition
 from flashblocks.actors.links.platform import Platform
@@ -22,6 +22,7 @@ from flashblocks.actors.outbox.service import OutboxService
 from flashblocks.actors.outbox.settings import Settings
 from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.execution.primitives.transaction import Transaction
+from flashblocks.ingress.outbox import PRUNE_AFTER_BLOCKS
 from flashblocks.ingress.rejections import ALREADY_KNOWN, Rejection
 from flashblocks.ingress.validation import AccountState, BlockParameters
 from flashblocks.rpc_node.chain_updates import ChainUpdate, FlashblockAppended, HeadChanged
@@ -29,6 +30,7 @@ from flashblocks.tracing import names
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.transaction_spans import SendTrace
+from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.lineage import Lineage
 from flashblocks.wire.transactions import MAYBE_SENT, UNKNOWN_ERA
@@ -65,6 +67,7 @@ class Standby:
             platform,
             is_standby=True,
         )
+        self._read_ahead_due = asyncio.Event()
         driver.listeners.append(self._on_update)
 
     def start(self) -> None:
@@ -72,10 +75,31 @@ class Standby:
         self.service.start()
         self.service.on_reorg(self.chain.driver.chain.head.number)  # the node may have lost its newest blocks
 
+    async def read_ahead(self) -> None:
+        """After each send to a node that is behind, read its peers' new blocks, until cancelled.
+
+        Their transactions would otherwise fill the outbox.
+        """
+        driver = self.chain.driver
+        number = 0
+        while await self._read_ahead_due.wait():
+            self._read_ahead_due.clear()
+            with suppress(RpcNoResponse, RpcRejected, WireError, LookupError, TypeError):
+                latest = to_int((await driver.peers.call_hedged([("eth_blockNumber", ())], "block"))[0])
+                number = max(min(number, latest), driver.chain.head.number, latest - PRUNE_AFTER_BLOCKS)
+                while number < latest:
+                    call = "eth_getBlockByNumber", (quantity(number + 1), False)
+                    (block,) = await driver.peers.call_hedged([call], "block")
+                    hashes = list(map(to_bytes, block["transactions"]))
+                    if (number := number + 1) > driver.chain.head.number:
+                        self.service.on_sealed_ahead(number, hashes)
+
     async def send(self, transaction: Transaction, client_ip: str, *, is_trace_requested: bool) -> Rejection | None:
         """Return the rejection of a transaction, or None once it is accepted. After `CUT_OFF`, it is still resent."""
         self.chain.follow_era()
         self.service.wake()
+        if self.chain.driver.sync.highest_block() is not None:
+            self._read_ahead_due.set()
         replies = asyncio.Queue[Rejection | None]()
         self.service.admission.receive(
             transaction.raw,

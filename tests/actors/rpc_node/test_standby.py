@@ -4,10 +4,12 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.outbox.service import IDLE_S_MAX
 from flashblocks.actors.rpc_node.pool_lookup import NONCE_UNKNOWN
+from flashblocks.actors.rpc_node.settings import Settings
 from flashblocks.chaos.simulation.data_directory import DataDirectory
 from flashblocks.chaos.simulation.network import ComponentSlot
 from flashblocks.chaos.simulation.schedule import INGRESS, RPC_NODES
@@ -171,6 +173,26 @@ def test_node_without_a_stream_accepts_from_a_sender_that_was_just_funded() -> N
         funded = await chain.call(SEND, signed(5, 0))
         await chain.nodes[1].call("evm_mine")
         assert await chain.nodes[1].call("eth_getTransactionReceipt", funded)
+
+    run_on_dev_chain(scenario)
+
+
+@pytest.mark.extended
+def test_node_that_is_behind_does_not_count_mined_transactions(monkeypatch) -> None:
+    of_standby = Settings.of_standby
+    monkeypatch.setattr(Settings, "of_standby", lambda *args, **kw: replace(of_standby(*args, **kw), per_sender_max=4))
+
+    async def scenario(chain: SimulatedChain) -> None:
+        chain.kill(chain.cluster.network.slots[INGRESS], 0, 100.0)
+        chain.component(RPC_NODES[0]).driver._enqueue = lambda decided: None  # the node stops following
+        chain.cluster.check = lambda: None
+        await asyncio.sleep(5.0)
+        for nonce in range(8):
+            await chain.call(SEND, signed(5, nonce))
+            await asyncio.sleep(1.0)
+        await chain.nodes[1].call("evm_mine")
+        assert await chain.nodes[1].call("eth_getTransactionCount", ACCOUNT, "latest") == hex(8)
+        assert len(chain.component(RPC_NODES[0])._standby.service.outbox.table) == 8  # a rewind may discard the blocks
 
     run_on_dev_chain(scenario)
 
