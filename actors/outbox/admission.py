@@ -113,7 +113,7 @@ class AdmissionController:
         self.core = Admission[tuple[_Request, BlockParameters]]()
         self._watched_senders: set[bytes] = set()  # whose gaps the pools are asked about
         self._eviction_lock = asyncio.Lock()
-        self.gate = SyncGate[tuple[_Request, Rejection | None]]()
+        self.gate = SyncGate[ReplyCallback]()
         self._owner = owner
         self._trace = trace
         self._tasks = tasks
@@ -214,7 +214,15 @@ class AdmissionController:
 
     def fail_unsynced(self) -> None:
         """If the journal is failing, tell the senders who wait for it that the outcome is open."""
-        self._release((request, NOT_STORED) for request, _ in self.gate.pop_failed(self._now()))
+        self._release(self.gate.pop_failed(self._now()), NOT_STORED)
+
+    def call_once_stored(self, tx_hash: bytes, reply: ReplyCallback) -> None:
+        """Call `reply` with None once a transaction is on disk, or with `NOT_STORED` if the journal is failing."""
+        if self.gate.is_unsynced(tx_hash):
+            self.gate.hold(tx_hash, reply)
+            self.fail_unsynced()
+        else:
+            reply(None)
 
     def nonces_of(self, hashes: Iterable[bytes]) -> list[tuple[bytes, int]]:
         """Return the sender and the nonce of each of these transactions that is in the outbox."""
@@ -400,15 +408,14 @@ class AdmissionController:
     def _reply_once_stored(self, request: _Request, rejection: Rejection | None) -> None:
         """Reply, or hold an acknowledgement until its transaction is on disk. Senders take "already known" for one."""
         tx_hash = request.transaction.hash
-        if rejection in (None, ALREADY_KNOWN) and self.gate.is_unsynced(tx_hash):
-            self.gate.hold(tx_hash, (request, rejection))
-            self.fail_unsynced()
+        if rejection in (None, ALREADY_KNOWN):
+            self.call_once_stored(tx_hash, lambda failure: self._record_and_reply(request, failure or rejection))
         else:
             self._record_and_reply(request, rejection)
 
-    def _release(self, replies: Iterable[tuple[_Request, Rejection | None]]) -> None:
-        for request, rejection in replies:
-            self._record_and_reply(request, rejection)
+    def _release(self, replies: Iterable[ReplyCallback], failure: Rejection | None = None) -> None:
+        for reply in replies:
+            reply(failure)
 
     def _record_and_reply(self, request: _Request, rejection: Rejection | None) -> None:
         if rejection is None:

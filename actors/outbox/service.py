@@ -28,7 +28,7 @@ from flashblocks.actors.links.jsonrpc.nonce_queries import NonceAnswer, first_fr
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.websocket.transaction_link import RelayedTransaction
 from flashblocks.actors.outbox.admin import IngressAdmin
-from flashblocks.actors.outbox.admission import AdmissionController
+from flashblocks.actors.outbox.admission import AdmissionController, ReplyCallback
 from flashblocks.actors.outbox.chain_view import ChainView
 from flashblocks.actors.outbox.drop_notifier import DropNotifier
 from flashblocks.actors.outbox.journal import OutboxJournal
@@ -59,6 +59,7 @@ RELINK_S_MAX = 2.0  # after a start, until the rpc-nodes have handed over what t
 IDLE_S_MAX = 5.0  # after which an empty standby goes back to sleep
 OTHER_POOLS_S_MAX = 0.3
 POOL_READ_ATTEMPTS_MAX = 3  # each time that its link comes up; a read holds up the forwarding to that pool
+NOT_TAKEN_OVER = Rejection(SERVER_ERROR, "the transaction was dropped here, or another one has its nonce")
 RELAYING_POOLS = Caller("0.0.0.0")  # they share the rate limit of one client
 
 JournalT = TypeVar("JournalT", OutboxJournal, SealedJournal)
@@ -234,9 +235,9 @@ class OutboxService:
         self._require_sync(transaction.hash)
         self._execute_actions(self.outbox.enqueue(self._now(), transaction, is_bid=is_bid))
 
-    def drop(self, tx_hash: bytes, reason: str) -> None:
-        """Drop a transaction that another ingress has dropped. That ingress tells the pools."""
-        self._execute_actions(self.outbox.drop((tx_hash,), reason))
+    def release(self, tx_hash: bytes) -> None:
+        """Stop being responsible for a transaction that another ingress has stored."""
+        self._execute_actions(self.outbox.release((tx_hash,)))
 
     async def wait_for_pools(self, tx_hash: bytes, is_silent: Callable[[str], bool]) -> None:
         """Wait briefly until every responsive pool has had a transaction, since a nonce query may ask only one."""
@@ -378,7 +379,7 @@ class OutboxService:
         self._pool_reads_in_progress += 1
         try:
             for raw in await self._read_pool(target):
-                self.take_over(raw)
+                self._take_over(raw)
                 await asyncio.sleep(0)
         finally:
             self._pool_reads_in_progress -= 1
@@ -400,14 +401,22 @@ class OutboxService:
                 return pooled
         return []
 
-    def take_over(self, raw: bytes) -> bool:
-        """Enqueue and journal what another component has accepted. Return False if it is queued or was dropped."""
+    def on_handed_over(self, raw: bytes, reply: ReplyCallback) -> None:
+        """Take over a standby's transaction. Accept it only once it is stored, because the standby then forgets it."""
+        tx_hash = keccak256(raw)
+        self._execute_actions(self.outbox.on_reply_timeout(tx_hash))  # of a send that reached this ingress late
+        self._take_over(raw)
+        if self.get_queued(tx_hash) is None:
+            reply(NOT_TAKEN_OVER)
+        else:
+            self.admission.call_once_stored(tx_hash, reply)
+
+    def _take_over(self, raw: bytes) -> None:
+        """Enqueue and journal what another component has accepted, unless it is queued or was dropped."""
         tx_hash = keccak256(raw)
         is_known = tx_hash in self.outbox.drop_reasons or self.get_queued(tx_hash) is not None
-        if is_known or not self._restore(self._now(), raw):
-            return False
-        self._write(self._journal, lambda journal: journal.add(self._unix_time(), raw))
-        return True
+        if not is_known and self._restore(self._now(), raw):
+            self._write(self._journal, lambda journal: journal.add(self._unix_time(), raw))
 
     def _on_relayed(self, relayed: RelayedTransaction) -> None:
         """Admit a transaction from a pool's own port like any other. The pool repeats it while it is not included."""

@@ -345,7 +345,6 @@ class RpcSender:
 
     def _on_dropped(self, tx_hash: bytes, reason: str) -> None:
         """Free the nonce of a transaction that an ingress dropped, and wake the calls that wait for it."""
-        self._hand_over.on_dropped(tx_hash, reason)
         if self._sent.on_dropped(tx_hash, reason):
             self._trace.on_dropped(tx_hash, time.time(), reason)
         self._waiters.wake([tx_hash])

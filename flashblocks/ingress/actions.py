@@ -22,7 +22,7 @@ class ReplyAction(BaseAction, frozen=True):
     rejection: Rejection | None
 
 
-RemovalReason = Literal["included", "expired", "refused", "replaced", "dropped", "crowded out"]
+RemovalReason = Literal["included", "expired", "refused", "replaced", "dropped", "crowded out", "handed over"]
 
 
 class ReportRemovalAction(BaseAction, frozen=True):

@@ -104,12 +104,16 @@ class Outbox:
         self.router.defer_broadcast(now, transaction.hash)
         return actions
 
-    def drop(self, hashes: Iterable[bytes], reason: str = DROPPED_BY_OPERATOR.message) -> list[Action]:
-        """Drop transactions at the request of an operator or another ingress. Preconfirmed transactions stay."""
+    def drop(self, hashes: Iterable[bytes]) -> list[Action]:
+        """Drop transactions at the request of an operator. Preconfirmed transactions stay."""
         actions: list[Action] = []
         for entry in self._unincluded(hashes):
-            actions += self._drop(entry, DROPPED_BY_OPERATOR, "dropped", reason)
+            actions += self._drop(entry, DROPPED_BY_OPERATOR, "dropped", DROPPED_BY_OPERATOR.message)
         return actions
+
+    def release(self, hashes: Iterable[bytes]) -> list[Action]:
+        """Remove transactions for which another ingress is now responsible. Preconfirmed transactions stay."""
+        return [self._remove(entry, "handed over") for entry in self._unincluded(hashes) if entry.replied]
 
     def forget_drop(self, tx_hash: bytes) -> None:
         """Forget that a transaction was dropped, because it has been sent again."""

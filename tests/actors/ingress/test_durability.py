@@ -8,7 +8,7 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.links.jsonrpc.hedging import DEPRIORITIZE_S
 from flashblocks.actors.links.websocket.transaction_link import OutgoingTransaction
-from flashblocks.actors.outbox.service import SYNC_INTERVAL_S
+from flashblocks.actors.outbox.service import NOT_TAKEN_OVER, SYNC_INTERVAL_S
 from flashblocks.chaos.simulation.data_directory import DISK_OVERRIDES, DataDirectory
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.ingress.sync_gate import SYNC_S_MAX
@@ -178,6 +178,17 @@ async def test_compaction_leaves_out_the_original_of_a_replacement_that_was_take
     await harness.seal()
     await asyncio.sleep(SYNC_INTERVAL_S)
     assert await queued_after_power_loss(harness) == []
+
+
+@on_virtual_clock
+async def test_hand_over_is_accepted_only_once_it_is_stored(world, tmp_path):
+    harness, disk = await start(world, tmp_path)
+    assert await harness.forward(0, is_accepted=True) == [""]
+    assert await queued_after_power_loss(harness) == [transfer(0)]
+    await harness.call("admin_dropTransaction", data(keccak256(to_bytes(transfer(0)))))
+    assert await harness.forward(0, is_accepted=True) == [NOT_TAKEN_OVER.message]
+    disk.is_full = True
+    assert await harness.forward(1, is_accepted=True) == [NOT_STORED_MESSAGE]
 
 
 @on_virtual_clock

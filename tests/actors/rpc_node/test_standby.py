@@ -10,7 +10,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.outbox.service import IDLE_S_MAX
 from flashblocks.actors.rpc_node.pool_lookup import NONCE_UNKNOWN
 from flashblocks.actors.rpc_node.settings import Settings
-from flashblocks.chaos.simulation.data_directory import DataDirectory
+from flashblocks.chaos.simulation.data_directory import DISK_OVERRIDES, DataDirectory
 from flashblocks.chaos.simulation.network import ComponentSlot
 from flashblocks.chaos.simulation.schedule import INGRESS, RPC_NODES
 from flashblocks.execution.accounts import TEST_ACCOUNTS
@@ -143,6 +143,24 @@ async def test_node_that_is_cut_off_returns_no_hash_until_a_pool_has_the_transac
     assert (pooled(wallet), await wallet.pending_nonce(wallet.nodes[1])) == ([1, 1, 1], 1)
 
 
+@on_virtual_clock
+async def test_standby_keeps_what_the_ingress_has_not_stored(world, tmp_path, monkeypatch) -> None:
+    for override in DISK_OVERRIDES:
+        monkeypatch.setattr(*override)
+    wallet = Wallet(world, tmp_path)
+    disk = DataDirectory(tmp_path / "ingress")
+    world.cleanup.callback(disk.close)
+    ingress = await wallet.add_ingress_and_two_nodes(disk=disk, data_dir=str(disk.path))
+    ingress.kill()
+    await wallet.send_in_turn(1)
+    ingress.start()
+    disk.is_full = True
+    await asyncio.sleep(2 * CONNECT_S)
+    ingress.kill()
+    await restart(*wallet.pools)
+    assert pooled(wallet) == [1, 1, 1]
+
+
 async def assert_never_mined(chain: SimulatedChain, waiting: str) -> None:
     """Fill the gap before a transaction with nonce 1, after the time for a resend."""
     await asyncio.sleep(6.0)
@@ -210,7 +228,6 @@ def test_drop_at_any_node_reaches_the_standby(node: int) -> None:
 
 
 @pytest.mark.extended
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the journal does not say what an ingress has taken over")
 def test_drop_reaches_a_standby_whose_node_is_down() -> None:
     async def scenario(chain: SimulatedChain) -> None:
         waiting = await send_without_the_ingress(chain, 1.0)
