@@ -1,4 +1,4 @@
-"""Each fault of the chaos API, alone and in every pair, judged by what an outsider sees of a real cluster.
+"""Each fault of the chaos API, alone and in every pair, checked by what an outsider sees of a real cluster.
 
 The cluster has three groups, so the stream needs every link and process that the faults do not name.
 """
@@ -24,7 +24,7 @@ from flashblocks.chaos.faults.outages import RayKill, TransferToUnready
 from flashblocks.chaos.faults.process import KillAtFlashblock
 from tests.support.process_leaks import no_leaked_processes
 from tests.support.waiting import wait_until
-from tests.system.command_line import running_cluster
+from tests.system.command_line import NAME, running_cluster
 from tests.system.private_cluster import call
 
 KINDS = ("kill", "hang", "partition", "transfer")
@@ -189,17 +189,17 @@ def no_process_is_left_behind():
 
 
 @pytest.fixture(scope="module")
-def cluster():
-    with running_cluster("--groups", 3, "--proxies", 1, "--no-page") as started:
+def three_groups():
+    with running_cluster("--groups", 3, "--proxies", 1, "--no-page", name=f"{NAME}-e") as started:
         yield started
 
 
 @pytest.fixture
-def experiment(cluster):
-    with connect(cluster.name) as chain:
+def experiment(three_groups):
+    with connect(three_groups.name) as chain:
         chain.wait_until_healthy()
         with subscribe(chain.stream_urls[0], proxy=None) as stream:
-            outsider = Outsider(cluster.root / cluster.name / "endpoints.json", stream)
+            outsider = Outsider(three_groups.root / three_groups.name / "endpoints.json", stream)
             yield Experiment(chain, outsider)
         outsider.reader.join()
 
