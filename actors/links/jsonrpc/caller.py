@@ -24,7 +24,7 @@ class Caller(NamedTuple):
         is_local: Whether a program on this machine sent the request directly, not through a proxy.
         is_foreign_origin: Whether a browser sent the request for a page served by another machine.
         is_public: Whether it came to the rpc-node's public endpoint, where all callers are treated alike.
-        may_be_ethers: Whether the public endpoint cannot rule that out, although there is a User-Agent.
+        may_be_ethers: Whether the client may be ethers in spite of its User-Agent, as on the public endpoint.
     """
 
     address: str = ""
