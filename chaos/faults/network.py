@@ -52,12 +52,12 @@ def nft_table(table: str, gate: int, sides: int) -> str:
     """Return the `nft -f` script that creates a partition's rules, with empty sets."""
     lines = [
         f"table inet {table} {{",
-        "  set cut { type inet_service . inet_service; }",
+        "  set cut { type nf_proto . inet_service . inet_service; }",
         *(f"  set ports{side} {{ type inet_service; }}" for side in range(sides)),
         "  chain input {",
         f"    type filter hook input priority {gate}; policy accept;",
         "    iif != lo accept",
-        "    tcp sport . tcp dport @cut drop",
+        "    meta nfproto . tcp sport . tcp dport @cut drop",
         *(f"    {connection_gate.gate_rule(gate, side, f'@ports{side}')}" for side in range(sides)),
         "  }",
         "}",
@@ -181,7 +181,7 @@ class NetworkPartition(Fault):
         self._add_elements(found, creation)
 
     def _cut_connections(self) -> None:
-        self._add_elements({("cut", f"{source} . {destination}") for source, destination in self._scan_flows()})
+        self._add_elements({("cut", "ipv{} . {} . {}".format(*flow)) for flow in self._scan_flows()})
 
     def _add_elements(self, found: set[tuple[str, str]], creation: str = "") -> None:
         additions = [f"add element inet {self._table} {name} {{ {value} }}\n" for name, value in found - self._elements]
@@ -196,10 +196,14 @@ class NetworkPartition(Fault):
             for sockets, components in zip(read_sockets(self._sides), self._components, strict=True)
         ]
 
-    def _scan_flows(self) -> set[tuple[int, int]]:
-        """Return the port pairs to drop for the connections that currently exist."""
+    def _scan_flows(self) -> set[tuple[int, int, int]]:
+        """Return the IP version, source port and destination port to drop for the connections that currently exist."""
         pairs = itertools.combinations(read_sockets(self._sides), 2)
-        return {flow for left, right in pairs for flow in flows_to_drop(connections_between(left, right), self.kind)}
+        return {
+            (version, *ports)
+            for (left, right), version in itertools.product(pairs, (4, 6))
+            for ports in flows_to_drop(connections_between(left, right, version), self.kind)
+        }
 
     async def _rescan_forever(self) -> None:
         """Find the ports that ``endpoints.json`` does not list, and on which a process has begun to listen."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import struct
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
@@ -12,6 +13,7 @@ from typing import NamedTuple
 ESTABLISHED = 0x01
 SYN_SENT = 0x02
 LISTEN = 0x0A
+IPV4_MAPPED_PREFIX = "".join(f"{word:08X}" for word in struct.unpack("=3I", bytes(10) + b"\xff\xff"))
 
 
 class Socket(NamedTuple):
@@ -21,6 +23,8 @@ class Socket(NamedTuple):
     remote_port: int
     state: int
     inode: int
+    ip_version: int = 4
+    """Of its packets. Connections of different versions may have the same ports."""
 
 
 class Member(NamedTuple):
@@ -55,7 +59,8 @@ def parse_sockets(text: str) -> list[Socket]:
     for line in text.splitlines()[1:]:
         fields = line.split()
         ports = [int(address.rpartition(":")[2], 16) for address in fields[1:3]]
-        found.append(Socket(ports[0], ports[1], int(fields[3], 16), int(fields[9])))
+        is_ipv4 = len(fields[1].partition(":")[0].removeprefix(IPV4_MAPPED_PREFIX)) == 8
+        found.append(Socket(ports[0], ports[1], int(fields[3], 16), int(fields[9]), 4 if is_ipv4 else 6))
     return found
 
 
@@ -86,13 +91,16 @@ def listening_ports(sockets: Iterable[Socket]) -> set[int]:
     return {one.local_port for one in sockets if one.state == LISTEN}
 
 
-def connections_between(left: list[Socket], right: list[Socket]) -> set[tuple[int, int]]:
+def connections_between(left: list[Socket], right: list[Socket], ip_version: int) -> set[tuple[int, int]]:
     """Return (left port, right port) for every connection between two sets of sockets, but for no attempt."""
+    left, right = (
+        [one for one in side if one.ip_version == ip_version or one.state == LISTEN] for side in (left, right)
+    )
     return _connections_to(left, right) | {(near, far) for far, near in _connections_to(right, left)}
 
 
 def _connections_to(near: list[Socket], far: list[Socket]) -> set[tuple[int, int]]:
     ports = listening_ports(far)  # a server has no socket for a connection that it has yet to accept, as when it hangs
     ends = {(one.remote_port, one.local_port) for one in far}
-    pairs = {(one.local_port, one.remote_port) for one in near if one.state != SYN_SENT}
+    pairs = {(one.local_port, one.remote_port) for one in near if one.state not in (SYN_SENT, LISTEN)}
     return {pair for pair in pairs if pair in ends or pair[1] in ports}

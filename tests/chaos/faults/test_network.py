@@ -29,6 +29,7 @@ from flashblocks.chaos.faults.sockets import (
 )
 from flashblocks.chaos.target import DrillError, DrillTarget
 from tests.support.endpoints import write_endpoints
+from tests.support.ports import free_ports
 from tests.support.waiting import WAIT_S_MAX, until
 
 TABLE = """\
@@ -52,8 +53,11 @@ def listen(port=0):
     servers.append(server)
     return server.getsockname()[1]
 
-def connect(host, port):
+def connect(host, port, own_port=0):
     clients.append(socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET))
+    if own_port:
+        clients[-1].setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        clients[-1].bind((host, own_port))
     clients[-1].setblocking(False)
     clients[-1].connect_ex((host, port))
 
@@ -184,7 +188,8 @@ def test_parses_proc_net_tcp():
 def test_only_connections_between_the_sides_cross():
     left = [Socket(5050, 54321, ESTABLISHED, 1), Socket(5050, 40000, ESTABLISHED, 2), Socket(5050, 0, LISTEN, 3)]
     right = [Socket(54321, 5050, ESTABLISHED, 4), Socket(9, 40000, ESTABLISHED, 5), Socket(7, 5050, SYN_SENT, 6)]
-    assert connections_between(left, right) == {(5050, 54321)}
+    assert connections_between(left, right, 4) == {(5050, 54321)}
+    assert connections_between(left, right, 6) == set()
 
 
 def test_the_sockets_of_a_process_are_found():
@@ -246,6 +251,20 @@ async def test_restarted_processes_stay_on_their_sides(cluster, is_external):
                 pid_file.write_text(format_pid_file(cluster.start(name).pid, serving=False))
             cluster.ask(name, "listen", cluster.ports[name])
         await cluster.expect_connections(cut)
+
+
+@real_partition
+@pytest.mark.parametrize("hosts", list(itertools.permutations(HOSTS[:2], 2)), ids="-then-".join)
+async def test_connection_with_the_same_ports_in_the_other_ip_version_is_not_cut(cluster, hosts):
+    (own_port,) = free_ports(1)
+    cluster.ask("a", "connect", hosts[0], cluster.ports["d"], own_port)
+    await until(lambda: cluster.ask("a", "answered")[-1])
+    async with cluster.under(cluster.partition("ab", "cd")):
+        cluster.ask("c", "connect", hosts[1], cluster.ports["d"], own_port)
+        await until(lambda: cluster.ask("c", "answered")[-1])
+        for name in "ac":
+            cluster.ask(name, "send", name)
+        await settles_at(lambda: set("ac") - set(cluster.ask("d", "take")), {"a"})
 
 
 @real_partition
