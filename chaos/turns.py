@@ -12,8 +12,8 @@ import os
 import secrets
 import sys
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -23,6 +23,7 @@ from flashblocks.actors.cluster.ownership import become_owner, read_ancestry, re
 from flashblocks.actors.cluster.run_directory import RunDirectory, is_locked
 from flashblocks.actors.component import real_time as time
 from flashblocks.actors.component.processes import identify_process
+from flashblocks.chaos.directory_lock import lock_directory
 from flashblocks.chaos.target import DrillError
 
 WAIT_VARIABLE: Final = "FLASHBLOCKS_TURN_WAIT_S"
@@ -116,7 +117,7 @@ class Turn:
         wait_s_max = float(os.environ.get(WAIT_VARIABLE) or "inf")
         started_at = time.host_monotonic()
         self._directory.turns.mkdir(exist_ok=True)
-        with self._exclusively():
+        with lock_directory(self._directory.turns):
             self._path = self._directory.turns / f"{started_at:020.6f}-{secrets.token_hex(4)}"
             _descriptors[self] = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
             fcntl.flock(_descriptors[self], fcntl.LOCK_EX)
@@ -124,7 +125,7 @@ class Turn:
         has_waited = False
         said = None
         while True:
-            with self._exclusively():
+            with lock_directory(self._directory.turns):
                 others, abandoned = self._read_others()
                 is_shared = any(each.is_held and each.is_related_to(claim) for each in others.values())
                 blocker = self._find_blocker(claim, others, is_shared=is_shared)
@@ -170,16 +171,6 @@ class Turn:
 
     def _write(self, claim: _Claim) -> None:
         self._path.write_bytes(msgspec.json.encode(claim))
-
-    @contextmanager
-    def _exclusively(self) -> Iterator[None]:
-        descriptor = os.open(self._directory.turns, os.O_RDONLY)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
-            yield
-        finally:
-            fcntl.flock(descriptor, fcntl.LOCK_UN)  # a child that was forked meanwhile has the descriptor too
-            os.close(descriptor)
 
 
 def _close_inherited_claims() -> None:

@@ -31,7 +31,7 @@ class Sender:
         self.address = address
         self.nonce = 0
         self.generation = 0
-        """How often nonces were taken back. It is added to the gas limit, so that no discarded hash is sent again."""
+        """How often nonces were used again. It is added to the gas limit, so that no discarded hash is sent again."""
         self._released_nonces: list[int] = []
         self._chain_id = chain_id
         self._fees = fees

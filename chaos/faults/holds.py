@@ -6,18 +6,18 @@ in a file of the cluster's run directory, its hold.
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 import pkgutil
 import secrets
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 from flashblocks.actors.cluster.undo import Undo, remove_paths
 from flashblocks.actors.component.processes import identify_process, is_alive
+from flashblocks.chaos.directory_lock import lock_directory
 from flashblocks.chaos.target import DrillTarget
 from flashblocks.wire.durable import write_file
 
@@ -67,20 +67,11 @@ def _release(path: str, restore: str, arguments: Sequence[Any]) -> None:
 
 @contextmanager
 def _lock(directory: Path) -> Iterator[None]:
-    try:
-        directory.mkdir(exist_ok=True)
-        descriptor = os.open(directory, os.O_RDONLY)
-    except FileNotFoundError:  # the cluster has stopped
-        descriptor = None
-    if descriptor is None:
+    with ExitStack() as stack:
+        with suppress(FileNotFoundError):  # the cluster has stopped
+            directory.mkdir(exist_ok=True)
+            stack.enter_context(lock_directory(directory))
         yield
-        return
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
-        yield
-    finally:
-        fcntl.flock(descriptor, fcntl.LOCK_UN)  # a forked child may have the descriptor too
-        os.close(descriptor)
 
 
 def _sum_holds(directory: Path) -> Effects:
