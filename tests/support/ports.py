@@ -17,7 +17,7 @@ def _release_all() -> None:
 
 
 def free_ports(count: int) -> list[int]:
-    """Return free loopback TCP ports. Each stays bound here, so only a server that asks for that port can get it."""
+    """Return free TCP ports. Each stays bound here, so only a server that asks for that port can get it."""
     _reserved.extend(holders := reserve_ports([0] * count))
     while len(_reserved) > RESERVED_MAX:
         _reserved.popleft().close()
@@ -30,7 +30,7 @@ def reserve_ports(ports: Iterable[int]) -> list[socket.socket]:
     try:
         for port in ports:
             holders.append(socket.socket())
-            holders[-1].bind(("127.0.0.1", port))
+            holders[-1].bind(("", port))  # a server on the wildcard address needs the port free on every address
             # Lets a server that also sets this option bind the port.
             holders[-1].setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     except OSError:

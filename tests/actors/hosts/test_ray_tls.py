@@ -20,7 +20,7 @@ from flashblocks.actors.hosts.ray_tls import NodeTls
 from flashblocks.actors.hosts.ray_watchdog import WatchdogConfig, WatchdogFiles
 from flashblocks.cli import host_ray
 from flashblocks.cli.status import cluster_warnings
-from tests.support.ports import CLOSED_ADDRESS
+from tests.support.ports import CLOSED_ADDRESS, free_ports
 
 TOKEN = "ab" * 32
 HEAD, WORKER = "127.0.0.1", "127.0.0.2"
@@ -164,8 +164,7 @@ def test_head_without_a_record_stays_plain_after_a_power_loss(monkeypatch) -> No
 @pytest.fixture
 def free_port(monkeypatch) -> int:
     monkeypatch.setattr(host_ray.ray_options, "PORT_MAX", 2**17)  # for the workers' ports above an ephemeral one
-    with socket.create_server((HEAD, 0)) as unused:
-        return unused.getsockname()[1]
+    return free_ports(1)[0]
 
 
 @pytest.mark.parametrize("storage", ["", "rocksdb:~/.ray", "redis://127.0.0.1:1"])
