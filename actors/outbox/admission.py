@@ -191,7 +191,7 @@ class AdmissionController:
         """
         account = self._chain.cached_account(transaction.sender)
         is_next = account is not None and account.nonce == transaction.nonce
-        self.core.backlog.add(self._now(), Candidate.of(transaction, self._now()), is_next=is_next)
+        self.core.backlog.add(self._now(), Candidate.of(transaction), is_next=is_next)
 
     def on_included(self, hashes: Sequence[bytes]) -> None:
         """Report the transactions of a flashblock, and its base fee."""
@@ -201,7 +201,11 @@ class AdmissionController:
 
     def on_removed(self, removal: ReportRemovalAction) -> None:
         """Stop tracking a transaction that has left the outbox."""
-        self.core.backlog.remove(self._now(), removal.hash)
+        entry = self.core.backlog.get(removal.hash)
+        if entry is not None and (restored := self._outbox.table.get_by_nonce(entry.sender, entry.nonce)):
+            self.on_restored(restored.transaction)  # the pools have rejected its replacement
+        else:
+            self.core.backlog.remove(self._now(), removal.hash)
         if removal.reason == "included":
             self._release(self.gate.on_included((removal.hash,)))
         if removal.reason in ("included", "replaced"):  # either can be faster than the pool's response
@@ -286,7 +290,7 @@ class AdmissionController:
     def _is_busy(self, request: _Request) -> bool:
         tx = request.transaction
         is_new = self._outbox.table.get_by_nonce(tx.sender, tx.nonce) is None
-        return is_new and self.core.reject_if_busy(self._now(), Candidate.of(tx, self._now()))
+        return is_new and self.core.reject_if_busy(self._now(), Candidate.of(tx))
 
     def _validate_and_enqueue(self, request: _Request, parameters: BlockParameters, pool_nonce: int = 0) -> None:
         """Decide on a transaction. No nonce of its sender below `pool_nonce` is missing."""
@@ -322,7 +326,7 @@ class AdmissionController:
             rejection = SENDER_RATE_EXCEEDED
         if rejection is not None:
             return self._reply_once_stored(request, rejection)
-        candidate = Candidate.of(tx, now, request.client_ip)
+        candidate = Candidate.of(tx, request.client_ip)
         match self.core.offer(now, candidate, first_gap, None if request.was_held else (request, parameters)):
             case Decision.ADMIT:
                 # Reply to an earlier request for it, if it left the outbox before any pool responded.

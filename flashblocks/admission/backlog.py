@@ -17,8 +17,6 @@ import msgspec
 
 from flashblocks.execution.primitives.transaction import Transaction
 
-TRACKED_S_MAX = 600.0
-"""For a transaction that is not executable, in case its drop is not reported. An ingress keeps one about as long."""
 NO_TIP = -1
 """The tip of a transaction that no builder can take now. It outbids nothing."""
 
@@ -47,28 +45,26 @@ class Candidate(msgspec.Struct, frozen=True):
     tip_cap: int
     fee_cap: int
     size: Size
-    arrived_at: float
     client: str = ""  # the IP address from which it came
 
     @classmethod
-    def of(cls, tx: Transaction, arrived_at: float, client: str = "") -> "Candidate":
+    def of(cls, tx: Transaction, client: str = "") -> "Candidate":
         """Describe a transaction."""
         fees = tx.max_priority_fee_per_gas, tx.max_fee_per_gas
-        return cls(tx.hash, tx.sender, tx.nonce, *fees, Size(tx.gas_limit, len(tx.data)), arrived_at, client)
+        return cls(tx.hash, tx.sender, tx.nonce, *fees, Size(tx.gas_limit, len(tx.data)), client)
 
 
 @dataclass(slots=True, eq=False)
 class Entry:
-    """One nonce of one sender. It has several transactions until a replacement is accepted or rejected."""
+    """One nonce of one sender."""
 
     sender: bytes
     nonce: int
-    candidates: dict[bytes, Candidate]  # by hash
-    size: Size  # of the newest of them
-    since: float  # its arrival, or when it last became executable or ceased to be
+    candidate: Candidate  # a replacement takes over the entry
+    since: float  # its arrival, or when it last became executable
     is_next: bool  # whether the sender's earlier nonces are used, or wait at another ingress
     is_passed_over: bool = False
-    tip: int = NO_TIP  # effective, of the transaction that a builder would take
+    tip: int = NO_TIP  # effective
     rank: int = NO_TIP  # the lowest tip of it and its sender's earlier ones, which a builder must take first
 
 
@@ -82,14 +78,14 @@ class Backlog:
         self._by_hash: dict[bytes, Entry] = {}
         self._by_sender: dict[bytes, dict[int, Entry]] = {}
         self._executable = OrderedDict[Entry, None]()  # oldest first
-        self._others = OrderedDict[Entry, None]()  # oldest first
         self._ranks: list[int] = []  # of the executable ones, ascending
 
     def __len__(self) -> int:
         return len(self._executable)
 
-    def __contains__(self, tx_hash: bytes) -> bool:
-        return tx_hash in self._by_hash
+    def get(self, tx_hash: bytes) -> Entry | None:
+        """Return the transaction's entry, or None."""
+        return self._by_hash.get(tx_hash)
 
     def of_sender(self, sender: bytes) -> Mapping[int, Entry]:
         """Return a sender's entries by nonce."""
@@ -131,38 +127,29 @@ class Backlog:
         highest = max(base_fee, self._base_fee)
         self._base_fee = base_fee
         for entry in self._by_hash.values():
-            if any(each.fee_cap - each.tip_cap < highest for each in entry.candidates.values()):
+            if entry.candidate.fee_cap - entry.candidate.tip_cap < highest:
                 self._update(now, entry)
         return True
 
     def add(self, now: float, candidate: Candidate, *, is_next: bool) -> None:
-        """Add a transaction, unless it is present. `is_next` says whether its sender's earlier nonces are used."""
-        while self._others and (oldest := next(iter(self._others))).since < now - TRACKED_S_MAX:
-            self._delete(oldest)
-        if candidate.hash in self._by_hash:
-            return
-        sender = candidate.sender
-        nonce = candidate.nonce
-        queue = self._by_sender.setdefault(sender, {})
-        if nonce not in queue:
-            queue[nonce] = Entry(sender, nonce, {}, candidate.size, candidate.arrived_at, is_next)
-            self._others[queue[nonce]] = None
-        entry = self._by_hash[candidate.hash] = queue[nonce]
-        entry.candidates[candidate.hash] = candidate
-        entry.size = candidate.size
+        """Add a transaction, in place of one with its nonce. `is_next` says whether the earlier nonces are used."""
+        queue = self._by_sender.setdefault(candidate.sender, {})
+        entry = queue.setdefault(candidate.nonce, Entry(candidate.sender, candidate.nonce, candidate, now, is_next))
+        self._by_hash.pop(entry.candidate.hash, None)
+        self._by_hash[candidate.hash] = entry
+        entry.candidate = candidate
         entry.is_next |= is_next
         entry.is_passed_over = False
-        self._update(candidate.arrived_at, entry)
+        self._update(now, entry)
         if entry.rank == NO_TIP:
-            self.blocked_senders[sender] = None
+            self.blocked_senders[entry.sender] = None
 
     def remove(self, now: float, tx_hash: bytes) -> None:
-        """Remove a transaction that was rejected, replaced or dropped, if it is present."""
-        if (entry := self._by_hash.pop(tx_hash, None)) is not None:
-            del entry.candidates[tx_hash]
-            self._update(now, entry)
-            if not entry.candidates:
-                self._delete(entry)
+        """Remove a transaction that was rejected or dropped, if it is present."""
+        if (entry := self._by_hash.get(tx_hash)) is not None:
+            self._delete(entry)
+            if (following := self.of_sender(entry.sender).get(entry.nonce + 1)) is not None:
+                self._update(now, following)
 
     def complete(self, now: float, nonces: Iterable[tuple[bytes, int]]) -> list[Entry]:
         """Remove and return the entries of these senders and nonces, which a block has used."""
@@ -202,10 +189,11 @@ class Backlog:
             return
         ordered = sorted(included, key=_builder_order)
         orders = list(map(_builder_order, ordered))
-        largest_from = list(accumulate((entry.size for entry in reversed(ordered)), Size.union))[::-1]
+        largest_from = list(accumulate((entry.candidate.size for entry in reversed(ordered)), Size.union))[::-1]
         for entry in suspects:
             later = bisect_right(orders, _builder_order(entry))
-            if later < len(orders) and (entry.size.fits_in(largest_from[later]) or not entry.size.fits_in(largest)):
+            size = entry.candidate.size
+            if later < len(orders) and (size.fits_in(largest_from[later]) or not size.fits_in(largest)):
                 entry.is_passed_over = True
                 self._update(now, entry)
 
@@ -217,37 +205,33 @@ class Backlog:
 
     def _update(self, now: float, first: Entry) -> None:
         """Rank an entry again, and its sender's later ones as far as that changes them."""
-        first.tip = max(map(self.tip_of, first.candidates.values()), default=NO_TIP)
+        first.tip = self.tip_of(first.candidate)
         entry: Entry | None = first
         while entry is not None:
             tip = NO_TIP if entry.is_passed_over else entry.tip
             rank = self._rank(entry.sender, entry.nonce, tip, is_next=entry.is_next)
             if rank == entry.rank:
                 return
-            if NO_TIP in (rank, entry.rank):
+            if entry.rank == NO_TIP:
                 entry.since = now
-                del self._group(entry.rank)[entry]
-                self._group(rank)[entry] = None
+                self._executable[entry] = None
             self._uncount(entry)
             entry.rank = rank
-            if rank != NO_TIP:
-                insort(self._ranks, rank)
-            elif entry.candidates:
+            if rank == NO_TIP:
+                del self._executable[entry]
                 self.blocked_senders[entry.sender] = None
+            else:
+                insort(self._ranks, rank)
             entry = self._by_sender[entry.sender].get(entry.nonce + 1)
-
-    def _group(self, rank: int) -> OrderedDict[Entry, None]:
-        return self._others if rank == NO_TIP else self._executable
 
     def _uncount(self, entry: Entry) -> None:
         if entry.rank != NO_TIP:
             del self._ranks[bisect_left(self._ranks, entry.rank)]
 
     def _delete(self, entry: Entry) -> None:
-        del self._group(entry.rank)[entry]
+        self._executable.pop(entry, None)
         self._uncount(entry)
-        for tx_hash in entry.candidates:
-            del self._by_hash[tx_hash]
+        del self._by_hash[entry.candidate.hash]
         queue = self._by_sender[entry.sender]
         del queue[entry.nonce]
         if not queue:

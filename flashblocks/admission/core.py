@@ -52,8 +52,6 @@ class Admission(Generic[T]):
             first_gap: The sender's first nonce that neither a flashblock nor this ingress is known to have.
             ticket: What `release` yields if the transaction is held; None on its second attempt, which is final.
         """
-        if candidate.hash in self.backlog:
-            return Decision.ADMIT
         if ticket is not None:
             self.overload.on_arrival(now, self.backlog.tip_of(candidate))
         context = self._context(now, candidate, first_gap, was_held=ticket is None)

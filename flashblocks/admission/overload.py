@@ -138,7 +138,7 @@ class Overload:
     def _record(self, now: float, included: Sequence[Entry]) -> None:
         starts = [entry.since for entry in included]
         self._overtaken_until = max(self._overtaken_until, *starts)
-        largest = reduce(Size.union, {entry.size for entry in included})
+        largest = reduce(Size.union, {entry.candidate.size for entry in included})
         self._recent.append(_Flashblock(now, included, now - min(starts), largest, self._marginal_tip(included)))
         while self._recent[0].at <= now - WINDOW_S:
             self._recent.popleft()

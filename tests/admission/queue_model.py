@@ -147,7 +147,7 @@ class Model:
         while first_gap in self.core.backlog.of_sender(send.sender):
             first_gap += 1
         size = Size(send.gas, send.data_bytes)
-        candidate = Candidate(send.hash, send.sender, send.nonce, send.tip, send.fee_cap, size, self.now, send.client)
+        candidate = Candidate(send.hash, send.sender, send.nonce, send.tip, send.fee_cap, size, send.client)
         decision = self.core.offer(self.now, candidate, first_gap, ticket)
         if decision is Decision.ADMIT:
             self._add_to_pool(send)
@@ -184,8 +184,6 @@ class Model:
     # The builder
 
     def _add_to_pool(self, send: Send) -> None:
-        if (replaced := self._pool[send.sender].get(send.nonce)) is not None:
-            self.core.backlog.remove(self.now, replaced[1].hash)
         send.is_accepted = True
         self._pool[send.sender][send.nonce] = next(self._numbers), send
 

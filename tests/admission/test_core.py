@@ -4,7 +4,7 @@ from itertools import count
 
 import pytest
 
-from flashblocks.admission.backlog import TRACKED_S_MAX, Candidate, Size
+from flashblocks.admission.backlog import Candidate, Size
 from flashblocks.admission.core import HOLD_S, REJECTION_TTL_S, Admission
 from flashblocks.admission.rules import Decision
 
@@ -14,7 +14,7 @@ SENDER = b"sender"
 
 def offer(core: Admission[int], nonce: int, tip: int = 1, now: float = 0.0, pool_nonce: int | None = None) -> Decision:
     """Offer a transaction, for the second time if there is a `pool_nonce`."""
-    candidate = Candidate(bytes([nonce, tip]), SENDER, nonce, tip, 10, Size(21_000, 0), now, CLIENT)
+    candidate = Candidate(bytes([nonce, tip]), SENDER, nonce, tip, 10, Size(21_000, 0), CLIENT)
     first_gap = next(each for each in count(pool_nonce or 0) if each not in core.backlog.of_sender(SENDER))
     return core.offer(now, candidate, first_gap, nonce if pool_nonce is None else None)
 
@@ -35,22 +35,14 @@ def test_backlog_counts_a_transaction_only_while_no_gap_precedes_it() -> None:
     assert len(core.backlog) == 2
 
 
-def test_nonce_stays_in_the_backlog_whichever_of_its_transactions_is_removed() -> None:
-    for removed_tip, other_tip in ((1, 2), (2, 1)):
-        core = Admission[int]()
-        for nonce, tip in ((0, 1), (1, 1), (0, 2)):
-            offer(core, nonce, tip)
-        core.backlog.remove(0.0, bytes([0, removed_tip]))
-        assert (len(core.backlog), core.backlog.of_sender(SENDER)[0].tip) == (2, other_tip)
-        core.backlog.remove(0.0, bytes([0, other_tip]))
-        assert len(core.backlog) == 0
-
-
-def test_transaction_without_any_outcome_is_forgotten() -> None:
+def test_replacement_takes_over_the_entry_of_its_nonce() -> None:
     core = Admission[int]()
-    offer(core, 5)
-    offer(core, 0, now=TRACKED_S_MAX + 1)
-    assert list(core.backlog.of_sender(SENDER)) == [0]
+    for nonce, tip in ((0, 1), (1, 1), (0, 2)):
+        offer(core, nonce, tip)
+    core.backlog.remove(0.0, bytes([0, 1]))
+    assert (len(core.backlog), core.backlog.of_sender(SENDER)[0].tip) == (2, 2)
+    core.backlog.remove(0.0, bytes([0, 2]))
+    assert len(core.backlog) == 0
 
 
 def test_held_transactions_are_released_in_order_by_the_missing_nonce() -> None:

@@ -292,6 +292,18 @@ async def test_rejection_by_the_pools_is_counted_as_target(world: World) -> None
 
 
 @on_virtual_clock
+async def test_transaction_is_backlog_again_after_the_pools_reject_its_replacement(world: World) -> None:
+    (pool,) = pools = spawn_pools(world, 1)
+    ingress = await spawn_ingress(world, pools)
+    await client_of(world, ingress).call(SEND, transfer(0, 0))
+    await client_of(world, pool).call(SEND, transfer(0, 0, tip=300))
+    with pytest.raises(RpcRejected, match="replacement transaction underpriced"):
+        await client_of(world, ingress).call(SEND, transfer(0, 0, tip=200))
+    await asyncio.sleep(1.0)
+    assert ingress.component.server.registry.get_sample_value("ingress_backlog_wait_seconds") >= 1.0
+
+
+@on_virtual_clock
 async def test_rejection_without_an_execution_client_is_counted_as_unavailable(world: World) -> None:
     (pool,) = pools = spawn_pools(world, 1)
     await asyncio.sleep(0.1)
