@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Iterable
 from typing import Any
 
-from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.fan_out import ask_all
 from flashblocks.actors.links.jsonrpc.operator_methods import DropMethods
 from flashblocks.actors.links.jsonrpc.server import Method
-from flashblocks.actors.outbox.targets import PoolTarget
+from flashblocks.actors.outbox.service import OutboxService
 from flashblocks.execution.rpc.arguments import parse_address
-from flashblocks.ingress.actions import Action, ReportRemovalAction
-from flashblocks.ingress.outbox import Outbox
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.urls import redact_secrets
@@ -23,22 +20,11 @@ class IngressAdmin(DropMethods):
 
     A pool that does not respond may still have the transaction. The call then finishes its other work and fails with an
     error that names the pool; it can be repeated.
-
-    `execute_actions` executes the outbox's actions. `compact_journal` makes the drop survive a restart and returns
-    whether it succeeded.
     """
 
-    def __init__(
-        self,
-        outbox: Outbox,
-        targets: Collection[PoolTarget],
-        execute_actions: Callable[[list[Action]], None],
-        compact_journal: Callable[[], bool],
-    ) -> None:
-        self._outbox = outbox
-        self._targets = targets
-        self._execute_actions = execute_actions
-        self._compact_journal = compact_journal
+    def __init__(self, service: OutboxService) -> None:
+        self._service = service
+        self._outbox = service.outbox
 
     def methods(self) -> dict[str, Method]:
         """Return the handlers by RPC method name. Serve them only behind a token check."""
@@ -67,31 +53,19 @@ class IngressAdmin(DropMethods):
         return max([len(from_outbox), *(response for response in responses if isinstance(response, int))])
 
     def _drop_from_outbox(self, hashes: Iterable[bytes]) -> list[str]:
-        actions = self._outbox.drop(hashes)
-        self._execute_actions(actions)
-        dropped = [data(action.hash) for action in actions if isinstance(action, ReportRemovalAction)]
-        if dropped and not self._compact_journal():
+        dropped = self._service.drop(hashes)
+        if dropped and not self._service.compact_journal():
             text = (
                 "dropped, but the journal cannot be written: a restarted ingress would forward the transactions again"
             )
             raise RpcError(SERVER_ERROR, text)
-        return dropped
+        return list(map(data, dropped))
 
     async def _call_all_pools(self, method: str, *params: Any) -> list[Any]:
         """Call `method` on every pool and return the results. Raise RpcError naming the pools that failed."""
-        responses = await asyncio.gather(*(self._call_pool(target, method, params) for target in self._targets))
-        failed = [response for response in responses if isinstance(response, _PoolFailure)]
+        outcomes = await ask_all(self._service.targets, lambda target: target.call_admin(method, *params))
+        failed = [f"{redact_secrets(url)} ({error})" for url, error in outcomes.items() if isinstance(error, Exception)]
         if failed:
-            text = f"dropped here and in {len(responses) - len(failed)} of {len(responses)} pools; not in "
-            raise RpcError(SERVER_ERROR, text + ", ".join(str(each) for each in failed))
-        return responses
-
-    async def _call_pool(self, target: PoolTarget, method: str, params: Sequence[Any]) -> Any:
-        try:
-            return await target.call_admin(method, *params)
-        except (RpcNoResponse, RpcRejected) as error:
-            return _PoolFailure(f"{redact_secrets(target.url)} ({error})")
-
-
-class _PoolFailure(str):
-    """The URL and error of a pool on which an admin call failed."""
+            text = f"dropped here and in {len(outcomes) - len(failed)} of {len(outcomes)} pools; not in "
+            raise RpcError(SERVER_ERROR, text + ", ".join(failed))
+        return list(outcomes.values())

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import math
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import cache, partial
 from pathlib import Path
 from typing import TypeVar
@@ -27,10 +27,8 @@ from flashblocks.actors.links.jsonrpc.hedging import HedgedRequest, Peer, PeerGr
 from flashblocks.actors.links.jsonrpc.nonce_queries import NonceAnswer, first_free_nonce, query_pool
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.websocket.transaction_link import RelayedTransaction
-from flashblocks.actors.outbox.admin import IngressAdmin
 from flashblocks.actors.outbox.admission import AdmissionController, ReplyCallback
 from flashblocks.actors.outbox.chain_view import ChainView
-from flashblocks.actors.outbox.drop_notifier import DropNotifier
 from flashblocks.actors.outbox.journal import OutboxJournal
 from flashblocks.actors.outbox.sealed_journal import SealedJournal
 from flashblocks.actors.outbox.settings import Settings
@@ -41,7 +39,7 @@ from flashblocks.ingress import validation
 from flashblocks.ingress.actions import Action, ForwardAction, LookUpReceiptAction, ReplyAction, ReportRemovalAction
 from flashblocks.ingress.expiry import CHECKS_PER_LIFETIME
 from flashblocks.ingress.outbox import Outbox
-from flashblocks.ingress.rejections import Rejection
+from flashblocks.ingress.rejections import DROPPED_BY_OPERATOR, Rejection
 from flashblocks.ingress.target_queues import BATCH_INTERVAL_S
 from flashblocks.ingress.transaction_table import OutboxLimits
 from flashblocks.tracing.logs import Logger
@@ -120,22 +118,12 @@ class OutboxService:
         self.pools = PeerGroup("pool", platform.rpc_client, platform.monotonic)
         self._trace = trace
         self._public_names = _public_names(settings.target_urls)
+        self._tasks = Tasks()
         self.targets = ClientList(
             settings.target_urls,
-            lambda url: PoolTarget(
-                url,
-                self._link_change_handler(url),
-                secret,
-                self._on_unincludable,
-                partial(self._report_target, self.outbox.on_target_building, url),
-                platform,
-                self._trace.is_requested,
-                self._on_relayed,
-            ),
+            lambda url: PoolTarget(url, self, secret, trace.is_requested, self._tasks, log, platform),
         )
-        self.admin = IngressAdmin(self.outbox, self.targets, self._execute_actions, self._compact_journal)
-        self._tasks = Tasks()
-        self._drop_notifier = DropNotifier(self.targets, on_dropped, self._tasks, log)
+        self._on_dropped = on_dropped
         self._flush_timer: asyncio.TimerHandle | None = None
         self.admission = AdmissionController(
             settings,
@@ -239,6 +227,12 @@ class OutboxService:
         """Stop being responsible for a transaction that another ingress has stored."""
         self._execute_actions(self.outbox.release((tx_hash,)))
 
+    def drop(self, hashes: Iterable[bytes], reason: str = DROPPED_BY_OPERATOR.message) -> list[bytes]:
+        """Drop transactions for an operator or another ingress, who tells the pools. Return the hashes it had."""
+        actions = self.outbox.drop(hashes, reason)
+        self._execute_actions(actions)
+        return [action.hash for action in actions if isinstance(action, ReportRemovalAction)]
+
     async def wait_for_pools(self, tx_hash: bytes, is_silent: Callable[[str], bool]) -> None:
         """Wait briefly until every responsive pool has had a transaction, since a nonce query may ask only one."""
 
@@ -333,6 +327,36 @@ class OutboxService:
         if not self.settings.rewindable:
             self._execute_actions(self.outbox.on_reorg(self._now(), number))
             self._rewrite_journals()
+
+    # PoolListener callbacks. A removed target's link takes a moment to close.
+
+    def on_link_change(self, url: str, up: bool) -> None:
+        """Forward everything to a pool that is back, or to the others what only a lost one had."""
+        if (target := self.targets.by_url.get(url)) is not None:
+            report = self.outbox.on_target_up if up else self.outbox.on_target_down
+            self._execute_actions(report(self._now(), url))
+            if up and url in self._unread_pools:
+                self._tasks.spawn(self._restore_from_pool(target), "restore from pool")
+
+    def on_building(self, url: str) -> None:
+        """Forward to this target first from now on."""
+        if url in self.targets.by_url:
+            self._execute_actions(self.outbox.on_target_building(self._now(), url))
+
+    def on_unincludable(self, tx_hash: bytes, message: str) -> None:
+        """Drop a transaction that a pool reports it can never include."""
+        self._execute_actions(self.outbox.on_unincludable(tx_hash, Rejection(SERVER_ERROR, message)))
+
+    def on_relayed(self, relayed: RelayedTransaction) -> None:
+        """Take over a transaction for which a pool has returned the hash to a user, unless the outbox is full."""
+        is_reverted = self.settings.rewindable and is_earlier_era(relayed.era, self._chain.era)
+        if self._is_standby or is_reverted or self.outbox.table.is_full(len(relayed.raw)):
+            return
+        tx_hash = keccak256(relayed.raw)
+        if not relayed.is_repeat:  # a user may send a dropped transaction again
+            self.outbox.forget_drop(tx_hash)
+        if self.take_over(relayed.raw):
+            self.outbox.table[tx_hash].is_only_relayed = True
 
     # Journal
 
@@ -470,7 +494,7 @@ class OutboxService:
         if is_behind or (self._sealed_journal is not None and self._sealed_journal.has_holes):
             self._rewrite_journals()
         elif journal.needs_compaction():
-            self._compact_journal()
+            self.compact_journal()
 
     def _write(self, journal: JournalT | None, write: Callable[[JournalT], None]) -> None:
         """Write to a journal. After a failure, its syncs fail until it has been rewritten."""
@@ -482,7 +506,7 @@ class OutboxService:
             self._journal_errors.inc()
             self._log.error("journal write failed", error=str(error))
 
-    def _compact_journal(self) -> bool:
+    def compact_journal(self) -> bool:
         """Rewrite the journal from the outbox's current contents, and return whether that succeeded."""
         clock_offset_s = self._unix_time() - self._now()
         try:
@@ -501,26 +525,10 @@ class OutboxService:
 
     def _rewrite_journals(self) -> None:
         """Store what a rewind has changed. Its transactions leave the sealed journal once the outbox's has them."""
-        if self.is_awake and self._compact_journal():
+        if self.is_awake and self.compact_journal():
             self._write(self._sealed_journal, lambda journal: journal.replace(self.outbox.sealed))
 
     # Executing actions
-
-    def _link_change_handler(self, url: str) -> Callable[[bool], None]:
-        def on_change(up: bool) -> None:
-            self._report_target(self.outbox.on_target_up if up else self.outbox.on_target_down, url)
-            if up and url in self._unread_pools and url in self.targets.by_url:
-                self._tasks.spawn(self._restore_from_pool(self.targets.by_url[url]), "restore from pool")
-
-        return on_change
-
-    def _report_target(self, handler: Callable[[float, str], list[Action]], url: str) -> None:
-        if url in self.targets.by_url:  # a removed target's link takes a moment to close
-            self._execute_actions(handler(self._now(), url))
-
-    def _on_unincludable(self, tx_hash: bytes, rejection: str) -> None:
-        """Drop a transaction that a pool reports it can never include."""
-        self._execute_actions(self.outbox.on_unincludable(tx_hash, Rejection(SERVER_ERROR, rejection)))
 
     async def _look_up_receipt(self, tx_hash: bytes) -> None:
         transaction = self.get_queued(tx_hash)
@@ -556,13 +564,20 @@ class OutboxService:
                         sealed_count += 1
                     self._removed_counter(reason).inc()
                     if detail:
-                        self._log.info("transaction dropped", tx=data(tx_hash), reason=reason, why=detail)
-                        self._trace.on_dropped(tx_hash, time.time(), detail)
-                        self._drop_notifier.on_dropped(action)
+                        self._report_drop(action)
         if sealed_count:
             self._write(self._sealed_journal, lambda journal: journal.add(self.outbox.sealed.newest(sealed_count)))
         if removed:
             self._write(self._journal, lambda journal: journal.add_removals(removed))
+
+    def _report_drop(self, removal: ReportRemovalAction) -> None:
+        """Tell the rpc-nodes and the pools that an accepted transaction will not be included."""
+        self._log.info("transaction dropped", tx=data(removal.hash), reason=removal.reason, why=removal.detail)
+        self._trace.on_dropped(removal.hash, time.time(), removal.detail)
+        self._on_dropped(removal.hash, removal.detail)
+        if removal.reason not in ("replaced", "dropped"):  # otherwise the pools already know
+            for target in self.targets:
+                target.drop_later(removal.hash)
 
     def _schedule_flush(self) -> None:
         """Schedule a flush for the earliest due target, so that one waiting for a retry delays no other."""

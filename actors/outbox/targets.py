@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
+from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.deadlines import Deadlines
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
-from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
+from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.websocket.transaction_link import OutgoingTransaction, RelayedTransaction
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import PoolResult
 from flashblocks.ingress.rejections import Rejection
 from flashblocks.tracing.context import forwarding_traceparent
+from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.keys import Secret
@@ -26,6 +29,25 @@ RESPONSE_S_MAX = 3.0
 # long, because the link detects a dead pool; a slow pool gets no duplicate work and delays no other
 LINK_RESPONSE_S_MAX = 15.0
 FIRST_LINK_S_MAX = 2.0  # a pool that has not accepted a link by then may be a third party's
+DROP_RETRY_S = 1.0
+DROP_TRIES_MAX = 60
+DROP_QUEUE_MAX = 20_000
+
+
+class PoolListener(Protocol):
+    """Receives what the pools report over their links."""
+
+    def on_link_change(self, url: str, up: bool) -> None:
+        """Handle a link that has come up or gone down."""
+
+    def on_building(self, url: str) -> None:
+        """Handle a builder that starts the next block."""
+
+    def on_unincludable(self, tx_hash: bytes, message: str) -> None:
+        """Handle a transaction that a pool can never include."""
+
+    def on_relayed(self, relayed: RelayedTransaction) -> None:
+        """Handle a transaction that a user has sent to a pool's own port."""
 
 
 class PoolTarget:
@@ -33,45 +55,43 @@ class PoolTarget:
 
     Args:
         url: The JSON-RPC URL of the builder or execution client.
-        on_change: Called with True or False when the link to the pool comes up or goes down.
         secret: The JWT secret, with which this project's pools trust the sender addresses recovered by the ingress.
-        on_unincludable: Called with the hash and the error message of a transaction that the pool can never include.
-        on_building: Called when the target starts building the next block.
         is_trace_requested: Returns whether the sender of the transaction with this hash asked for a trace.
-        on_relayed: Called with a transaction that a user has sent to the pool's own port.
     """
 
     def __init__(
         self,
         url: str,
-        on_change: Callable[[bool], None],
+        listener: PoolListener,
         secret: Secret | None,
-        on_unincludable: Callable[[bytes, str], None] = lambda tx_hash, rejection: None,
-        on_building: Callable[[], None] = lambda: None,
-        platform: Platform = REAL_PLATFORM,
-        is_trace_requested: Callable[[bytes], bool] = lambda tx_hash: False,
-        on_relayed: Callable[[RelayedTransaction], None] = lambda relayed: None,
+        is_trace_requested: Callable[[bytes], bool],
+        tasks: Tasks,
+        log: Logger,
+        platform: Platform,
     ) -> None:
         self._is_trace_requested = is_trace_requested
+        self._tasks = tasks
+        self._log = log
         self._now = platform.monotonic
         self.url = url
         self.responded = False  # whether the last batch got a response
-        self._on_change = on_change
+        self._listener = listener
         self._expects_link_until = 0.0
         self._create_link = partial(
             platform.forwarding_client,
             url,
             self._on_link_change,
             secret=secret,
-            on_dropped=on_unincludable,
-            on_building=on_building,
-            on_relayed=on_relayed,
+            on_dropped=listener.on_unincludable,
+            on_building=partial(listener.on_building, url),
+            on_relayed=listener.on_relayed,
         )
         self._link = self._create_link()
         self.rpc = platform.rpc_client(url, timeout_s=RESPONSE_S_MAX)
         self._admin = platform.rpc_client(url, timeout_s=RESPONSE_S_MAX, jwt_secret=secret)
         self._send_lock = asyncio.Lock()
         self._deadlines = Deadlines()
+        self._to_drop = deque[str](maxlen=DROP_QUEUE_MAX)
 
     @property
     def is_up(self) -> bool:
@@ -128,10 +148,32 @@ class PoolTarget:
         except TimeoutError:
             raise RpcNoResponse("no response") from None
 
+    def drop_later(self, tx_hash: bytes) -> None:
+        """Ask the pool to drop a transaction. It gets such requests one at a time, with retries."""
+        self._to_drop.append(data(tx_hash))
+        if len(self._to_drop) == 1:
+            self._tasks.spawn(self._send_drops(), "drop")
+
+    async def _send_drops(self) -> None:
+        """Empty the queue. After a minute without a response, discard the rest: the pool is probably gone."""
+        tries = 0
+        while self._to_drop and tries < DROP_TRIES_MAX:
+            try:
+                await self.call_admin("admin_dropTransaction", tx_hash := self._to_drop[0])
+            except RpcRejected as rejected:  # a third-party client lacks this method and evicts by its own rules
+                self._log.debug("pool rejected the drop request", target=self.url, tx=tx_hash, error=str(rejected))
+            except RpcNoResponse:
+                tries += 1
+                await asyncio.sleep(DROP_RETRY_S)
+                continue
+            tries = 0
+            self._to_drop.popleft()
+        self._to_drop.clear()
+
     def _on_link_change(self, up: bool) -> None:
         self.responded = self.responded and up
         self._expects_link_until = math.inf
-        self._on_change(up)
+        self._listener.on_link_change(self.url, up)
 
     async def _forward_over_link(self, transactions: Sequence[Transaction], era: int) -> dict[bytes, PoolResult]:
         try:

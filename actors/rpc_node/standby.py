@@ -17,6 +17,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.hedging import WaitListener
 from flashblocks.actors.links.jsonrpc.nonce_queries import DevChainPosition
 from flashblocks.actors.links.platform import Platform
+from flashblocks.actors.outbox.admin import IngressAdmin
 from flashblocks.actors.outbox.chain_view import ChainListener
 from flashblocks.actors.outbox.service import OutboxService
 from flashblocks.actors.outbox.settings import Settings
@@ -122,7 +123,7 @@ class Standby:
         """Call an `admin_` drop method of the ingress. The caller drops from the pools too, and reports a failure."""
         if self.service.outbox.table.unincluded_count:
             with suppress(RpcError):
-                await self.service.admin.methods()[method](*params)
+                await IngressAdmin(self.service).methods()[method](*params)
 
     def _may_be_cut_off(self, tx_hash: bytes) -> bool:
         """Return whether no pool has a transaction, while a silent one may be giving other nodes a nonce without it."""

@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 
+
+class _HasUrl(Protocol):
+    url: str
+
+
 T = TypeVar("T")
+Client = TypeVar("Client", bound=_HasUrl)
 
 
 async def ask_all(
-    clients: Iterable[RpcClient], ask: Callable[[RpcClient], Awaitable[T]]
+    clients: Iterable[Client], ask: Callable[[Client], Awaitable[T]]
 ) -> dict[str, T | RpcRejected | RpcNoResponse]:
     """Run `ask` for all clients at once, and return each one's result or failure by URL."""
 
-    async def outcome(client: RpcClient) -> tuple[str, T | RpcRejected | RpcNoResponse]:
+    async def outcome(client: Client) -> tuple[str, T | RpcRejected | RpcNoResponse]:
         try:
             return client.url, await ask(client)
         except (RpcRejected, RpcNoResponse) as error:
