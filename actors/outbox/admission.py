@@ -50,7 +50,7 @@ from flashblocks.tracing.peer_waits import WAIT_S_MIN, PeerWait
 from flashblocks.tracing.transaction_spans import CALLER_RECORDS_ROOT, SendTrace
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 from flashblocks.wire.payload_id import is_earlier_era
-from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE
+from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE, ForwardedTransaction
 
 FIRST_RESPONSE_S_MAX = 2.0
 EVICTION_S_MAX = 1.0  # for which a send to a full outbox waits while transactions that cannot run are looked for
@@ -127,44 +127,38 @@ class AdmissionController:
             "ingress_transactions_refused", "Transactions rejected, by cause", ["by"], registry=registry
         )
 
+    async def submit(self, forwarded: ForwardedTransaction, caller: Caller) -> Rejection | None:
+        """Like `receive`, but wait for the outcome."""
+        replies = asyncio.Queue[Rejection | None]()
+        self.receive(forwarded, caller, replies.put_nowait)
+        return await replies.get()
+
     def receive(
-        self,
-        raw: bytes,
-        caller: Caller,
-        reply: ReplyCallback,
-        *,
-        traced: bool = False,
-        is_trace_requested: bool = False,
-        sender: bytes = b"",
-        is_executable: bool = False,
-        relayed_in_era: int | None = None,
+        self, forwarded: ForwardedTransaction, caller: Caller, reply: ReplyCallback, relayed_in_era: int | None = None
     ) -> None:
-        """Start admitting a raw transaction.
+        """Start admitting a transaction.
 
         Args:
-            raw: The signed transaction.
+            forwarded: The signed transaction. Its hints are believed, so remove those of an untrusted peer.
             caller: The client that sent it, for the rate limit and the trace.
             reply: Called once with the outcome, possibly before this method returns.
-            traced: Whether an rpc-node records the root span of the transaction's trace.
-            is_trace_requested: Whether that rpc-node's client asked for the trace.
-            sender: The sender's address from a trusted peer; empty to recover it from the signature.
-            is_executable: Whether a trusted peer has checked the nonce and the balance. The account of a new sender
-                is then not fetched; the pool checks it again before it responds.
             relayed_in_era: The era of the pool that relays the transaction, or None if its sender waits for the reply.
         """
+        raw = forwarded.raw
         started_at = time.time()
         client_ip = caller.client_ip(self.trusted_proxies)
         rejection = self._throttle_undecoded(self._now(), client_ip, raw)
         if rejection is not None:
             return reply(self._count_rejection(rejection))
         try:
-            transaction = validation.decode_with_sender(raw, sender)
+            transaction = validation.decode_with_sender(raw, forwarded.sender)
         except InvalidTransaction as error:
-            return reply(self._reject_invalid(b"", started_at, caller.traceparent, error))
+            self._trace.on_rejected(b"", started_at, time.time(), caller.traceparent, str(error))
+            return reply(self._count_rejection(_invalid(error)))
         self.in_progress += 1
         self._size_bytes += len(raw)
-        traceparent = CALLER_RECORDS_ROOT if traced else caller.traceparent
-        if traced and is_trace_requested:
+        traceparent = CALLER_RECORDS_ROOT if forwarded.traced else caller.traceparent
+        if forwarded.traced and forwarded.is_trace_requested:
             traceparent = forwarding_traceparent(transaction.hash, is_requested=True)
         request = _Request(transaction, started_at, traceparent, client_ip, reply, relayed_in_era)
         self._report_base_fee()
@@ -173,9 +167,9 @@ class AdmissionController:
         queued_cost = self._outbox.table.queued_cost(transaction.sender, transaction.nonce)
         if account is not None and account.balance < queued_cost + validation.max_cost_wei(transaction):
             account = None  # a block without flashblocks may have funded it
-        if account is not None and is_executable:  # the earlier nonces may have come through another ingress
+        if account is not None and forwarded.is_executable:  # another ingress may have the earlier nonces
             account = AccountState(max(account.nonce, transaction.nonce), account.balance)
-        if parameters is not None and (account is not None or is_executable):
+        if parameters is not None and (account is not None or forwarded.is_executable):
             request.account = account
             self._validate_and_enqueue(request, parameters)
             self._retry_held()
@@ -310,7 +304,7 @@ class AdmissionController:
             validate_not_for_live_chain(tx, parameters.chain_id, self._live_chain)
             validation.validate_transaction(tx, parameters, account, table.queued_cost(tx.sender, tx.nonce))
         except InvalidTransaction as error:
-            return self._reply(request, self._reject_invalid(tx.hash, request.started_at, request.traceparent, error))
+            return self._record_and_reply(request, _invalid(error))
         first_gap = tx.nonce
         if account is not None and not self.core.backlog.is_executable(tx.sender, tx.nonce - 1):
             first_gap = table.next_nonce(tx.sender, max(account.nonce, pool_nonce))
@@ -434,22 +428,17 @@ class AdmissionController:
             if rejection.cause in LIMIT_CAUSES:
                 tx = request.transaction
                 self.core.on_rejected(self._now(), tx.sender, tx.nonce)
-        self._reply(request, rejection)
-
-    def _reply(self, request: _Request, rejection: Rejection | None) -> None:
         self.in_progress -= 1
         self._size_bytes -= len(request.transaction.raw)
         request.reply(rejection)
 
-    def _reject_invalid(
-        self, tx_hash: bytes, started_at: float, traceparent: str, error: InvalidTransaction
-    ) -> Rejection:
-        self._trace.on_rejected(tx_hash, started_at, time.time(), traceparent, str(error))
-        return self._count_rejection(Rejection(SERVER_ERROR, str(error), "ingress"))
-
     def _count_rejection(self, rejection: Rejection) -> Rejection:
         self._rejected_counter.labels(rejection.cause).inc()
         return rejection
+
+
+def _invalid(error: InvalidTransaction) -> Rejection:
+    return Rejection(SERVER_ERROR, str(error), "ingress")
 
 
 def _overload_rejection(rejected: Decision) -> Rejection:

@@ -447,7 +447,7 @@ class OutboxService:
         tx_hash = keccak256(relayed.raw)
         is_dropped = relayed.is_repeat and tx_hash in self.outbox.drop_reasons  # a user may send it again
         if not (self._is_standby or is_dropped or self.get_queued(tx_hash)):
-            self.admission.receive(relayed.raw, RELAYING_POOLS, lambda rejection: None, relayed_in_era=relayed.era)
+            self.admission.receive(ForwardedTransaction(0, relayed.raw), RELAYING_POOLS, lambda _: None, relayed.era)
 
     async def _sync_loop(self) -> None:
         """Sync whenever a reply waits for it. Compact only between syncs, since a stalled disk would block the loop."""

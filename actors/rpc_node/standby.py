@@ -5,7 +5,6 @@ It is the ingress's `OutboxService`, and reads the node's own chain. It has no t
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -34,7 +33,7 @@ from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire.hexadecimal import WireError, quantity, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.lineage import Lineage
-from flashblocks.wire.transactions import MAYBE_SENT, UNKNOWN_ERA
+from flashblocks.wire.transactions import MAYBE_SENT, UNKNOWN_ERA, ForwardedTransaction
 
 ANY_BALANCE = 2**256 - 1
 CUT_OFF = Rejection(SERVER_ERROR, f"no ingress and no execution client responds; {MAYBE_SENT}")
@@ -101,16 +100,10 @@ class Standby:
         self.service.wake()
         if self.chain.driver.sync.highest_block() is not None:
             self._read_ahead_due.set()
-        replies = asyncio.Queue[Rejection | None]()
-        self.service.admission.receive(
-            transaction.raw,
-            Caller(client_ip),
-            replies.put_nowait,
-            traced=True,
-            is_trace_requested=is_trace_requested,
-            sender=transaction.sender,
+        forwarded = ForwardedTransaction(
+            0, transaction.raw, transaction.sender, traced=True, is_trace_requested=is_trace_requested
         )
-        if (rejection := await replies.get()) is None:
+        if (rejection := await self.service.admission.submit(forwarded, Caller(client_ip))) is None:
             await self.service.wait_for_pools(transaction.hash, self._is_silent)
         return CUT_OFF if rejection in (None, ALREADY_KNOWN) and self._may_be_cut_off(transaction.hash) else rejection
 
