@@ -66,8 +66,6 @@ JournalT = TypeVar("JournalT", OutboxJournal, SealedJournal)
 class OutboxService:
     """Is responsible for each accepted transaction until a sealed block includes it.
 
-    `on_dropped` is called with the hash and the reason when an accepted transaction will not be included.
-
     A standby differs in three ways. It sleeps, without timers and links, while it is empty. It forwards to all pools at
     once. And it takes over the pools' transactions only if its journal is damaged.
     """
@@ -76,7 +74,6 @@ class OutboxService:
         self,
         settings: Settings,
         chain: ChainView,
-        on_dropped: Callable[[bytes, str], None],
         trace: SendTrace,
         registry: CollectorRegistry,
         log: Logger,
@@ -123,7 +120,8 @@ class OutboxService:
             settings.target_urls,
             lambda url: PoolTarget(url, self, secret, trace.is_requested, self._tasks, log, platform),
         )
-        self._on_dropped = on_dropped
+        self.drop_listeners: list[Callable[[bytes, str], None]] = []
+        """Called with the hash and the reason when an accepted transaction will not be included."""
         self._flush_timer: asyncio.TimerHandle | None = None
         self.admission = AdmissionController(
             settings,
@@ -574,7 +572,8 @@ class OutboxService:
         """Tell the rpc-nodes and the pools that an accepted transaction will not be included."""
         self._log.info("transaction dropped", tx=data(removal.hash), reason=removal.reason, why=removal.detail)
         self._trace.on_dropped(removal.hash, time.time(), removal.detail)
-        self._on_dropped(removal.hash, removal.detail)
+        for listener in self.drop_listeners:
+            listener(removal.hash, removal.detail)
         if removal.reason not in ("replaced", "dropped"):  # otherwise the pools already know
             for target in self.targets:
                 target.drop_later(removal.hash)

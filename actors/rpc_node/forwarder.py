@@ -6,17 +6,20 @@ A transaction may reach several of them. That does no harm, because its nonce le
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from functools import partial
 
+from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.hedging import HedgedRequest, Peer, PeerError
 from flashblocks.actors.links.websocket.transaction_link import BUSY_MESSAGE, OutgoingTransaction
+from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.actors.rpc_node.ingresses import Ingresses
 from flashblocks.actors.rpc_node.standby import Standby
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.rejections import ALREADY_KNOWN
+from flashblocks.ingress.validation import max_cost_wei
 from flashblocks.rpc_node.send_rules import Attempt, Outcome, Send, SendStep, decide_send
 from flashblocks.tracing.context import forwarding_traceparent, requests_trace
 from flashblocks.tracing.peer_waits import PeerWaits
@@ -35,29 +38,16 @@ class _LinkLost(RpcNoResponse):
 
 
 class TransactionForwarder:
-    """Forwards transactions until an ingress or the standby accepts or rejects them.
-
-    Args:
-        is_executable: Returns whether a transaction has its sender's next nonce, and the sender can pay for it.
-        is_included: Returns whether a flashblock or a block has a transaction.
-        era: Returns the era with which a transaction is forwarded.
-    """
+    """Forwards transactions until an ingress or the standby accepts or rejects them."""
 
     def __init__(
-        self,
-        ingresses: Ingresses,
-        standby: Standby,
-        is_executable: Callable[[Transaction], bool],
-        is_included: Callable[[Transaction], bool],
-        era: Callable[[], int],
-        waits: PeerWaits,
+        self, ingresses: Ingresses, standby: Standby, view: ChainView, driver: PendingDriver, waits: PeerWaits
     ) -> None:
         self._ingresses = ingresses
         self._standby = standby
         self._waits = waits
-        self._is_included = is_included
-        self._is_executable = is_executable
-        self._era = era
+        self._view = view
+        self._driver = driver
         self._now = ingresses.group.now
         self._link_unanswered_since: dict[Peer, float] = {}
 
@@ -81,7 +71,7 @@ class TransactionForwarder:
         def decide() -> SendStep:
             attempts = [Attempt(_outcome_at(request, peer), peer.silent_s) for peer in peers]
             waited_s = self._now() - started_at
-            is_included = not request.results and self._is_included(transaction)
+            is_included = not request.results and self._view.is_included(transaction)
             return decide_send(Send(attempts, standby, preferred, is_included, waited_s))
 
         def is_decided() -> bool:
@@ -140,7 +130,7 @@ class TransactionForwarder:
             client_ip,
             traced=True,
             is_executable=self._is_executable(transaction),
-            era=self._era(),
+            era=self._driver.forwarded_era(),
             is_trace_requested=_is_trace_requested(),
         )
         try:
@@ -156,6 +146,13 @@ class TransactionForwarder:
             self._link_unanswered_since.pop(ingress, None)
         if outcome.code != CODE_ACCEPTED:
             raise RpcRejected(outcome.code, outcome.message)
+
+    def _is_executable(self, transaction: Transaction) -> bool:
+        """Return whether the sender has the transaction's nonce, and the funds for its gas and value, at `pending`."""
+        state = (self._driver.pending() or self._view.chain.head).state
+        account = None if state is None else state.stored_account(transaction.sender)
+        cost = max_cost_wei(transaction)
+        return account is not None and account.nonce == transaction.nonce and account.balance >= cost
 
 
 def _outcome_at(request: HedgedRequest[None], ingress: Peer) -> Outcome:

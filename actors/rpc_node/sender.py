@@ -27,10 +27,11 @@ from flashblocks.actors.rpc_node.standby import Standby
 from flashblocks.actors.rpc_node.suggested_tip import SuggestedTip
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import authorities_of
-from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, decode_for_pool, validate_not_for_live_chain
+from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, validate_not_for_live_chain
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.serialization import receipt_json
 from flashblocks.fork.requests import StateKey
+from flashblocks.ingress.validation import decode_with_sender
 from flashblocks.rpc_node.chain_updates import ChainUpdate, FlashblockAppended, HeadChanged, TransactionAccepted
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.tracing.transaction_spans import SendTrace
@@ -95,16 +96,14 @@ class RpcSender:
         self._publish = publish
         self._trace = trace
         self.standby = standby
-        standby.on_dropped = self._on_dropped
+        standby.service.drop_listeners.append(self._on_dropped)
         self.ingresses = Ingresses(ingress_urls, secret, self._on_dropped, platform)
         self._hand_over = HandOver(standby, self.ingresses)
-        self._forwarder = TransactionForwarder(
-            self.ingresses, standby, self._is_executable, view.is_included, driver.forwarded_era, trace.peer_waits
-        )
+        self._forwarder = TransactionForwarder(self.ingresses, standby, view, driver, trace.peer_waits)
         self._pacer = SendPacer()
         self._in_flight = 0
-        self._tip = SuggestedTip(self.ingresses, platform.monotonic)
-        self._lookup = PoolLookup(sent, standby, self.ingresses, driver.peers, driver.dev_chain_position)
+        self.tip = SuggestedTip(self.ingresses, platform.monotonic)
+        self.lookup = PoolLookup(sent, standby, self.ingresses, driver.peers, driver.dev_chain_position)
         self._waiters = InclusionWaiters()
         self._forwarding: dict[tuple[bytes, int], _Forwarding] = {}  # by sender and nonce
         self._nonce_queried_at = BoundedDict[bytes, float](NONCE_QUERIES_MAX)  # account → time of its last nonce query
@@ -143,8 +142,6 @@ class RpcSender:
         """eth_sendRawTransaction."""
         client = CALLER.get().client_ip(self._trusted_proxies)
         transaction, queued_s = await self._decode(raw)
-        if self._fork_reader is not None:
-            await self._fetch_accounts(self._fork_reader, transaction)
         await self._forward_and_record(transaction, client, queued_s)
         return data(transaction.hash)
 
@@ -166,8 +163,6 @@ class RpcSender:
     async def _send_and_wait(self, raw: str, timeout_s: float) -> dict[str, Any]:
         client = CALLER.get().client_ip(self._trusted_proxies)
         transaction, queued_s = await self._decode(raw)
-        if self._fork_reader is not None:
-            await self._fetch_accounts(self._fork_reader, transaction)
         if not self._waiters.has_capacity(client):
             text = "The transaction was not added to the mempool: the node is busy, too many calls await a receipt."
             raise RpcError(SYNC_NOT_READY, text, data(transaction.hash))
@@ -207,9 +202,7 @@ class RpcSender:
     async def transaction_status(self, tx_hash: str) -> dict[str, str]:
         """base_transactionStatus: return whether the transaction is queued, preconfirmed or sealed."""
         wanted = to_bytes(tx_hash, 32)
-        known = (
-            self._view.find_transaction(wanted) is not None or await self.find_queued_transaction(wanted) is not None
-        )
+        known = self._view.find_transaction(wanted) is not None or await self.lookup.find(wanted) is not None
         return {"status": "Known" if known else "Unknown"}
 
     async def drop_reason(self, tx_hash: str) -> str | None:
@@ -218,27 +211,19 @@ class RpcSender:
 
     # Queries for the node's other methods
 
-    async def find_queued_transaction(self, tx_hash: bytes) -> Transaction | None:
-        """Return an unsealed transaction that was sent through this node or is queued at an ingress, or None."""
-        return await self._lookup.find(tx_hash)
-
     async def was_sent(self, tx_hash: bytes) -> bool:
         """Return whether a transaction is included or queued, or was accepted and then dropped."""
         view = self._view
         if self._sent.get(tx_hash) or self._sent.drop_reason(tx_hash) or view.find_transaction(tx_hash):
             return True
         # It may be included while the ingresses are queried.
-        return await self._lookup.find(tx_hash) is not None or view.find_transaction(tx_hash) is not None
+        return await self.lookup.find(tx_hash) is not None or view.find_transaction(tx_hash) is not None
 
     async def pool_nonce(self, sender: bytes, nonce: int) -> int:
         """Return the sender's first nonce at or after `nonce` that no accepted transaction has, or raise RpcError."""
         self._nonce_queried_at.pop(sender, None)
         self._nonce_queried_at[sender] = self._now()
-        return await self._lookup.next_nonce(sender, nonce, partial(self._trace.peer_waits.add, sender))
-
-    async def overload_tip(self) -> int:
-        """Return a tip in wei that outbids the backlog, or 0 if the chain is not overloaded."""
-        return await self._tip.get()
+        return await self.lookup.next_nonce(sender, nonce, partial(self._trace.peer_waits.add, sender))
 
     async def wait_for_inclusion(self, tx_hash: bytes, seconds: float) -> bool:
         """Wait up to `seconds` for an injected transaction, and return whether it was included.
@@ -255,7 +240,7 @@ class RpcSender:
     async def _decode(self, raw: str) -> tuple[Transaction, float]:
         """Decode a transaction with the next batch and recover its sender. Return it and the seconds that it waited.
 
-        Raises RpcError if it is invalid, or too many are in flight.
+        Raises RpcError if it is invalid, too many are in flight, or a fork cannot fetch its accounts.
         """
         encoded = to_bytes(raw)
         arrived_at = self._now()
@@ -265,13 +250,15 @@ class RpcSender:
             raise RpcError(LIMIT_EXCEEDED, BUSY_MESSAGE)
         await self._count_in_flight(self._pacer.wait())
         try:
-            transaction = decode_for_pool(encoded)
-            _ = transaction.sender
+            transaction = decode_with_sender(encoded)
             validate_not_for_live_chain(transaction, self._view.spec.chain_id, self._view.spec.live_chain)
         except InvalidTransaction as rejected:
             self._trace.on_rejected_early(b"", time.time(), CALLER.get().traceparent, str(rejected))
             raise RpcError(SERVER_ERROR, str(rejected)) from None
-        return transaction, self._now() - arrived_at
+        queued_s = self._now() - arrived_at
+        if self._fork_reader is not None:
+            await self._fetch_accounts(self._fork_reader, transaction)
+        return transaction, queued_s
 
     async def _count_in_flight(self, step: Awaitable[None]) -> None:
         self._in_flight += 1
@@ -311,13 +298,6 @@ class RpcSender:
         if not is_sealed and not may_be_dropped:
             self._sent.add(transaction, self._now())
         self._publish(TransactionAccepted(transaction))
-
-    def _is_executable(self, transaction: Transaction) -> bool:
-        """Return whether the sender has the transaction's nonce, and the funds for its gas and value, at `pending`."""
-        state = (self._driver.pending() or self._view.chain.head).state
-        account = None if state is None else state.stored_account(transaction.sender)
-        cost = transaction.gas_limit * transaction.max_fee_per_gas + transaction.value
-        return account is not None and account.nonce == transaction.nonce and account.balance >= cost
 
     async def _wait_for_receipt(self, transaction: Transaction, sent_at: float) -> None:
         """Wait until the transaction is preconfirmed, or until it should have been."""

@@ -40,11 +40,7 @@ CUT_OFF = Rejection(SERVER_ERROR, f"no ingress and no execution client responds;
 
 
 class Standby:
-    """Accepts transactions in place of the ingresses, and is responsible for each until a sealed block includes it.
-
-    Attributes:
-        on_dropped: Called with the hash and the reason when an accepted transaction will not be included.
-    """
+    """Accepts transactions in place of the ingresses, and is responsible for each until a sealed block includes it."""
 
     def __init__(
         self,
@@ -55,18 +51,9 @@ class Standby:
         log: Logger,
         platform: Platform,
     ) -> None:
-        self.on_dropped: Callable[[bytes, str], None] = lambda tx_hash, reason: None
         self.chain = _OwnChain(driver, platform.monotonic)
-        self.service = OutboxService(
-            settings,
-            self.chain,
-            self._report_drop,
-            SendTrace(stages, names.ADMIT),
-            registry,
-            log,
-            platform,
-            is_standby=True,
-        )
+        trace = SendTrace(stages, names.ADMIT)
+        self.service = OutboxService(settings, self.chain, trace, registry, log, platform, is_standby=True)
         self._read_ahead_due = asyncio.Event()
         driver.listeners.append(self._on_update)
 
@@ -127,9 +114,6 @@ class Standby:
     def _is_silent(self, url: str) -> bool:
         """Return whether the node or the standby knows a pool to be silent. The standby forgets that when it sleeps."""
         return self.chain.driver.peers.group[url].is_silent or self.service.pools[url].is_silent
-
-    def _report_drop(self, tx_hash: bytes, reason: str) -> None:
-        self.on_dropped(tx_hash, reason)
 
     def _on_update(self, update: ChainUpdate) -> None:
         service = self.service

@@ -276,7 +276,7 @@ async def test_included_transaction_is_accepted_once_and_the_woken_ingress_lets_
         pool.component.pool.add = reject
     edge.hang(edge.ingresses[0], 2.0)
     included_at = now() + 1.0
-    edge.nodes[0].component._sender._forwarder._is_included = lambda _: now() > included_at
+    edge.nodes[0].component._sender._view.is_included = lambda _: now() > included_at
     assert await seconds_for(edge.send()) == pytest.approx(1.0, abs=0.1)
     await asyncio.sleep(1.5)
     assert edge.held() == [0, 0]

@@ -168,7 +168,7 @@ def test_ingress_that_has_missed_a_rewind_of_a_development_chain_is_not_asked_fo
     node, nonces = scenario.slots["rpc-0"], []
 
     async def ask():
-        nonces.append(await node.component._sender._lookup.next_nonce(dropped.sender, dropped.nonce, lambda _: None))
+        nonces.append(await node.component._sender.lookup.next_nonce(dropped.sender, dropped.nonce, lambda _: None))
 
     with scenario.clock.as_running_loop():
         node.process.spawn(ask())
