@@ -12,6 +12,7 @@ from heapq import heapify, heappop, heappush
 
 import msgspec
 
+from flashblocks.execution.pool.validation import outbids
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import PoolResult
 from flashblocks.ingress.rejections import (
@@ -22,7 +23,7 @@ from flashblocks.ingress.rejections import (
     account_limit,
     nonce_used,
 )
-from flashblocks.ingress.validation import can_replace, max_cost_wei
+from flashblocks.ingress.validation import max_cost_wei
 from flashblocks.wire.sizes import TRANSACTION_SIZE_BYTES_MAX
 
 STALE_HEAP_ENTRIES_MAX = 1_024
@@ -228,7 +229,7 @@ class TransactionTable:
         if replaced is not None:
             if replaced.included_in is not None:
                 return nonce_used(self.nonce_after_preconfirmed(sender, transaction.nonce), transaction.nonce)
-            if not can_replace(transaction, replaced.transaction):
+            if not outbids(transaction, replaced.transaction):
                 return REPLACEMENT_UNDERPRICED
         if was_accepted:
             return None

@@ -12,14 +12,18 @@ import msgspec
 from flashblocks.execution.block.open_block import NO_L1_PARAMETERS
 from flashblocks.execution.chain_spec import ISTHMUS
 from flashblocks.execution.errors import InvalidTransaction
-from flashblocks.execution.pool.validation import PoolHead, decode_for_pool, validate_stateless
+from flashblocks.execution.pool.validation import (
+    PoolHead,
+    decode_for_pool,
+    validate_nonce_and_funds,
+    validate_stateless,
+)
 from flashblocks.execution.primitives.header import ZERO_HASH, Header
 from flashblocks.execution.primitives.transaction import Transaction, set_trusted_sender
 from flashblocks.execution.state.world import WorldState
 
 NONCES_AHEAD_MAX = 1_024  # the number of transactions that a pool holds per sender
 TIP_WEI_MIN = 0
-REPLACEMENT_BUMP_PERCENT = 10
 
 
 class BlockParameters(msgspec.Struct, frozen=True):
@@ -77,37 +81,17 @@ def validate_transaction(
         )
     if account is None:
         return
-    if transaction.nonce < account.nonce:
-        raise InvalidTransaction(f"nonce too low: next nonce {account.nonce}, tx nonce {transaction.nonce}")
     if transaction.nonce >= account.nonce + NONCES_AHEAD_MAX:
         raise InvalidTransaction(
             f"nonce too high: address {sender}, tx: {transaction.nonce} state: {account.nonce}, "
             f"at most {NONCES_AHEAD_MAX} ahead"
         )
-    cost = max_cost_wei(transaction)
-    if account.balance < cost + queued_cost:
-        queued = f"queued cost {queued_cost}, " if account.balance >= cost else ""
-        overshot = cost + (queued_cost if queued else 0) - account.balance
-        raise InvalidTransaction(
-            f"insufficient funds for gas * price + value: balance {account.balance}, "
-            f"{queued}tx cost {cost}, overshot {overshot}"
-        )
+    validate_nonce_and_funds(transaction, account.nonce, account.balance, max_cost_wei(transaction), queued_cost)
 
 
 def max_cost_wei(transaction: Transaction) -> int:
     """Return the transaction's maximum cost in wei, without the L1 data and operator fees that the pools add."""
     return transaction.gas_limit * transaction.max_fee_per_gas + transaction.value
-
-
-def can_replace(transaction: Transaction, old: Transaction) -> bool:
-    """Return whether `transaction` may replace `old` (same sender and nonce): both fees must be 10% higher."""
-    factor = 100 + REPLACEMENT_BUMP_PERCENT
-    return (
-        transaction.max_fee_per_gas * 100 >= old.max_fee_per_gas * factor
-        and transaction.max_priority_fee_per_gas * 100 >= old.max_priority_fee_per_gas * factor
-        and transaction.max_fee_per_gas > old.max_fee_per_gas
-        and transaction.max_priority_fee_per_gas > old.max_priority_fee_per_gas
-    )
 
 
 @lru_cache(1)

@@ -7,12 +7,12 @@ import pytest
 from eth_account import Account
 
 from flashblocks.execution.errors import InvalidTransaction
+from flashblocks.execution.pool.validation import outbids
 from flashblocks.execution.primitives.transaction import encode_deposit
 from flashblocks.ingress.validation import (
     NONCES_AHEAD_MAX,
     AccountState,
     BlockParameters,
-    can_replace,
     decode_with_sender,
     validate_transaction,
 )
@@ -107,9 +107,9 @@ def test_skips_account_checks_for_unknown_sender() -> None:
 
 def test_replacement_needs_ten_percent_higher_fees() -> None:
     old = decode_with_sender(raw(maxFeePerGas=10**9, maxPriorityFeePerGas=10))
-    assert can_replace(decode_with_sender(raw(maxFeePerGas=11 * 10**8, maxPriorityFeePerGas=11)), old)
-    assert not can_replace(decode_with_sender(raw(maxFeePerGas=11 * 10**8, maxPriorityFeePerGas=10)), old)
-    assert not can_replace(decode_with_sender(raw(maxFeePerGas=11 * 10**8 - 1, maxPriorityFeePerGas=20)), old)
+    assert outbids(decode_with_sender(raw(maxFeePerGas=11 * 10**8, maxPriorityFeePerGas=11)), old)
+    assert not outbids(decode_with_sender(raw(maxFeePerGas=11 * 10**8, maxPriorityFeePerGas=10)), old)
+    assert not outbids(decode_with_sender(raw(maxFeePerGas=11 * 10**8 - 1, maxPriorityFeePerGas=20)), old)
 
 
 @pytest.mark.parametrize(
@@ -123,4 +123,4 @@ def test_replacement_needs_ten_percent_higher_fees() -> None:
 )
 def test_replacement_must_raise_each_fee_by_a_tenth(old, new, expected) -> None:
     fees = [SimpleNamespace(max_fee_per_gas=cap, max_priority_fee_per_gas=tip) for cap, tip in (new, old)]
-    assert can_replace(*fees) is expected
+    assert outbids(*fees) is expected

@@ -20,7 +20,9 @@ from flashblocks.execution.pool.best_transactions import BestTransactions, Poole
 from flashblocks.execution.pool.validation import (
     DROPPED_PREFIX,
     FORK_STATE_UNAVAILABLE,
+    REPLACEMENT_BUMP_PERCENT,
     PoolHead,
+    outbids,
     validate_not_for_live_chain,
     validate_sender,
     validate_size,
@@ -51,7 +53,7 @@ class PoolLimits(msgspec.Struct, frozen=True, kw_only=True):
     size_bytes_max: int = 64 << 20
     size_bytes_per_sender_max: int = 2 << 20  # geth: 64 slots of 32 KiB behind a nonce gap
     transaction_size_bytes_max: int = TRANSACTION_SIZE_BYTES_MAX
-    replacement_bump_percent: int = 10
+    replacement_bump_percent: int = REPLACEMENT_BUMP_PERCENT
     tip_wei_min: int = 0
     waiting_s_max: float = 3 * 3600.0  # lifetime of a transaction behind a nonce gap
 
@@ -319,16 +321,6 @@ class TransactionPool:
         """Return the sender's transactions whose nonces `state` has not used."""
         return self._queues.get(sender, NO_QUEUE).from_nonce(state.nonce(sender))
 
-    def _outbids(self, tx: Transaction, old: Transaction) -> bool:
-        """Return whether `tx` raises both fee caps of `old` by the replacement bump (geth: PriceBump)."""
-        factor = 100 + self.limits.replacement_bump_percent
-        return (
-            tx.max_fee_per_gas > old.max_fee_per_gas
-            and tx.max_priority_fee_per_gas > old.max_priority_fee_per_gas
-            and tx.max_fee_per_gas >= old.max_fee_per_gas * factor // 100
-            and tx.max_priority_fee_per_gas >= old.max_priority_fee_per_gas * factor // 100
-        )
-
     def _check_sender(
         self, tx: Transaction, cost: int, replaced: PooledTransaction | None, account: Account | None
     ) -> list[PooledTransaction]:
@@ -362,7 +354,7 @@ class TransactionPool:
                 size_bytes -= len(displaced[-1].tx.raw)
             queued_cost = sum(pooled.cost for pooled in others if replaced is not None or pooled.tx.nonce < tx.nonce)
         validate_sender(tx, account, cost, queued_cost)
-        if replaced is not None and not self._outbids(tx, replaced.tx):
+        if replaced is not None and not outbids(tx, replaced.tx, limits.replacement_bump_percent):
             raise InvalidTransaction("replacement transaction underpriced")
         if size_bytes > limits.size_bytes_per_sender_max:
             text = f"{size_bytes} bytes pooled for this sender, limit {limits.size_bytes_per_sender_max}"

@@ -30,6 +30,7 @@ chain.
 WRONG_CHAIN_ID = "invalid sender: invalid chain id for signer"
 UNPROTECTED = "only replay-protected (EIP-155) transactions allowed over RPC"
 NONCE_END = (1 << 64) - 1  # EIP-2681
+REPLACEMENT_BUMP_PERCENT = 10
 DROPPED_PREFIX = "transaction dropped: "  # followed by the reason why the transaction can never be included
 FORK_STATE_UNAVAILABLE = "the transaction's state could not be fetched from the forked chain: "
 """Starts the reason for a drop that is not the transaction's fault, so that it may be sent again."""
@@ -150,9 +151,14 @@ def validate_sender(tx: Transaction, account: Account | None, cost: int, queued_
     Raises:
         InvalidTransaction: If the sender is a contract, the nonce is too low or the balance is insufficient.
     """
-    nonce, balance = (account.nonce, account.balance) if account else (0, 0)
     if account is not None and account.code.raw and account.code.delegate is None:
         raise InvalidTransaction(f"sender not an eoa: address 0x{tx.sender.hex()}, len(code): {len(account.code.raw)}")
+    nonce, balance = (account.nonce, account.balance) if account else (0, 0)
+    validate_nonce_and_funds(tx, nonce, balance, cost, queued_cost)
+
+
+def validate_nonce_and_funds(tx: Transaction, nonce: int, balance: int, cost: int, queued_cost: int) -> None:
+    """Run the checks of `validate_sender` that need only the account's nonce and balance."""
     if tx.nonce < nonce:
         raise InvalidTransaction(f"nonce too low: next nonce {nonce}, tx nonce {tx.nonce}")
     if balance < cost:
@@ -164,3 +170,14 @@ def validate_sender(tx: Transaction, account: Account | None, cost: int, queued_
             "insufficient funds for gas * price + value: "
             f"balance {balance}, queued cost {queued_cost}, tx cost {cost}, overshot {queued_cost + cost - balance}"
         )
+
+
+def outbids(tx: Transaction, old: Transaction, bump_percent: int = REPLACEMENT_BUMP_PERCENT) -> bool:
+    """Return whether `tx` raises both fee caps of `old` by the replacement bump (geth: PriceBump)."""
+    factor = 100 + bump_percent
+    return (
+        tx.max_fee_per_gas > old.max_fee_per_gas
+        and tx.max_priority_fee_per_gas > old.max_priority_fee_per_gas
+        and tx.max_fee_per_gas >= old.max_fee_per_gas * factor // 100
+        and tx.max_priority_fee_per_gas >= old.max_priority_fee_per_gas * factor // 100
+    )
