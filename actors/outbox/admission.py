@@ -294,7 +294,7 @@ class AdmissionController:
         account = request.account
         era = request.relayed_in_era
         if era is not None and self._settings.rewindable and is_earlier_era(era, self._chain.era):
-            return self._reply(request, Rejection(LIMIT_EXCEEDED, EARLIER_ERA_MESSAGE))  # a revert has dropped it
+            return self._record_and_reply(request, Rejection(LIMIT_EXCEEDED, EARLIER_ERA_MESSAGE))  # a revert has dropped it
         self._trace.peer_waits.on_sent(tx.hash, tx.sender, request.started_at)
         if account is not None and tx.nonce > account.nonce:  # a fetched nonce is that of the sealed head
             account = AccountState(

@@ -15,6 +15,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import TypeVar
 
+import msgspec
 from prometheus_client import CollectorRegistry, Counter, Gauge
 
 from flashblocks.actors.component.chain_files import read_jwt_secret
@@ -39,7 +40,7 @@ from flashblocks.ingress import validation
 from flashblocks.ingress.actions import Action, ForwardAction, LookUpReceiptAction, ReplyAction, ReportRemovalAction
 from flashblocks.ingress.expiry import CHECKS_PER_LIFETIME
 from flashblocks.ingress.outbox import Outbox
-from flashblocks.ingress.rejections import DROPPED_BY_OPERATOR, Rejection
+from flashblocks.ingress.rejections import Rejection
 from flashblocks.ingress.target_queues import BATCH_INTERVAL_S
 from flashblocks.ingress.transaction_table import OutboxLimits
 from flashblocks.tracing.logs import Logger
@@ -48,6 +49,7 @@ from flashblocks.wire.hexadecimal import WireError, data, to_bytes
 from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.payload_id import is_earlier_era
+from flashblocks.wire.transactions import ForwardedTransaction
 
 SYNC_INTERVAL_S = 0.5  # for records that no reply waits for, and between attempts to repair the journal
 SYNC_INTERVAL_S_MIN = BATCH_INTERVAL_S  # more syncs than batches would only cost CPU time
@@ -92,12 +94,7 @@ class OutboxService:
         self._log = log
         self.outbox = Outbox(
             settings.target_urls,
-            OutboxLimits(
-                transactions_max=settings.transactions_max,
-                per_sender_max=settings.per_sender_max,
-                size_bytes_max=settings.size_bytes_max,
-                size_bytes_per_sender_max=settings.size_bytes_per_sender_max,
-            ),
+            msgspec.convert(settings, OutboxLimits, from_attributes=True),
             resend_after_s=settings.resend_after_ms / 1000,
             lifetime_s=settings.lifetime_s,
             broadcasts=is_standby,
@@ -225,9 +222,9 @@ class OutboxService:
         """Stop being responsible for a transaction that another ingress has stored."""
         self._execute_actions(self.outbox.release((tx_hash,)))
 
-    def drop(self, hashes: Iterable[bytes], reason: str = DROPPED_BY_OPERATOR.message) -> list[bytes]:
-        """Drop transactions for an operator or another ingress, who tells the pools. Return the hashes it had."""
-        actions = self.outbox.drop(hashes, reason)
+    def drop(self, hashes: Iterable[bytes]) -> list[bytes]:
+        """Drop transactions for an operator, who tells the pools. Return the hashes it had."""
+        actions = self.outbox.drop(hashes)
         self._execute_actions(actions)
         return [action.hash for action in actions if isinstance(action, ReportRemovalAction)]
 
@@ -346,15 +343,11 @@ class OutboxService:
         self._execute_actions(self.outbox.on_unincludable(tx_hash, Rejection(SERVER_ERROR, message)))
 
     def on_relayed(self, relayed: RelayedTransaction) -> None:
-        """Take over a transaction for which a pool has returned the hash to a user, unless the outbox is full."""
-        is_reverted = self.settings.rewindable and is_earlier_era(relayed.era, self._chain.era)
-        if self._is_standby or is_reverted or self.outbox.table.is_full(len(relayed.raw)):
-            return
+        """Admit a transaction from a pool's own port like any other. The pool repeats it while it is not included."""
         tx_hash = keccak256(relayed.raw)
-        if not relayed.is_repeat:  # a user may send a dropped transaction again
-            self.outbox.forget_drop(tx_hash)
-        if self.take_over(relayed.raw):
-            self.outbox.table[tx_hash].is_only_relayed = True
+        is_dropped = relayed.is_repeat and tx_hash in self.outbox.drop_reasons  # a user may send it again
+        if not (self._is_standby or is_dropped or self.get_queued(tx_hash)):
+            self.admission.receive(ForwardedTransaction(0, relayed.raw), RELAYING_POOLS, lambda _: None, relayed.era)
 
     # Journal
 
@@ -439,13 +432,6 @@ class OutboxService:
         is_known = tx_hash in self.outbox.drop_reasons or self.get_queued(tx_hash) is not None
         if not is_known and self._restore(self._now(), raw):
             self._write(self._journal, lambda journal: journal.add(self._unix_time(), raw))
-
-    def _on_relayed(self, relayed: RelayedTransaction) -> None:
-        """Admit a transaction from a pool's own port like any other. The pool repeats it while it is not included."""
-        tx_hash = keccak256(relayed.raw)
-        is_dropped = relayed.is_repeat and tx_hash in self.outbox.drop_reasons  # a user may send it again
-        if not (self._is_standby or is_dropped or self.get_queued(tx_hash)):
-            self.admission.receive(ForwardedTransaction(0, relayed.raw), RELAYING_POOLS, lambda _: None, relayed.era)
 
     async def _sync_loop(self) -> None:
         """Sync whenever a reply waits for it. Compact only between syncs, since a stalled disk would block the loop."""

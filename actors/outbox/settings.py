@@ -6,6 +6,7 @@ from msgspec import Meta
 
 from flashblocks.actors.component.options import Group, Host, LogLevel, Name, OptionalGenesisPath
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
+from flashblocks.ingress.outbox import LIFETIME_S, RESEND_AFTER_S
 from flashblocks.ingress.transaction_table import DEFAULT_LIMITS
 
 
@@ -74,10 +75,10 @@ class Settings(ServerLimits, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     ] = DEFAULT_LIMITS.size_bytes_per_sender_max
     resend_after_ms: Annotated[
         int, Meta(description="Time after which an unincluded transaction is forwarded again, in milliseconds")
-    ] = 4_000
+    ] = int(RESEND_AFTER_S * 1000)
     lifetime_s: Annotated[
         float, Meta(description="Time after which a transaction that cannot run is dropped, in seconds")
-    ] = 600.0
+    ] = LIFETIME_S
     rewindable: Annotated[
         bool,
         Meta(

@@ -5,6 +5,7 @@ It is the ingress's `OutboxService`, and reads the node's own chain. It has no t
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
