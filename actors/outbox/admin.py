@@ -48,7 +48,7 @@ class IngressAdmin(DropMethods):
 
     async def clear(self) -> int:
         """Drop all transactions, and return the largest number dropped from the outbox or any one pool."""
-        from_outbox = self._drop_from_outbox([entry.transaction.hash for entry in self._outbox.table])
+        from_outbox = self._drop_from_outbox(self._outbox.table.hashes())
         responses = await self._call_all_pools("admin_clearTxpool")
         return max([len(from_outbox), *(response for response in responses if isinstance(response, int))])
 

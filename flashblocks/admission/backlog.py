@@ -8,13 +8,14 @@ also stops counting once the builder has passed it over.
 import math
 from bisect import bisect_left, bisect_right, insort
 from collections import OrderedDict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, takewhile
 from typing import NamedTuple
 
 import msgspec
 
+from flashblocks.admission.transaction_index import TransactionIndex
 from flashblocks.execution.primitives.transaction import Transaction
 
 NO_TIP = -1
@@ -68,44 +69,28 @@ class Entry:
     rank: int = NO_TIP  # the lowest tip of it and its sender's earlier ones, which a builder must take first
 
 
-class Backlog:
-    """The waiting transactions. Its length is the number of executable ones, whose rank is not NO_TIP."""
+class Backlog(TransactionIndex[Entry]):
+    """The waiting transactions. The executable ones are those whose rank is not NO_TIP."""
 
     def __init__(self) -> None:
+        super().__init__()
         self.blocked_senders: dict[bytes, None] = {}
         """The senders with a transaction that has seemed unable to run, oldest first. The caller may remove any."""
         self._base_fee = 0
-        self._by_hash: dict[bytes, Entry] = {}
-        self._by_sender: dict[bytes, dict[int, Entry]] = {}
         self._executable = OrderedDict[Entry, None]()  # oldest first
-        self._ranks: list[int] = []  # of the executable ones, ascending
-
-    def __len__(self) -> int:
-        return len(self._executable)
-
-    def get(self, tx_hash: bytes) -> Entry | None:
-        """Return the transaction's entry, or None."""
-        return self._by_hash.get(tx_hash)
-
-    def of_sender(self, sender: bytes) -> Mapping[int, Entry]:
-        """Return a sender's entries by nonce."""
-        return self._by_sender.get(sender, {})
+        self.ranks: list[int] = []  # of the executable ones, ascending
 
     def is_executable(self, sender: bytes, nonce: int) -> bool:
         """Return whether an executable transaction has this sender and nonce."""
-        return self.of_sender(sender).get(nonce) in self._executable
+        return self.get_by_nonce(sender, nonce) in self._executable
 
     def count_above(self, rank: int) -> int:
         """Return the number of executable transactions with a higher rank."""
-        return len(self._ranks) - bisect_right(self._ranks, rank)
+        return len(self.ranks) - bisect_right(self.ranks, rank)
 
     def count_ahead(self, rank: int) -> int:
         """Return the number of executable transactions that would go before a new one with this rank."""
         return self.count_above(rank - 1)
-
-    def highest_ranks(self, count: int) -> list[int]:
-        """Return up to `count` ranks, ascending."""
-        return self._ranks[-count:]
 
     def longest_wait_s(self, now: float, *, rank_above: int = NO_TIP, since_min: float = -math.inf) -> float:
         """Return the longest wait of the executable transactions, or of those with a higher rank or a later start."""
@@ -126,17 +111,18 @@ class Backlog:
             return False
         highest = max(base_fee, self._base_fee)
         self._base_fee = base_fee
-        for entry in self._by_hash.values():
+        for entry in self:
             if entry.candidate.fee_cap - entry.candidate.tip_cap < highest:
                 self._update(now, entry)
         return True
 
     def add(self, now: float, candidate: Candidate, *, is_next: bool) -> None:
         """Add a transaction, in place of one with its nonce. `is_next` says whether the earlier nonces are used."""
-        queue = self._by_sender.setdefault(candidate.sender, {})
-        entry = queue.setdefault(candidate.nonce, Entry(candidate.sender, candidate.nonce, candidate, now, is_next))
-        self._by_hash.pop(entry.candidate.hash, None)
-        self._by_hash[candidate.hash] = entry
+        if (entry := self.get_by_nonce(candidate.sender, candidate.nonce)) is None:
+            entry = Entry(candidate.sender, candidate.nonce, candidate, now, is_next)
+        else:
+            self._unindex(entry.sender, entry.nonce)
+        self._index(candidate.hash, entry.sender, entry.nonce, entry)
         entry.candidate = candidate
         entry.is_next |= is_next
         entry.is_passed_over = False
@@ -148,7 +134,7 @@ class Backlog:
         """Remove a transaction that was rejected or dropped, if it is present."""
         if (entry := self._by_hash.get(tx_hash)) is not None:
             self._delete(entry)
-            if (following := self.of_sender(entry.sender).get(entry.nonce + 1)) is not None:
+            if (following := self.get_by_nonce(entry.sender, entry.nonce + 1)) is not None:
                 self._update(now, following)
 
     def complete(self, now: float, nonces: Iterable[tuple[bytes, int]]) -> list[Entry]:
@@ -157,22 +143,19 @@ class Backlog:
         next_nonces = {}
         for sender, nonce in nonces:
             next_nonces[sender] = nonce + 1
-            if (entry := self.of_sender(sender).get(nonce)) is not None:
+            if (entry := self.get_by_nonce(sender, nonce)) is not None:
                 self._delete(entry)
                 completed.append(entry)
         for sender, nonce in next_nonces.items():
-            if (entry := self.of_sender(sender).get(nonce)) is not None:
-                entry.is_next = True
-                self._update(now, entry)
+            self._mark_as_next(now, sender, nonce)
         return completed
 
     def close_gaps(self, now: float, sender: bytes, first_gap: int) -> None:
         """Record that a block or a pool has each of the sender's nonces below `first_gap`."""
-        queue = self.of_sender(sender)
-        for nonce, entry in queue.items():
-            if nonce <= first_gap and nonce - 1 not in queue:
-                entry.is_next = True
-                self._update(now, entry)
+        nonces = self.nonces(sender)
+        for nonce in nonces:
+            if nonce <= first_gap and nonce - 1 not in nonces:
+                self._mark_as_next(now, sender, nonce)
 
     def exclude_passed_over(self, now: float, included: Sequence[Entry], largest: Size) -> None:
         """Stop counting the transactions that a flashblock with `included` has passed over.
@@ -197,10 +180,15 @@ class Backlog:
                 entry.is_passed_over = True
                 self._update(now, entry)
 
+    def _mark_as_next(self, now: float, sender: bytes, nonce: int) -> None:
+        if (entry := self.get_by_nonce(sender, nonce)) is not None:
+            entry.is_next = True
+            self._update(now, entry)
+
     def _rank(self, sender: bytes, nonce: int, tip: int, *, is_next: bool) -> int:
         if is_next:
             return tip
-        earlier = self.of_sender(sender).get(nonce - 1)
+        earlier = self.get_by_nonce(sender, nonce - 1)
         return NO_TIP if earlier is None else min(tip, earlier.rank)
 
     def _update(self, now: float, first: Entry) -> None:
@@ -221,21 +209,18 @@ class Backlog:
                 del self._executable[entry]
                 self.blocked_senders[entry.sender] = None
             else:
-                insort(self._ranks, rank)
-            entry = self._by_sender[entry.sender].get(entry.nonce + 1)
+                insort(self.ranks, rank)
+            entry = self.get_by_nonce(entry.sender, entry.nonce + 1)
 
     def _uncount(self, entry: Entry) -> None:
         if entry.rank != NO_TIP:
-            del self._ranks[bisect_left(self._ranks, entry.rank)]
+            del self.ranks[bisect_left(self.ranks, entry.rank)]
 
     def _delete(self, entry: Entry) -> None:
         self._executable.pop(entry, None)
         self._uncount(entry)
-        del self._by_hash[entry.candidate.hash]
-        queue = self._by_sender[entry.sender]
-        del queue[entry.nonce]
-        if not queue:
-            del self._by_sender[entry.sender]
+        self._unindex(entry.sender, entry.nonce)
+        if entry.sender not in self._by_sender:
             self.blocked_senders.pop(entry.sender, None)
 
 

@@ -77,7 +77,7 @@ class Admission(Generic[T]):
 
     def goes_first(self, now: float, candidate: Candidate) -> bool:
         """Return whether an admitted transaction outbids an overload, and should be forwarded before the backlog."""
-        return self.overload.is_outbid_by(now, self.backlog.of_sender(candidate.sender)[candidate.nonce].rank)
+        return self.overload.is_outbid_by(now, self.backlog[candidate.hash].rank)
 
     def is_held(self, sender: bytes) -> bool:
         """Return whether a transaction of this sender is held."""
@@ -111,7 +111,7 @@ class Admission(Generic[T]):
         self._rejected_at[origin, nonce] = now
 
     def _context(self, now: float, candidate: Candidate, first_gap: int, *, was_held: bool) -> Context:
-        waiting = self.backlog.of_sender(candidate.sender)
+        waiting = self.backlog.nonces(candidate.sender)
         is_behind_gap = first_gap < candidate.nonce
         # The rank that it will have once the gap is filled, as far as that is known.
         rank = self.backlog.rank(candidate, is_next=is_behind_gap or candidate.nonce - 1 not in waiting)
@@ -130,7 +130,7 @@ class Admission(Generic[T]):
         return any(now < self._rejected_at.get((origin, nonce), -math.inf) + REJECTION_TTL_S for origin in origins)
 
     def _admit(self, now: float, candidate: Candidate, first_gap: int) -> None:
-        waiting = self.backlog.of_sender(candidate.sender)
+        waiting = self.backlog.nonces(candidate.sender)
         is_next = first_gap >= candidate.nonce and candidate.nonce - 1 not in waiting
         rank = self.backlog.rank(candidate, is_next=is_next)
         if rank != NO_TIP and candidate.nonce not in waiting and not self.overload.is_outbid_by(now, rank):

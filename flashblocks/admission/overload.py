@@ -9,6 +9,7 @@ chain: if they overload the chain by themselves, by the same rules, the congeste
 """
 
 import math
+from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
 from functools import reduce
@@ -102,9 +103,10 @@ class Overload:
 
     def set_base_fee(self, now: float, base_fee: int) -> None:
         """Rank the backlog at this base fee. The overload still reaches as many transactions, whatever their tips."""
-        reached = len(self._backlog) - self._backlog.count_above(self._congested_tip)
-        if self._backlog.set_base_fee(now, base_fee) and 0 < reached <= len(self._backlog):
-            self._congested_tip = self._backlog.highest_ranks(len(self._backlog))[reached - 1]
+        ranks = self._backlog.ranks
+        reached = bisect_right(ranks, self._congested_tip)
+        if self._backlog.set_base_fee(now, base_fee) and 0 < reached <= len(ranks):
+            self._congested_tip = ranks[reached - 1]
 
     def on_included(self, now: float, included: Sequence[Entry]) -> None:
         """Measure the chain after a flashblock with these transactions, which the backlog no longer has."""
@@ -126,7 +128,7 @@ class Overload:
             self.longest_backlog = max(self.longest_backlog, count)
             self._congested_tip = self._marginal_tip()
             self._limited_until = self._contested_until = now + RECOVER_AFTER_S
-        elif was_limited and len(backlog) + len(included) >= self._limit():
+        elif was_limited and len(backlog.ranks) + len(included) >= self._limit():
             self._limited_until = now + RECOVER_AFTER_S
             self._congested_tip = min(floor, max(each.marginal_tip for each in self._recent))
             if min(entry.rank for entry in included) <= floor:
@@ -152,7 +154,7 @@ class Overload:
 
     def _marginal_tip(self, included: Sequence[Entry] = ()) -> int:
         """Return the lowest rank that is within the limit, among the backlog and `included`."""
-        ranks = self._backlog.highest_ranks(self._limit()) + [max(entry.rank, 0) for entry in included]
+        ranks = self._backlog.ranks[-self._limit() :] + [max(entry.rank, 0) for entry in included]
         return sorted(ranks)[-self._limit() :][0]
 
     def _is_growing(self) -> bool:

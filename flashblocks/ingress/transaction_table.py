@@ -5,13 +5,13 @@ loses its last one. A transaction that fills its sender's first gap may exceed t
 Preconfirmed transactions stay until they are sealed, but count against no limit.
 """
 
-from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Set
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
 
 import msgspec
 
+from flashblocks.admission.transaction_index import TransactionIndex
 from flashblocks.execution.pool.validation import outbids
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import PoolResult
@@ -42,12 +42,13 @@ class SenderUsage(msgspec.Struct, frozen=True, gc=False):
 
 
 class UsageTracker:
-    """Outbox usage by sender.
+    """Outbox usage by sender, and in total.
 
     Each transaction weighs its size plus `overhead_bytes`, so many small transactions weigh as much as a large one.
     """
 
     def __init__(self, overhead_bytes: int) -> None:
+        self.size_bytes = 0
         self._overhead_bytes = overhead_bytes
         self._by_sender: dict[bytes, SenderUsage] = {}
         self._heap: list[tuple[int, bytes]] = []  # max-heap of negated weights; may hold stale entries
@@ -56,17 +57,18 @@ class UsageTracker:
         """Return the sender's usage, which is zero if it has nothing queued."""
         return self._by_sender.get(sender, SenderUsage())
 
-    def senders(self) -> Set[bytes]:
-        """Return the senders that have queued transactions."""
-        return self._by_sender.keys()
-
-    def add(self, transaction: Transaction) -> None:
-        """Add a queued transaction to its sender's usage."""
-        self._set_usage(transaction.sender, self._adjusted_usage(transaction, 1))
-
-    def remove(self, transaction: Transaction) -> None:
-        """Subtract a transaction from its sender's usage."""
-        self._set_usage(transaction.sender, self._adjusted_usage(transaction, -1))
+    def count(self, transaction: Transaction, sign: int) -> None:
+        """Add a transaction to the usage, or with a `sign` of -1 subtract it."""
+        self.size_bytes += sign * len(transaction.raw)
+        usage = self._adjusted_usage(transaction, sign)
+        if not usage.transactions:
+            del self._by_sender[transaction.sender]
+            return
+        self._by_sender[transaction.sender] = usage
+        heappush(self._heap, (-self._weight(usage), transaction.sender))
+        if len(self._heap) > 2 * len(self._by_sender) + STALE_HEAP_ENTRIES_MAX:
+            self._heap = [(-self._weight(each), sender) for sender, each in self._by_sender.items()]
+            heapify(self._heap)
 
     def heaviest_sender(self) -> bytes | None:
         """Return the sender with the highest usage, or None if nothing is queued."""
@@ -94,16 +96,6 @@ class UsageTracker:
 
     def _weight(self, usage: SenderUsage) -> int:
         return usage.transactions * self._overhead_bytes + usage.size_bytes
-
-    def _set_usage(self, sender: bytes, usage: SenderUsage) -> None:
-        if not usage.transactions:
-            del self._by_sender[sender]
-            return
-        self._by_sender[sender] = usage
-        heappush(self._heap, (-self._weight(usage), sender))
-        if len(self._heap) > 2 * len(self._by_sender) + STALE_HEAP_ENTRIES_MAX:
-            self._heap = [(-self._weight(each), sender) for sender, each in self._by_sender.items()]
-            heapify(self._heap)
 
 
 class OutboxLimits(msgspec.Struct, frozen=True, kw_only=True):
@@ -137,52 +129,21 @@ class OutboxEntry:
         return [result for result in self.pool_results.values() if result is not None]
 
 
-class TransactionTable:
-    """The entries of the outbox. Iteration is in order of arrival."""
+class TransactionTable(TransactionIndex[OutboxEntry]):
+    """The entries of the outbox."""
 
     def __init__(self, limits: OutboxLimits) -> None:
+        super().__init__()
         self._limits = limits
-        self._entries: OrderedDict[bytes, OutboxEntry] = OrderedDict()
-        self._by_sender: dict[bytes, dict[int, OutboxEntry]] = {}  # sender → nonce → entry
         self._included: dict[int, set[bytes]] = {}  # block number → hashes
         self._usage = UsageTracker(limits.size_bytes_max // limits.transactions_max)
-        self._size_bytes = 0  # of the unincluded transactions
 
     # Lookups
 
-    def __len__(self) -> int:
-        return len(self._entries)
-
-    def __iter__(self) -> Iterator[OutboxEntry]:
-        return iter(self._entries.values())
-
-    def __getitem__(self, tx_hash: bytes) -> OutboxEntry:
-        return self._entries[tx_hash]
-
-    def get(self, tx_hash: bytes) -> OutboxEntry | None:
-        """Return the transaction's entry, or None."""
-        return self._entries.get(tx_hash)
-
     def get_unincluded(self, tx_hash: bytes) -> OutboxEntry | None:
         """Return the transaction's entry, or None if it has none or a flashblock includes it."""
-        entry = self._entries.get(tx_hash)
+        entry = self._by_hash.get(tx_hash)
         return entry if entry is not None and entry.included_in is None else None
-
-    def get_by_nonce(self, sender: bytes, nonce: int) -> OutboxEntry | None:
-        """Return the entry of the sender's transaction with this nonce, or None."""
-        return self._by_sender.get(sender, {}).get(nonce)
-
-    def hashes_by_nonce(self, sender: bytes) -> list[bytes]:
-        """Return the hashes of one sender's transactions, ordered by nonce."""
-        queue = self._by_sender.get(sender, {})
-        return [queue[nonce].transaction.hash for nonce in sorted(queue)]
-
-    def next_nonce(self, sender: bytes, from_nonce: int) -> int:
-        """Return the sender's first nonce at or after `from_nonce` that no transaction in the table has."""
-        queue = self._by_sender.get(sender, {})
-        while from_nonce in queue:
-            from_nonce += 1
-        return from_nonce
 
     def nonce_after_preconfirmed(self, sender: bytes, from_nonce: int) -> int:
         """Return the sender's first nonce at or after `from_nonce` that no preconfirmed entry has."""
@@ -192,8 +153,8 @@ class TransactionTable:
 
     def fills_gap(self, sender: bytes, nonce: int) -> bool:
         """Return whether the sender has no transaction with this nonce, but one with a later nonce."""
-        queue = self._by_sender.get(sender, {})
-        return nonce not in queue and nonce < max(queue, default=0)
+        nonces = self.nonces(sender)
+        return nonce not in nonces and nonce < max(nonces, default=0)
 
     def queued_cost(self, sender: bytes, nonce: int) -> int:
         """Return the maximum cost in wei of the sender's other unincluded transactions; at a gap, the earlier ones."""
@@ -207,7 +168,7 @@ class TransactionTable:
         """Return whether another transaction of this size would exceed `factor` times the capacity."""
         return (
             self.unincluded_count >= factor * self._limits.transactions_max
-            or self._size_bytes + size_bytes > factor * self._limits.size_bytes_max
+            or self._usage.size_bytes + size_bytes > factor * self._limits.size_bytes_max
         )
 
     # Adding and removing
@@ -222,7 +183,7 @@ class TransactionTable:
                 would wait for it for good.
             is_next: Whether no earlier nonce of its sender is missing.
         """
-        if transaction.hash in self._entries:
+        if transaction.hash in self._by_hash:
             return ALREADY_KNOWN
         sender = transaction.sender
         replaced = self.get_by_nonce(sender, transaction.nonce)
@@ -253,14 +214,13 @@ class TransactionTable:
         A table that a rewind has overfilled keeps its size, so that one send does not evict the whole excess.
         """
         count_max = max(self._limits.transactions_max, self.unincluded_count)
-        size_bytes_max = max(self._limits.size_bytes_max, self._size_bytes) - len(transaction.raw)
-        while self.unincluded_count >= count_max or self._size_bytes > size_bytes_max:
+        size_bytes_max = max(self._limits.size_bytes_max, self._usage.size_bytes) - len(transaction.raw)
+        while self.unincluded_count >= count_max or self._usage.size_bytes > size_bytes_max:
             if not self._usage.should_evict_for(transaction):
                 return
             sender = self._usage.heaviest_sender()
             assert sender is not None
-            queue = self._by_sender[sender]
-            yield queue[max(nonce for nonce, entry in queue.items() if entry.included_in is None)]
+            yield next(filter(None, map(self.get_unincluded, reversed(self.hashes_by_nonce(sender)))))
 
     def is_beyond_sender_limit(self, transaction: Transaction) -> bool:
         """Return whether a whole share of its sender's transactions waits before this one, as after a rewind."""
@@ -273,19 +233,12 @@ class TransactionTable:
     def add(self, entry: OutboxEntry) -> None:
         """Add an unincluded entry whose nonce is free."""
         transaction = entry.transaction
-        self._entries[transaction.hash] = entry
-        self._by_sender.setdefault(transaction.sender, {})[transaction.nonce] = entry
-        self._size_bytes += len(transaction.raw)
-        self._usage.add(transaction)
+        self._index(transaction.hash, transaction.sender, transaction.nonce, entry)
+        self._usage.count(transaction, 1)
 
     def remove(self, entry: OutboxEntry) -> None:
         """Remove an entry of this table."""
-        transaction = entry.transaction
-        del self._entries[transaction.hash]
-        queue = self._by_sender[transaction.sender]
-        del queue[transaction.nonce]
-        if not queue:
-            del self._by_sender[transaction.sender]
+        self._unindex(entry.transaction.sender, entry.transaction.nonce)
         self._release(entry)
 
     # Inclusion
@@ -293,7 +246,7 @@ class TransactionTable:
     @property
     def unincluded_count(self) -> int:
         """The number of transactions that no flashblock has included yet."""
-        return len(self._entries) - sum(map(len, self._included.values()))
+        return len(self._by_hash) - sum(map(len, self._included.values()))
 
     def inclusion_delays_s(self, now: float, hashes: Iterable[bytes]) -> list[float]:
         """Return the seconds since arrival for each of these transactions that no earlier flashblock included."""
@@ -305,40 +258,32 @@ class TransactionTable:
 
     def preconfirmed_in(self, number: int) -> list[OutboxEntry]:
         """Return the entries that the flashblocks of block `number` include, ordered by hash."""
-        return [self._entries[tx_hash] for tx_hash in sorted(self._included.get(number, ()))]
+        return [self._by_hash[tx_hash] for tx_hash in sorted(self._included.get(number, ()))]
 
     def set_included_in(self, entry: OutboxEntry, number: int | None) -> None:
         """Record the block whose flashblock includes the entry, or with None that no block does any more."""
         self._release(entry)
         entry.included_in = number
         if number is None:
-            self._size_bytes += len(entry.transaction.raw)
-            self._usage.add(entry.transaction)
+            self._usage.count(entry.transaction, 1)
         else:
             self._included.setdefault(number, set()).add(entry.transaction.hash)
 
     def check(self) -> None:
         """Assert the invariants. Discarded flashblocks and filled gaps can leave the limit exceeded."""
         assert self.unincluded_count <= self._limits.transactions_max
-        assert self._size_bytes == sum(len(entry.transaction.raw) for entry in self if entry.included_in is None)
-        assert sum(map(len, self._by_sender.values())) == len(self._entries)
-        for sender, queue in self._by_sender.items():
-            assert queue
-            for nonce, entry in queue.items():
-                assert self._entries[entry.transaction.hash] is entry
-                assert (entry.transaction.sender, entry.transaction.nonce) == (sender, nonce)
-            unincluded = [entry.transaction for entry in queue.values() if entry.included_in is None]
-            assert self._usage.get(sender).cost_wei == sum(map(max_cost_wei, unincluded))
-            assert self._usage.get(sender).size_bytes == sum(len(transaction.raw) for transaction in unincluded)
-        assert self._usage.senders() <= self._by_sender.keys()
+        usages = [self._usage.get(sender) for sender in self._by_sender]
+        assert usages == [self._usage_before(sender, max(nonces) + 1) for sender, nonces in self._by_sender.items()]
+        assert self._usage.size_bytes == sum(usage.size_bytes for usage in usages)
+        assert sum(map(len, self._by_sender.values())) == len(self)
+        assert all(self.get_by_nonce(entry.transaction.sender, entry.transaction.nonce) is entry for entry in self)
         for number, hashes in self._included.items():
-            assert all(self._entries[tx_hash].included_in == number for tx_hash in hashes)
+            assert all(self._by_hash[tx_hash].included_in == number for tx_hash in hashes)
 
     def _release(self, entry: OutboxEntry) -> None:
         """Stop counting the entry: in its sender's usage if it is unincluded, otherwise in its block."""
         if entry.included_in is None:
-            self._size_bytes -= len(entry.transaction.raw)
-            self._usage.remove(entry.transaction)
+            self._usage.count(entry.transaction, -1)
             return
         hashes = self._included[entry.included_in]
         hashes.remove(entry.transaction.hash)
@@ -346,6 +291,6 @@ class TransactionTable:
             del self._included[entry.included_in]
 
     def _usage_before(self, sender: bytes, nonce: int) -> SenderUsage:
-        entries = (entry for each, entry in self._by_sender[sender].items() if each < nonce)
+        entries = (self[tx_hash] for each, tx_hash in self.nonces(sender).items() if each < nonce)
         earlier = [entry.transaction for entry in entries if entry.included_in is None]
         return SenderUsage(len(earlier), sum(len(each.raw) for each in earlier), sum(map(max_cost_wei, earlier)))

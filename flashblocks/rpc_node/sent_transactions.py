@@ -1,8 +1,8 @@
 """Transactions accepted through this node and not yet sealed, for pending nonces and lookups by hash."""
 
-from collections import OrderedDict
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 
+from flashblocks.admission.transaction_index import TransactionIndex
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.wire.bounded_dict import BoundedDict
 
@@ -12,63 +12,50 @@ SENT_S_MAX = 600.0
 DROPPED_REMEMBERED_MAX = 4_096
 
 
-class SentTransactions:
-    """A bounded table indexed by hash and by sender. Entries are evicted oldest first, and after ten minutes."""
+class SentTransactions(TransactionIndex[Transaction]):
+    """A bounded table. Entries are evicted oldest first, and after ten minutes."""
 
-    def __init__(
-        self,
-        transactions_max: int = SENT_TRANSACTIONS_MAX,
-        seconds_max: float = SENT_S_MAX,
-        size_bytes_max: int = SENT_BYTES_MAX,
-    ) -> None:
-        self._transactions_max = transactions_max
-        self._seconds_max = seconds_max
-        self._size_bytes_max = size_bytes_max
+    def __init__(self) -> None:
+        super().__init__()
         self._size_bytes = 0
-        self._sent: OrderedDict[bytes, tuple[Transaction, float]] = OrderedDict()
-        self._nonces: dict[bytes, dict[int, bytes]] = {}
+        self._sent_at: dict[bytes, float] = {}
         self._drop_reasons = BoundedDict[bytes, str](DROPPED_REMEMBERED_MAX)
         self.clear_count = 0
 
     def add(self, transaction: Transaction, now: float) -> None:
         """Add a transaction that a pool accepted, replacing one with the same sender and nonce."""
-        replaced = self._nonces.get(transaction.sender, {}).get(transaction.nonce)
-        if replaced is not None:
-            self._remove(replaced)
-        self._sent[transaction.hash] = (transaction, now)
+        self._free_nonce_of(transaction)
+        self._index(transaction.hash, transaction.sender, transaction.nonce, transaction)
+        self._sent_at[transaction.hash] = now
         self._size_bytes += len(transaction.raw)
-        self._nonces.setdefault(transaction.sender, {})[transaction.nonce] = transaction.hash
-        while self._sent:
-            oldest, (_, arrived) = next(iter(self._sent.items()))
-            too_many = len(self._sent) > self._transactions_max or self._size_bytes > self._size_bytes_max
-            if not too_many and arrived > now - self._seconds_max:
+        while oldest := next(iter(self._by_hash), None):
+            too_many = len(self._by_hash) > SENT_TRANSACTIONS_MAX or self._size_bytes > SENT_BYTES_MAX
+            if not too_many and self._sent_at[oldest] > now - SENT_S_MAX:
                 break
-            self._remove(oldest)
+            self.discard(oldest)
 
     def on_sealed(self, transactions: Iterable[Transaction]) -> None:
         """Remove these sealed transactions, and any others with the same sender and nonce, which are now invalid."""
         for transaction in transactions:
-            if not transaction.is_signed:
-                continue
-            same_nonce = self._nonces.get(transaction.sender, {}).get(transaction.nonce)
-            if same_nonce is not None:
-                self._remove(same_nonce)
+            if transaction.is_signed:
+                self._free_nonce_of(transaction)
 
     def discard(self, tx_hash: bytes) -> None:
         """Remove a transaction if it is present, which frees its nonce."""
-        if tx_hash in self._sent:
-            self._remove(tx_hash)
+        if (transaction := self._by_hash.get(tx_hash)) is not None:
+            self._unindex(transaction.sender, transaction.nonce)
+            del self._sent_at[tx_hash]
+            self._size_bytes -= len(transaction.raw)
 
     def clear(self) -> None:
         """Remove all transactions, which frees their nonces."""
-        self._sent.clear()
-        self._nonces.clear()
-        self._size_bytes = 0
+        for tx_hash in self.hashes():
+            self.discard(tx_hash)
         self.clear_count += 1
 
     def on_dropped(self, tx_hash: bytes, reason: str) -> bool:
         """Remove a transaction that an ingress dropped, record the reason, and return whether it was sent from here."""
-        known = tx_hash in self._sent
+        known = tx_hash in self._by_hash
         self.discard(tx_hash)
         self._drop_reasons[tx_hash] = reason
         return known
@@ -81,43 +68,10 @@ class SentTransactions:
         """Clear the transaction's drop reason, because it is being sent (again)."""
         self._drop_reasons.pop(tx_hash, None)
 
-    def hashes_by_nonce(self, sender: bytes) -> list[bytes]:
-        """Return the hashes of one sender's transactions, ordered by nonce."""
-        queue = self._nonces.get(sender, {})
-        return [queue[nonce] for nonce in sorted(queue)]
-
-    def nonces(self, sender: bytes) -> Collection[int]:
-        """Return the nonces of the sender's transactions."""
-        return self._nonces.get(sender, ())
-
-    def hashes(self) -> list[bytes]:
-        """Return the hashes of all transactions, oldest first."""
-        return list(self._sent)
-
-    def get(self, tx_hash: bytes) -> Transaction | None:
-        """Return the transaction with this hash, or None."""
-        found = self._sent.get(tx_hash)
-        return None if found is None else found[0]
-
     def sent_at(self, tx_hash: bytes) -> float | None:
         """Return the `now` at which the transaction was added, or None if it is not in the table."""
-        found = self._sent.get(tx_hash)
-        return None if found is None else found[1]
+        return self._sent_at.get(tx_hash)
 
-    def next_nonce(self, sender: bytes, from_nonce: int) -> int:
-        """Return the sender's first nonce at or after `from_nonce` that no transaction in the table has."""
-        queue = self._nonces.get(sender, {})
-        while from_nonce in queue:
-            from_nonce += 1
-        return from_nonce
-
-    def __len__(self) -> int:
-        return len(self._sent)
-
-    def _remove(self, tx_hash: bytes) -> None:
-        transaction, _ = self._sent.pop(tx_hash)
-        self._size_bytes -= len(transaction.raw)
-        queue = self._nonces[transaction.sender]
-        del queue[transaction.nonce]
-        if not queue:
-            del self._nonces[transaction.sender]
+    def _free_nonce_of(self, transaction: Transaction) -> None:
+        if tx_hash := self.nonces(transaction.sender).get(transaction.nonce):
+            self.discard(tx_hash)

@@ -144,7 +144,7 @@ class Model:
         if (error := self._validate(send)) is not None:
             return self.reject(send, error)
         first_gap = max(first_gap, self.seen_nonces[send.sender])
-        while first_gap in self.core.backlog.of_sender(send.sender):
+        while first_gap in self.core.backlog.nonces(send.sender):
             first_gap += 1
         size = Size(send.gas, send.data_bytes)
         candidate = Candidate(send.hash, send.sender, send.nonce, send.tip, send.fee_cap, size, send.client)

@@ -15,7 +15,7 @@ SENDER = b"sender"
 def offer(core: Admission[int], nonce: int, tip: int = 1, now: float = 0.0, pool_nonce: int | None = None) -> Decision:
     """Offer a transaction, for the second time if there is a `pool_nonce`."""
     candidate = Candidate(bytes([nonce, tip]), SENDER, nonce, tip, 10, Size(21_000, 0), CLIENT)
-    first_gap = next(each for each in count(pool_nonce or 0) if each not in core.backlog.of_sender(SENDER))
+    first_gap = next(each for each in count(pool_nonce or 0) if each not in core.backlog.nonces(SENDER))
     return core.offer(now, candidate, first_gap, nonce if pool_nonce is None else None)
 
 
@@ -26,13 +26,13 @@ def retry(core: Admission[int]) -> list[tuple[int, Decision]]:
 def test_backlog_counts_a_transaction_only_while_no_gap_precedes_it() -> None:
     core = Admission[int]()
     assert [offer(core, nonce) for nonce in (0, 2, 3)] == [Decision.ADMIT] * 3
-    assert len(core.backlog) == 1
+    assert len(core.backlog.ranks) == 1
     offer(core, 1)
-    assert len(core.backlog) == 4
+    assert len(core.backlog.ranks) == 4
     core.backlog.remove(0.0, bytes([1, 1]))
-    assert len(core.backlog) == 1
+    assert len(core.backlog.ranks) == 1
     core.on_included(0.2, [(SENDER, 0), (SENDER, 1)])  # the second was sent through another node
-    assert len(core.backlog) == 2
+    assert len(core.backlog.ranks) == 2
 
 
 def test_replacement_takes_over_the_entry_of_its_nonce() -> None:
@@ -40,9 +40,9 @@ def test_replacement_takes_over_the_entry_of_its_nonce() -> None:
     for nonce, tip in ((0, 1), (1, 1), (0, 2)):
         offer(core, nonce, tip)
     core.backlog.remove(0.0, bytes([0, 1]))
-    assert (len(core.backlog), core.backlog.of_sender(SENDER)[0].tip) == (2, 2)
+    assert (len(core.backlog.ranks), core.backlog.nonces(SENDER)[0].tip) == (2, 2)
     core.backlog.remove(0.0, bytes([0, 2]))
-    assert len(core.backlog) == 0
+    assert len(core.backlog.ranks) == 0
 
 
 def test_held_transactions_are_released_in_order_by_the_missing_nonce() -> None:
@@ -78,7 +78,7 @@ def test_transaction_counts_once_the_pools_have_the_nonces_before_it() -> None:
     for nonce in (2, 3, 5):
         offer(core, nonce)
     core.on_pool_nonce(0.0, SENDER, 4)
-    assert len(core.backlog) == 2
+    assert len(core.backlog.ranks) == 2
 
 
 @pytest.mark.parametrize(

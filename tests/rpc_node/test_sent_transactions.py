@@ -3,6 +3,7 @@
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
+from flashblocks.rpc_node import sent_transactions
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 
 ALICE = TEST_ACCOUNTS[0]
@@ -45,8 +46,10 @@ def test_replacement_overwrites_and_seal_frees_nonce() -> None:
     assert sent.next_nonce(ALICE.address, 0) == 0
 
 
-def test_count_and_age_are_bounded() -> None:
-    sent = SentTransactions(transactions_max=3, seconds_max=10.0)
+def test_count_and_age_are_bounded(monkeypatch) -> None:
+    monkeypatch.setattr(sent_transactions, "SENT_TRANSACTIONS_MAX", 3)
+    monkeypatch.setattr(sent_transactions, "SENT_S_MAX", 10.0)
+    sent = SentTransactions()
     for nonce in range(5):
         sent.add(transaction(nonce), float(nonce))
     assert len(sent) == 3
@@ -56,10 +59,11 @@ def test_count_and_age_are_bounded() -> None:
     assert sent.get(transaction(4).hash) is not None
 
 
-def test_size_in_bytes_is_bounded() -> None:
+def test_size_in_bytes_is_bounded(monkeypatch) -> None:
     first = transaction(0)
     second = transaction(1)
-    sent = SentTransactions(size_bytes_max=len(first.raw) + len(second.raw))
+    monkeypatch.setattr(sent_transactions, "SENT_BYTES_MAX", len(first.raw) + len(second.raw))
+    sent = SentTransactions()
     for each in (first, second, transaction(2)):
         sent.add(each, 0.0)
     assert (sent.get(first.hash), len(sent)) == (None, 2)
