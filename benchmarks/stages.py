@@ -42,7 +42,6 @@ from flashblocks.actors.links.websocket.frame_server import FrameServer
 from flashblocks.actors.links.websocket.transaction_link import (
     ForwardingClient,
     ForwardingEndpoint,
-    OutgoingTransaction,
 )
 from flashblocks.execution.primitives.header import ZERO_HASH
 from flashblocks.execution.primitives.transaction import Transaction
@@ -142,8 +141,8 @@ def stream_urls(proxies: Sequence[FrameServer]) -> str:
     return ",".join(f"ws://127.0.0.1:{proxy.port}/ws" for proxy in proxies)
 
 
-def batches(swaps: Sequence[Transaction]) -> list[list[OutgoingTransaction]]:
-    outgoing = [OutgoingTransaction(each.raw, each.sender, traced=True, is_executable=True) for each in swaps]
+def batches(swaps: Sequence[Transaction]) -> list[list[ForwardedTransaction]]:
+    outgoing = [ForwardedTransaction(0, each.raw, each.sender, traced=True, is_executable=True) for each in swaps]
     return [outgoing[at : at + FORWARDED_AT_ONCE] for at in range(0, len(outgoing), FORWARDED_AT_ONCE)]
 
 

@@ -14,7 +14,7 @@ from flashblocks.actors.links.deadlines import Deadlines
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import call_batch
 from flashblocks.actors.links.platform import Platform
-from flashblocks.actors.links.websocket.transaction_link import OutgoingTransaction, RelayedTransaction
+from flashblocks.actors.links.websocket.transaction_link import RelayedTransaction
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.actions import PoolResult
 from flashblocks.ingress.rejections import Rejection
@@ -23,7 +23,7 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import SERVER_ERROR
 from flashblocks.wire.keys import Secret
-from flashblocks.wire.transactions import CODE_ACCEPTED, UNKNOWN_ERA
+from flashblocks.wire.transactions import CODE_ACCEPTED, UNKNOWN_ERA, ForwardedTransaction
 
 RESPONSE_S_MAX = 3.0
 # long, because the link detects a dead pool; a slow pool gets no duplicate work and delays no other
@@ -178,8 +178,8 @@ class PoolTarget:
     async def _forward_over_link(self, transactions: Sequence[Transaction], era: int) -> dict[bytes, PoolResult]:
         try:
             outgoing = [
-                OutgoingTransaction(
-                    tx.raw, tx.sender, traced=True, era=era, is_trace_requested=self._is_trace_requested(tx.hash)
+                ForwardedTransaction(
+                    0, tx.raw, tx.sender, traced=True, era=era, is_trace_requested=self._is_trace_requested(tx.hash)
                 )
                 for tx in transactions
             ]

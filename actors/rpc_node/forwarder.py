@@ -13,7 +13,7 @@ from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.hedging import HedgedRequest, Peer, PeerError
-from flashblocks.actors.links.websocket.transaction_link import BUSY_MESSAGE, OutgoingTransaction
+from flashblocks.actors.links.websocket.transaction_link import BUSY_MESSAGE
 from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.actors.rpc_node.ingresses import Ingresses
 from flashblocks.actors.rpc_node.standby import Standby
@@ -25,7 +25,7 @@ from flashblocks.tracing.context import forwarding_traceparent, requests_trace
 from flashblocks.tracing.peer_waits import PeerWaits
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
-from flashblocks.wire.transactions import CODE_ACCEPTED, MAYBE_SENT, NOT_STORED_MESSAGE
+from flashblocks.wire.transactions import CODE_ACCEPTED, MAYBE_SENT, NOT_STORED_MESSAGE, ForwardedTransaction
 
 SEND_S_MAX = 20.0  # for an ingress that answers pings
 LINK_STALL_S = 3.0
@@ -124,7 +124,8 @@ class TransactionForwarder:
             call = self._ingresses.clients[ingress].call
             await call("eth_sendRawTransaction", data(transaction.raw), headers=headers, timeout_s=2 * SEND_S_MAX)
             return
-        outgoing = OutgoingTransaction(
+        outgoing = ForwardedTransaction(
+            0,
             transaction.raw,
             transaction.sender,
             client_ip,

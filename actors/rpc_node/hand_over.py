@@ -5,11 +5,11 @@ from contextlib import suppress
 from itertools import islice
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
-from flashblocks.actors.links.websocket.transaction_link import ForwardingClient, OutgoingTransaction
+from flashblocks.actors.links.websocket.transaction_link import ForwardingClient
 from flashblocks.actors.rpc_node.ingresses import RESPONSE_S_MAX, Ingresses
 from flashblocks.actors.rpc_node.standby import Standby
 from flashblocks.ingress.rejections import ALREADY_KNOWN
-from flashblocks.wire.transactions import CODE_ACCEPTED
+from flashblocks.wire.transactions import CODE_ACCEPTED, ForwardedTransaction
 
 BATCH_TRANSACTIONS_MAX = 256  # which share one sync of the ingress's journal
 
@@ -37,7 +37,7 @@ class HandOver:
         era = self._standby.chain.era
         queued = (each for each in transactions if service.get_queued(each.hash))
         while batch := list(islice(queued, BATCH_TRANSACTIONS_MAX)):
-            outgoing = [OutgoingTransaction(each.raw, each.sender, era=era, is_accepted=True) for each in batch]
+            outgoing = [ForwardedTransaction(0, each.raw, each.sender, era=era, is_accepted=True) for each in batch]
             async with asyncio.timeout(RESPONSE_S_MAX):
                 outcomes = await link.forward(outgoing)
             for transaction, outcome in zip(batch, outcomes, strict=True):

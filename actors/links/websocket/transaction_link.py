@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 import aiohttp
 from aiohttp import WSCloseCode, WSMsgType, web
+from msgspec.structs import replace
 
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
@@ -55,7 +56,6 @@ RETRY_S_MAX = 0.5
 KEEPALIVE_S = 1
 KEEPALIVES_MAX = 3
 IN_FLIGHT_MAX = 8_192  # unacknowledged transactions per link, enforced at both ends
-PLACEHOLDER_OUTCOME = ForwardResult(0)
 BUSY_MESSAGE = f"busy: {IN_FLIGHT_MAX} transactions are already in flight on this link"
 
 BatchHandler = Callable[
@@ -65,19 +65,6 @@ BatchHandler = Callable[
 
 The handler reports at most one outcome per transaction, and returns once it has started on all of them, in order.
 """
-
-
-class OutgoingTransaction(NamedTuple):
-    """The fields of a `ForwardedTransaction` after its number, which the link assigns."""
-
-    raw: bytes
-    sender: bytes
-    client_address: str = ""
-    traced: bool = False
-    is_executable: bool = False
-    era: int = UNKNOWN_ERA
-    is_accepted: bool = False
-    is_trace_requested: bool = False
 
 
 class RelayedTransaction(NamedTuple):
@@ -100,7 +87,7 @@ class _PendingBatch:
 
     def __init__(self, count: int) -> None:
         self.remaining = count
-        self.outcomes: list[ForwardResult] = [PLACEHOLDER_OUTCOME] * count
+        self.outcomes = [ForwardResult(0)] * count
         self.future: asyncio.Future[list[ForwardResult]] = asyncio.get_running_loop().create_future()
 
     def set_outcome(self, position: int, outcome: ForwardResult) -> None:
@@ -171,8 +158,8 @@ class ForwardingClient:
         await asyncio.gather(*tasks, return_exceptions=True)
         self._task = self._writing = None
 
-    def forward(self, transactions: Sequence[OutgoingTransaction]) -> asyncio.Future[list[ForwardResult]]:
-        """Queue transactions for the next message, and return a future for their outcomes, in the same order.
+    def forward(self, transactions: Sequence[ForwardedTransaction]) -> asyncio.Future[list[ForwardResult]]:
+        """Number transactions and queue them for the next message. Return a future for their outcomes, in order.
 
         The future fails with RpcNoResponse if the link is lost first.
 
@@ -187,7 +174,7 @@ class ForwardingClient:
         for position, transaction in enumerate(transactions):
             number = next(self._numbers)
             self._in_flight[number] = (pending, position)
-            self._queued.append(ForwardedTransaction(number, *transaction))
+            self._queued.append(replace(transaction, number=number))
         if self._writing is None:
             self._writing = asyncio.create_task(self._write())
         return pending.future
@@ -254,7 +241,9 @@ class ForwardingClient:
             finally:
                 self._websocket = None
                 self._queued = []
-                self._fail_in_flight()
+                for pending, _ in self._in_flight.values():
+                    pending.fail(f"{self.url}: link lost")
+                self._in_flight = {}
                 self._on_change(False)
 
     def _on_outcomes(self, outcomes: Sequence[ForwardResult]) -> None:
@@ -267,16 +256,8 @@ class ForwardingClient:
                     self._on_relayed(RelayedTransaction(outcome.hash, era, outcome.code == CODE_RELAY_AGAIN))
                 else:
                     self._on_dropped(outcome.hash, outcome.message)
-                continue
-            waiting = self._in_flight.pop(outcome.number, None)
-            if waiting is not None:
+            elif (waiting := self._in_flight.pop(outcome.number, None)) is not None:
                 waiting[0].set_outcome(waiting[1], outcome)
-
-    def _fail_in_flight(self) -> None:
-        lost = self._in_flight
-        self._in_flight = {}
-        for pending, _ in lost.values():
-            pending.fail(f"{self.url}: link lost")
 
 
 def _enable_keepalive(link: socket.socket | None) -> None:

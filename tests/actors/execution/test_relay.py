@@ -5,10 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from flashblocks.actors.links.websocket.transaction_link import OutgoingTransaction, RelayedTransaction
+from flashblocks.actors.links.websocket.transaction_link import RelayedTransaction
 from flashblocks.tracing.context import forwarding_traceparent
 from flashblocks.wire.hexadecimal import data
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.transactions import ForwardedTransaction
 from tests.actors.execution.execution_driver import SECRET, running_fallback_el
 from tests.execution.block_factory import BlockFactory
 from tests.support.virtual_clock import World, on_virtual_clock
@@ -35,7 +36,7 @@ async def test_only_a_users_send_is_relayed_and_only_once_per_block(world: World
         for raw, traceparent in zip(raws[:3], (*forwarded, USERS_TRACEPARENT), strict=True):
             await driver.rpc.call("eth_sendRawTransaction", data(raw), headers={"traceparent": traceparent})
         await driver.send(raws[3])
-        await link.forward([OutgoingTransaction(raws[4], b"")])
+        await link.forward([ForwardedTransaction(0, raws[4], b"")])
         await asyncio.sleep(10.0)
         assert [(each.raw, each.is_repeat) for each in relayed] == [(raws[2], False), (raws[3], False)]
 

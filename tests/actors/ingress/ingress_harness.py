@@ -5,11 +5,11 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from flashblocks.actors.links.websocket.transaction_link import OutgoingTransaction
 from flashblocks.wire.flashblock import Flashblock, FlashblockDiff, FlashblockMetadata, encode_body
 from flashblocks.wire.frames import Frame, RewindFrame, SealedFrame, build_frame
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.keccak import keccak256
+from flashblocks.wire.transactions import ForwardedTransaction
 from tests.actors.execution.fake_client import signed_transfer_hex
 from tests.actors.ingress.simulated import CONNECT_S, spawn_ingress, spawn_pools, url_of
 from tests.support.virtual_clock import World
@@ -78,7 +78,7 @@ class IngressHarness:
 
     async def forward(self, *nonces: int, **fields: Any) -> list[str]:
         """Send transactions over the rpc-node's link, and return the error messages."""
-        batch = [OutgoingTransaction(to_bytes(transfer(nonce)), b"", **fields) for nonce in nonces]
+        batch = [ForwardedTransaction(0, to_bytes(transfer(nonce)), b"", **fields) for nonce in nonces]
         return [result.message for result in await self.link.forward(batch)]
 
     async def queued(self) -> list[int]:

@@ -7,7 +7,6 @@ import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.links.jsonrpc.hedging import DEPRIORITIZE_S
-from flashblocks.actors.links.websocket.transaction_link import OutgoingTransaction
 from flashblocks.actors.outbox.service import NOT_TAKEN_OVER, SYNC_INTERVAL_S
 from flashblocks.chaos.simulation.data_directory import DISK_OVERRIDES, DataDirectory
 from flashblocks.execution.errors import InvalidTransaction
@@ -15,7 +14,7 @@ from flashblocks.ingress.sync_gate import SYNC_S_MAX
 from flashblocks.rpc_node.send_rules import NOT_STORED_S_MAX
 from flashblocks.wire.hexadecimal import data, to_bytes
 from flashblocks.wire.keccak import keccak256
-from flashblocks.wire.transactions import MAYBE_SENT, NOT_STORED_MESSAGE
+from flashblocks.wire.transactions import MAYBE_SENT, NOT_STORED_MESSAGE, ForwardedTransaction
 from tests.actors.ingress.ingress_harness import DELIVERY_S, IngressHarness, transfer
 from tests.actors.ingress.simulated import SEND, accepted_by, announce_builder, client_of, spawn_ingress, url_of
 from tests.actors.ingress.wallet import Wallet
@@ -172,7 +171,7 @@ async def test_compaction_keeps_the_original_of_a_replacement_that_the_pools_the
 async def test_compaction_leaves_out_the_original_of_a_replacement_that_was_taken_over(world, tmp_path):
     harness, _ = await start(world, tmp_path)
     await harness.send(0)
-    await harness.link.forward([OutgoingTransaction(to_bytes(REPLACEMENT), b"", is_accepted=True)])
+    await harness.link.forward([ForwardedTransaction(0, to_bytes(REPLACEMENT), b"", is_accepted=True)])
     await harness.rewind(0)
     harness.blocks.append([data(keccak256(to_bytes(REPLACEMENT)))])
     await harness.seal()

@@ -14,11 +14,10 @@ from flashblocks.actors.links.websocket.pings import parse_ping_params
 from flashblocks.actors.links.websocket.transaction_link import (
     ForwardingClient,
     ForwardingEndpoint,
-    OutgoingTransaction,
 )
 from flashblocks.wire.frames import HealthFrame
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.transactions import PATH
+from flashblocks.wire.transactions import PATH, ForwardedTransaction
 from tests.actors.links.websocket.helpers import Inbox, start_server
 from tests.support.waiting import until
 
@@ -88,7 +87,7 @@ async def test_pool_counts_authenticated_links_also_while_it_handles_a_batch(sta
     await until(lambda: all(client.connected for client in clients))
     assert await endpoint.pings.count(5) == 1
     for client in clients:
-        client.forward([OutgoingTransaction(b"raw", b"")])
+        client.forward([ForwardedTransaction(0, b"raw", b"")])
     await started.wait()
     assert await endpoint.pings.count(0.05) == 1
 

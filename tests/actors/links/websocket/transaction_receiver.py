@@ -6,15 +6,15 @@ from collections.abc import Callable, Sequence
 import structlog
 
 from flashblocks.actors.links.jsonrpc.server import ExtraPaths, RpcServer
-from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoint, OutgoingTransaction
+from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoint
 from flashblocks.wire.transactions import PATH, ForwardedTransaction, ForwardResult
 
 LOG = structlog.get_logger()
 SECRET = secrets.token_bytes(32)
 
 
-def outgoing(raw: bytes = b"raw") -> OutgoingTransaction:
-    return OutgoingTransaction(raw, b"\x11" * 20)
+def outgoing(raw: bytes = b"raw") -> ForwardedTransaction:
+    return ForwardedTransaction(0, raw, b"\x11" * 20)
 
 
 class Receiver:
