@@ -5,25 +5,15 @@ the ten pools. The stateless checks (size, type, chain id, gas) are shared with 
 use the cached sender state and are skipped if there is none, because the pools validate again.
 """
 
-from functools import lru_cache
-
 import msgspec
 
 from flashblocks.execution.block.open_block import NO_L1_PARAMETERS
 from flashblocks.execution.chain_spec import ISTHMUS
 from flashblocks.execution.errors import InvalidTransaction
-from flashblocks.execution.pool.validation import (
-    PoolHead,
-    decode_for_pool,
-    validate_nonce_and_funds,
-    validate_stateless,
-)
-from flashblocks.execution.primitives.header import ZERO_HASH, Header
+from flashblocks.execution.pool.validation import decode_for_pool, validate_nonce_and_funds, validate_stateless
 from flashblocks.execution.primitives.transaction import Transaction, set_trusted_sender
-from flashblocks.execution.state.world import WorldState
 
 NONCES_AHEAD_MAX = 1_024  # the number of transactions that a pool holds per sender
-TIP_WEI_MIN = 0
 
 
 class BlockParameters(msgspec.Struct, frozen=True):
@@ -72,7 +62,7 @@ def validate_transaction(
     Raises:
         InvalidTransaction: If a check fails.
     """
-    validate_stateless(transaction, parameters.chain_id, _pool_head(parameters), TIP_WEI_MIN)
+    validate_stateless(transaction, parameters.chain_id, ISTHMUS, parameters.gas_limit, NO_L1_PARAMETERS)
     sender = f"0x{transaction.sender.hex()}"
     if transaction.max_fee_per_gas < parameters.base_fee:
         raise InvalidTransaction(
@@ -92,18 +82,3 @@ def validate_transaction(
 def max_cost_wei(transaction: Transaction) -> int:
     """Return the transaction's maximum cost in wei, without the L1 data and operator fees that the pools add."""
     return transaction.gas_limit * transaction.max_fee_per_gas + transaction.value
-
-
-@lru_cache(1)
-def _pool_head(parameters: BlockParameters) -> PoolHead:
-    """Build the head that the pool's stateless checks require, with empty state and the open block's gas limit."""
-    header = Header(
-        parent_hash=ZERO_HASH,
-        fee_recipient=bytes(20),
-        state_root=ZERO_HASH,
-        number=0,
-        gas_limit=parameters.gas_limit,
-        timestamp=0,
-        base_fee_per_gas=parameters.base_fee,
-    )
-    return PoolHead(header, WorldState(), ISTHMUS, parameters.base_fee, NO_L1_PARAMETERS)

@@ -167,7 +167,8 @@ class TransactionPool:
         """Run the checks that do not depend on the sender's account or on the pool. Raises InvalidTransaction."""
         validate_size(tx.raw, self.limits.transaction_size_bytes_max)
         validate_not_for_live_chain(tx, self._spec.chain_id, self._spec.live_chain)
-        validate_stateless(tx, self._spec.chain_id, self.head, self.limits.tip_wei_min)
+        head = self.head
+        validate_stateless(tx, self._spec.chain_id, head.rules, head.header.gas_limit, head.l1, self.limits.tip_wei_min)
 
     def best(
         self, base_fee: int, nonce_of: Callable[[bytes], int], included: Container[bytes] = ()
@@ -407,7 +408,8 @@ class TransactionPool:
         dropped = []
         for tx in list(self.transactions()):
             try:
-                validate_stateless(tx, self._spec.chain_id, head, tip_wei_min=0)  # a minimum tip may be lifted again
+                # A minimum tip may be lifted again.
+                validate_stateless(tx, self._spec.chain_id, head.rules, head.header.gas_limit, head.l1, tip_wei_min=0)
             except InvalidTransaction as error:
                 self.drop_permanently(tx.hash, str(error))
                 dropped.append(tx)

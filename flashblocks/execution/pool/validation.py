@@ -102,7 +102,9 @@ def describe_live_chain_id(chain_id: int, live: ForkOrigin) -> str:
     )
 
 
-def validate_stateless(tx: Transaction, chain_id: int, head: PoolHead, tip_wei_min: int) -> None:
+def validate_stateless(
+    tx: Transaction, chain_id: int, rules: Rules, block_gas_limit: int, l1: L1Parameters, tip_wei_min: int = 0
+) -> None:
     """Run the checks that do not depend on the sender's account. Raises InvalidTransaction."""
     if not tx.is_signed:
         raise InvalidTransaction("transaction type not supported")
@@ -110,8 +112,8 @@ def validate_stateless(tx: Transaction, chain_id: int, head: PoolHead, tip_wei_m
         raise InvalidTransaction(
             f"max initcode size exceeded: code size {len(tx.data)}, limit {INITCODE_SIZE_BYTES_MAX}"
         )
-    check_gas_cap(tx, head.rules)
-    if tx.gas_limit > head.header.gas_limit:
+    check_gas_cap(tx, rules)
+    if tx.gas_limit > block_gas_limit:
         raise InvalidTransaction("exceeds block gas limit")
     if tx.max_priority_fee_per_gas > tx.max_fee_per_gas:
         raise InvalidTransaction("max priority fee per gas higher than max fee per gas")
@@ -124,14 +126,14 @@ def validate_stateless(tx: Transaction, chain_id: int, head: PoolHead, tip_wei_m
         raise InvalidTransaction("nonce has max value")
     if tx.gas_limit < tx.intrinsic_gas:
         raise InvalidTransaction(f"intrinsic gas too low: gas {tx.gas_limit}, minimum needed {tx.intrinsic_gas}")
-    if head.rules.isthmus and tx.gas_limit < tx.floor_gas:
+    if rules.isthmus and tx.gas_limit < tx.floor_gas:
         raise InvalidTransaction(
             f"insufficient gas for floor data gas cost: gas {tx.gas_limit}, minimum needed {tx.floor_gas}"
         )
-    if head.l1.da_footprint_gas_scalar and da_footprint(tx.fee_size_max, head.l1) > head.header.gas_limit:
-        footprint = da_footprint(tx.fee_size, head.l1)
-        if footprint > head.header.gas_limit:
-            text = f"DA footprint {footprint}, limit {head.header.gas_limit}"
+    if l1.da_footprint_gas_scalar and da_footprint(tx.fee_size_max, l1) > block_gas_limit:
+        footprint = da_footprint(tx.fee_size, l1)
+        if footprint > block_gas_limit:
+            text = f"DA footprint {footprint}, limit {block_gas_limit}"
             raise InvalidTransaction(f"exceeds block gas limit: {text}")
     if tx.max_priority_fee_per_gas < tip_wei_min:
         raise InvalidTransaction(
