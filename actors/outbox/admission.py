@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Protocol
@@ -39,10 +39,11 @@ from flashblocks.ingress.rejections import (
     IP_RATE_EXCEEDED,
     NOT_STORED,
     POOL_FULL,
+    REWINDING,
     SENDER_RATE_EXCEEDED,
     Rejection,
 )
-from flashblocks.ingress.sync_gate import SyncGate
+from flashblocks.ingress.sync_gate import ReplyCallback, SyncGate
 from flashblocks.ingress.validation import AccountState, BlockParameters
 from flashblocks.tracing.context import forwarding_traceparent
 from flashblocks.tracing.logs import Logger
@@ -50,15 +51,12 @@ from flashblocks.tracing.peer_waits import WAIT_S_MIN, PeerWait
 from flashblocks.tracing.transaction_spans import CALLER_RECORDS_ROOT, SendTrace
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 from flashblocks.wire.payload_id import is_earlier_era
-from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE, ForwardedTransaction
+from flashblocks.wire.transactions import ForwardedTransaction
 
 FIRST_RESPONSE_S_MAX = 2.0
 EVICTION_S_MAX = 1.0  # for which a send to a full outbox waits while transactions that cannot run are looked for
 BYTES_PER_RATE_TOKEN = 4_096  # a transaction costs one extra rate-limit token per this many bytes
 LIMIT_CAUSES = ("sender_rate", "sender_limit", "capacity")  # of valid transactions, whose nonce stays unused
-
-ReplyCallback = Callable[[Rejection | None], None]
-"""Called once per transaction with its rejection, or with None if it is accepted."""
 
 
 class _Request(msgspec.Struct):
@@ -113,7 +111,7 @@ class AdmissionController:
         self.core = Admission[tuple[_Request, BlockParameters]]()
         self._watched_senders: set[bytes] = set()  # whose gaps the pools are asked about
         self._eviction_lock = asyncio.Lock()
-        self.gate = SyncGate[ReplyCallback]()
+        self.gate = SyncGate()
         self._owner = owner
         self._trace = trace
         self._tasks = tasks
@@ -173,7 +171,7 @@ class AdmissionController:
             request.account = account
             self._validate_and_enqueue(request, parameters)
             self._retry_held()
-        elif self._is_busy(request):  # a flood of new senders must not cost an account fetch each
+        elif self._is_busy(transaction):  # a flood of new senders must not cost an account fetch each
             self._record_and_reply(request, _overload_rejection(Decision.BUSY))
         else:
             self._tasks.spawn(self._fetch_state_and_validate(request), "validate")
@@ -187,11 +185,15 @@ class AdmissionController:
         is_next = account is not None and account.nonce == transaction.nonce
         self.core.backlog.add(self._now(), Candidate.of(transaction), is_next=is_next)
 
+    def on_sealed(self, hashes: Sequence[bytes]) -> None:
+        """Take the transactions of a sealed block off the backlog."""
+        self.core.backlog.complete(self._now(), self._nonces_of(hashes))
+
     def on_included(self, hashes: Sequence[bytes]) -> None:
         """Report the transactions of a flashblock, and its base fee."""
         self._report_base_fee()
-        self.core.on_included(self._now(), self.nonces_of(hashes))
-        self._release(self.gate.on_included(hashes))
+        self.core.on_included(self._now(), self._nonces_of(hashes))
+        self.gate.on_included(hashes)
 
     def on_removed(self, removal: ReportRemovalAction) -> None:
         """Stop tracking a transaction that has left the outbox."""
@@ -201,31 +203,10 @@ class AdmissionController:
         else:
             self.core.backlog.remove(self._now(), removal.hash)
         if removal.reason == "included":
-            self._release(self.gate.on_included((removal.hash,)))
+            self.gate.on_included((removal.hash,))
         if removal.reason in ("included", "replaced"):  # either can be faster than the pool's response
             self.resolve(removal.hash, None)
         self.gate.on_removed(removal.hash)
-
-    def on_synced(self) -> None:
-        """Send the replies that have waited for the journal's sync."""
-        self._release(self.gate.on_synced())
-
-    def fail_unsynced(self) -> None:
-        """If the journal is failing, tell the senders who wait for it that the outcome is open."""
-        self._release(self.gate.pop_failed(self._now()), NOT_STORED)
-
-    def call_once_stored(self, tx_hash: bytes, reply: ReplyCallback) -> None:
-        """Call `reply` with None once a transaction is on disk, or with `NOT_STORED` if the journal is failing."""
-        if self.gate.is_unsynced(tx_hash):
-            self.gate.hold(tx_hash, reply)
-            self.fail_unsynced()
-        else:
-            reply(None)
-
-    def nonces_of(self, hashes: Iterable[bytes]) -> list[tuple[bytes, int]]:
-        """Return the sender and the nonce of each of these transactions that is in the outbox."""
-        entries = filter(None, map(self._outbox.table.get, hashes))
-        return [(entry.transaction.sender, entry.transaction.nonce) for entry in entries]
 
     def resolve(self, tx_hash: bytes, rejection: Rejection | None) -> None:
         """Reply to the transaction's sender, if it is still waiting: the pools responded or the deadline passed."""
@@ -247,6 +228,10 @@ class AdmissionController:
         """Return the transactions whose reply deadline has passed."""
         return [tx_hash for tx_hash, request in self._awaiting_pool.items() if request.deadline <= now]
 
+    def _nonces_of(self, hashes: Iterable[bytes]) -> list[tuple[bytes, int]]:
+        entries = filter(None, map(self._outbox.table.get, hashes))
+        return [(entry.transaction.sender, entry.transaction.nonce) for entry in entries]
+
     def _trace_pool_wait(self, request: _Request, rejection: Rejection | None) -> None:
         """If the pools were slow, name the one that had to accept, or the silent one that had yet to reject."""
         waited_s = self._now() - (request.deadline - FIRST_RESPONSE_S_MAX)
@@ -267,7 +252,7 @@ class AdmissionController:
         on_wait = partial(self._trace.peer_waits.add, request.transaction.hash)
         account = await self._chain.fetch_account(request.transaction.sender, on_wait)
         if account is None or account.nonce <= request.transaction.nonce:
-            rejection = Rejection(LIMIT_EXCEEDED, EARLIER_ERA_MESSAGE, "busy")
+            rejection = REWINDING
         self._record_and_reply(request, rejection)
 
     async def _fetch_state_and_validate(self, request: _Request) -> None:
@@ -281,8 +266,7 @@ class AdmissionController:
         self._validate_and_enqueue(request, parameters)
         self._retry_held()
 
-    def _is_busy(self, request: _Request) -> bool:
-        tx = request.transaction
+    def _is_busy(self, tx: Transaction) -> bool:
         is_new = self._outbox.table.get_by_nonce(tx.sender, tx.nonce) is None
         return is_new and self.core.reject_if_busy(self._now(), Candidate.of(tx))
 
@@ -294,7 +278,7 @@ class AdmissionController:
         account = request.account
         era = request.relayed_in_era
         if era is not None and self._settings.rewindable and is_earlier_era(era, self._chain.era):
-            return self._record_and_reply(request, Rejection(LIMIT_EXCEEDED, EARLIER_ERA_MESSAGE))  # a revert has dropped it
+            return self._record_and_reply(request, REWINDING)  # a revert has dropped it
         self._trace.peer_waits.on_sent(tx.hash, tx.sender, request.started_at)
         if account is not None and tx.nonce > account.nonce:  # a fetched nonce is that of the sealed head
             account = AccountState(
@@ -405,31 +389,26 @@ class AdmissionController:
 
     def _reply_once_stored(self, request: _Request, rejection: Rejection | None) -> None:
         """Reply, or hold an acknowledgement until its transaction is on disk. Senders take "already known" for one."""
-        tx_hash = request.transaction.hash
-        if rejection in (None, ALREADY_KNOWN):
-            self.call_once_stored(tx_hash, lambda failure: self._record_and_reply(request, failure or rejection))
-        else:
-            self._record_and_reply(request, rejection)
-
-    def _release(self, replies: Iterable[ReplyCallback], failure: Rejection | None = None) -> None:
-        for reply in replies:
-            reply(failure)
+        if rejection not in (None, ALREADY_KNOWN):
+            return self._record_and_reply(request, rejection)
+        self.gate.call_once_stored(
+            self._now(), request.transaction.hash, lambda failure: self._record_and_reply(request, failure or rejection)
+        )
 
     def _record_and_reply(self, request: _Request, rejection: Rejection | None) -> None:
+        tx = request.transaction
         if rejection is None:
             self._accepted_counter.inc()
-        elif rejection is NOT_STORED:  # its trace goes on
-            self._count_rejection(rejection)
         else:
-            self._trace.on_rejected(
-                request.transaction.hash, request.started_at, time.time(), request.traceparent, rejection.message
-            )
             self._count_rejection(rejection)
+            if rejection is not NOT_STORED:  # otherwise its trace goes on
+                self._trace.on_rejected(
+                    tx.hash, request.started_at, time.time(), request.traceparent, rejection.message
+                )
             if rejection.cause in LIMIT_CAUSES:
-                tx = request.transaction
                 self.core.on_rejected(self._now(), tx.sender, tx.nonce)
         self.in_progress -= 1
-        self._size_bytes -= len(request.transaction.raw)
+        self._size_bytes -= len(tx.raw)
         request.reply(rejection)
 
     def _count_rejection(self, rejection: Rejection) -> Rejection:

@@ -28,7 +28,7 @@ from flashblocks.actors.links.jsonrpc.hedging import HedgedRequest, Peer, PeerGr
 from flashblocks.actors.links.jsonrpc.nonce_queries import NonceAnswer, first_free_nonce, query_pool
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.websocket.transaction_link import RelayedTransaction
-from flashblocks.actors.outbox.admission import AdmissionController, ReplyCallback
+from flashblocks.actors.outbox.admission import AdmissionController
 from flashblocks.actors.outbox.chain_view import ChainView
 from flashblocks.actors.outbox.journal import OutboxJournal
 from flashblocks.actors.outbox.sealed_journal import SealedJournal
@@ -41,6 +41,7 @@ from flashblocks.ingress.actions import Action, ForwardAction, LookUpReceiptActi
 from flashblocks.ingress.expiry import CHECKS_PER_LIFETIME
 from flashblocks.ingress.outbox import Outbox
 from flashblocks.ingress.rejections import Rejection
+from flashblocks.ingress.sync_gate import ReplyCallback
 from flashblocks.ingress.target_queues import BATCH_INTERVAL_S
 from flashblocks.ingress.transaction_table import OutboxLimits
 from flashblocks.tracing.logs import Logger
@@ -303,12 +304,12 @@ class OutboxService:
 
     def on_sealed_ahead(self, number: int, hashes: Sequence[bytes]) -> None:
         """Treat the transactions of a block that the chain view has yet to reach as preconfirmed until it does."""
-        self.admission.core.backlog.complete(self._now(), self.admission.nonces_of(hashes))
+        self.admission.on_sealed(hashes)
         self._execute_actions(self.outbox.on_included(number, hashes))
 
     def on_sealed(self, number: int, hashes: Sequence[bytes]) -> None:
         """Remove the transactions of a sealed block from the outbox."""
-        self.admission.core.backlog.complete(self._now(), self.admission.nonces_of(hashes))
+        self.admission.on_sealed(hashes)
         self._execute_actions(self.outbox.on_sealed(self._now(), number, hashes))
         self._trace.on_included("", number, None, hashes, time.time(), time.time())
 
@@ -424,7 +425,7 @@ class OutboxService:
         if self.get_queued(tx_hash) is None:
             reply(NOT_TAKEN_OVER)
         else:
-            self.admission.call_once_stored(tx_hash, reply)
+            self.admission.gate.call_once_stored(self._now(), tx_hash, reply)
 
     def _take_over(self, raw: bytes) -> None:
         """Enqueue and journal what another component has accepted, unless it is queued or was dropped."""
@@ -459,10 +460,9 @@ class OutboxService:
         self.admission.gate.on_sync_started(self._now())
         await self._sync(self._sealed_journal)  # first, because it takes over what the outbox's journal has removed
         if await self._sync(self._journal):
-            self.admission.on_synced()
+            self.admission.gate.on_synced()
         else:
             self.admission.gate.on_sync_failed()
-            self.admission.fail_unsynced()
 
     async def _sync(self, journal: OutboxJournal | SealedJournal | None) -> bool:
         try:
@@ -611,7 +611,7 @@ class OutboxService:
             if absent := {each.url for each in self.targets if self.pools[each.url].is_silent or not each.is_up}:
                 self._execute_actions(self.outbox.bypass_targets(self._now(), absent, self.admission.awaiting_hashes()))
             self._execute_actions(self.outbox.tick(self._now()))
-            self.admission.fail_unsynced()
+            self.admission.gate.tick(self._now())
             await self._sleep_if_idle()
 
     async def _expiry_loop(self) -> None:

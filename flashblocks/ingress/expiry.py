@@ -25,5 +25,5 @@ def is_stuck(entry: OutboxEntry, first_gap: int, balance: int, block: BlockParam
         or transaction.gas_limit > block.gas_limit - SYSTEM_GAS
         or max_cost_wei(transaction) > balance
         # Only the pools know the L1 fee and the minimum tip.
-        or (bool(results) and all(result and (result.lacks_funds or result.is_below_minimum) for result in results))
+        or (bool(results) and all(result and result.is_underfunded for result in results))
     )

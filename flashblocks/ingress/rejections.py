@@ -6,7 +6,7 @@ import msgspec
 
 from flashblocks.execution.pool.validation import DROPPED_PREFIX
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR
-from flashblocks.wire.transactions import NOT_STORED_MESSAGE
+from flashblocks.wire.transactions import EARLIER_ERA_MESSAGE, NOT_STORED_MESSAGE
 
 ALREADY_KNOWN_TEXTS = ("already known", "alreadyknown", "already imported", "known transaction")
 NO_FUNDS_TEXT = "insufficient funds"
@@ -25,7 +25,7 @@ TRANSIENT_TEXTS = (
 )
 """Rejections whose cause can change soon: the balance, the sender's other transactions, pool capacity, the fee."""
 NONCE_USED_TEXT = "nonce too low"
-MINIMUM_FEE_TEXTS = ("below minimum", "minimum needed")
+UNDERFUNDED_TEXTS = (NO_FUNDS_TEXT, "below minimum", "minimum needed")
 
 RejectionCause = Literal[
     "target",  # the pools rejected it
@@ -66,14 +66,9 @@ class Rejection(msgspec.Struct, frozen=True):
         return NONCE_USED_TEXT in self.message.lower()
 
     @property
-    def lacks_funds(self) -> bool:
-        """Whether the sender cannot pay for the transaction."""
-        return NO_FUNDS_TEXT in self.message.lower()
-
-    @property
-    def is_below_minimum(self) -> bool:
-        """Whether the pool demands more of every transaction, however empty it is."""
-        return any(text in self.message.lower() for text in MINIMUM_FEE_TEXTS)
+    def is_underfunded(self) -> bool:
+        """Whether the sender cannot pay, or offers less than the pool demands however empty it is."""
+        return any(text in self.message.lower() for text in UNDERFUNDED_TEXTS)
 
     @property
     def is_transient(self) -> bool:
@@ -88,6 +83,7 @@ SENDER_RATE_EXCEEDED = Rejection(
 ALREADY_KNOWN = Rejection(SERVER_ERROR, "already known", "ingress")
 REPLACEMENT_UNDERPRICED = Rejection(SERVER_ERROR, "replacement transaction underpriced", "ingress")
 POOL_FULL = Rejection(SERVER_ERROR, "txpool is full", "capacity")
+REWINDING = Rejection(LIMIT_EXCEEDED, EARLIER_ERA_MESSAGE, "busy")
 NOT_STORED = Rejection(SERVER_ERROR, NOT_STORED_MESSAGE, "disk")
 DROPPED_BY_OPERATOR = Rejection(SERVER_ERROR, "dropped by the operator", "operator")
 """The rejection of a transaction that was removed with an `admin_drop…` method."""

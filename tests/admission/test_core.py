@@ -40,7 +40,7 @@ def test_replacement_takes_over_the_entry_of_its_nonce() -> None:
     for nonce, tip in ((0, 1), (1, 1), (0, 2)):
         offer(core, nonce, tip)
     core.backlog.remove(0.0, bytes([0, 1]))
-    assert (len(core.backlog.ranks), core.backlog.nonces(SENDER)[0].tip) == (2, 2)
+    assert (len(core.backlog.ranks), core.backlog.get_by_nonce(SENDER, 0).tip) == (2, 2)
     core.backlog.remove(0.0, bytes([0, 2]))
     assert len(core.backlog.ranks) == 0
 
