@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 
 from flashblocks.actors.execution.time_slicing import Steps, run_in_slices
 from flashblocks.actors.links.jsonrpc.caller import CALLER
@@ -61,19 +62,15 @@ class PoolIntake:
     ) -> None:
         """Decode a forwarded batch, recover its senders, add it to the pool in order, and respond with the results."""
         decoded = await run_in_slices(self._decode_all(forwarded, trusted and self._trust_senders))
-        unrecovered = [tx for tx in decoded if isinstance(tx, Transaction) and tx.sender_unknown]
-        if unrecovered:
-            try:
+        transactions = [tx for tx in decoded if isinstance(tx, Transaction)]
+        if unrecovered := [tx for tx in transactions if tx.sender_unknown]:
+            with suppress(InvalidTransaction):  # each is recovered again below, where only the invalid one is rejected
                 await self._recover(unrecovered)
-            except InvalidTransaction:
-                pass  # each is recovered again below, where only the invalid one is rejected
-        try:
-            await self._fetch_accounts([tx for tx in decoded if isinstance(tx, Transaction)])
-        except InvalidTransaction:
-            pass  # only the transactions whose accounts are still missing are rejected below
+        with suppress(InvalidTransaction):  # only the transactions whose accounts are still missing are rejected below
+            await self._fetch_accounts(transactions)
         # Signal to the callbacks that this batch is traced. Each transaction has its own trace, derived from its hash.
-        traced = next((transaction_root(tx.hash) for tx in decoded if isinstance(tx, Transaction)), None)
-        CALLER.set(CALLER.get()._replace(traceparent=traced.traceparent if traced and forwarded[0].traced else ""))
+        traceparent = transaction_root(transactions[0].hash).traceparent if transactions and forwarded[0].traced else ""
+        CALLER.set(CALLER.get()._replace(traceparent=traceparent))
         respond(await run_in_slices(self._add_all(forwarded, decoded)))
 
     def _decode_all(

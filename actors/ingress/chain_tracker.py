@@ -16,7 +16,7 @@ from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.execution_peers import TRIES_MAX, ExecutionPeers, expect_object
-from flashblocks.actors.links.jsonrpc.hedging import PeerGroup, WaitListener
+from flashblocks.actors.links.jsonrpc.hedging import WaitListener
 from flashblocks.actors.links.jsonrpc.nonce_queries import DevChainPosition
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.outbox.chain_view import ChainListener
@@ -41,6 +41,7 @@ BLOCK_POLL_S = 0.5
 BLOCKS_PER_STEP_MAX = 32
 SEEN_FLASHBLOCKS_MAX = 512
 BLOCK_HASHES_MAX = 256
+HEAD_CALLS = (("eth_chainId", ()), ("eth_getBlockByNumber", ("latest", False)))
 STREAMED_BLOCKS = 16
 """Blocks whose streamed balances are kept. A client that is in sync may be fifteen 200 ms blocks behind the stream."""
 DEV_STREAMED_BLOCKS = 64
@@ -69,8 +70,8 @@ class ChainTracker:
         self.stream_number = -1
         self._log = log
         self._now = platform.monotonic
-        self._accounts = AccountCache(streamed_blocks=self._streamed_blocks)
-        self._peers = ExecutionPeers(execution_urls, platform.rpc_client, platform.monotonic)
+        self._accounts = AccountCache(self._streamed_blocks)
+        self.peers = ExecutionPeers(execution_urls, platform.rpc_client, platform.monotonic)
         self._stream_tasks = Tasks()
         self._streams = ClientList(
             stream_urls,
@@ -84,11 +85,6 @@ class ChainTracker:
         self._block_hashes = BoundedDict[int, Any](BLOCK_HASHES_MAX)  # of reported sealed blocks, by ascending number
         self._seen_digests = BoundedDict[bytes, None](SEEN_FLASHBLOCKS_MAX)
         self._account_fetches: dict[bytes, asyncio.Task[AccountState | None]] = {}
-
-    @property
-    def clients(self) -> PeerGroup:
-        """The execution clients that serve accounts."""
-        return self._peers.group
 
     @property
     def lineage(self) -> Lineage | None:
@@ -131,7 +127,7 @@ class ChainTracker:
 
     async def set_urls(self, stream_urls: Sequence[str], execution_urls: Sequence[str]) -> None:
         """Replace the streams and the execution clients."""
-        await self._peers.set_urls(execution_urls)
+        await self.peers.set_urls(execution_urls)
         for stream in await self._streams.set_urls(stream_urls):
             await stream.start()
 
@@ -142,7 +138,7 @@ class ChainTracker:
         for task in fetches:
             task.cancel()
         await asyncio.gather(*fetches, return_exceptions=True)
-        await self._peers.close()
+        await self.peers.close()
 
     # Accounts and block parameters
 
@@ -166,7 +162,7 @@ class ChainTracker:
         accounts = self._accounts
         known_number, block = self._committed_block()
         try:
-            number, nonce, balance = await self._peers.call_hedged(
+            number, nonce, balance = await self.peers.call_hedged(
                 [
                     ("eth_blockNumber", ()),
                     ("eth_getTransactionCount", (address, block)),
@@ -202,7 +198,7 @@ class ChainTracker:
             WireError: If the response is malformed.
         """
         epoch = self.rewind_epoch
-        receipt, *nonces = await self._peers.call_many(
+        receipt, *nonces = await self.peers.call_many(
             [
                 ("eth_getTransactionReceipt", (data(transaction.hash),)),
                 ("eth_getTransactionCount", (data(transaction.sender), "latest")),
@@ -218,9 +214,7 @@ class ChainTracker:
         if self.block_parameters is not None:
             return self.block_parameters
         try:
-            chain_id, block = await self._peers.call_hedged(
-                [("eth_chainId", ()), ("eth_getBlockByNumber", ("latest", False))], "block", on_wait
-            )
+            chain_id, block = await self.peers.call_hedged(HEAD_CALLS, "block", on_wait)
             self._set_block_parameters(to_int(chain_id), expect_object(block, "block"))
         except (RpcNoResponse, RpcRejected, WireError) as error:
             raise RpcError(SERVER_ERROR, f"no execution client responds: {error}; try again") from None
@@ -274,7 +268,7 @@ class ChainTracker:
         if self.sealed_number is not None:
             self.sealed_number = min(self.sealed_number, number)
         _forget_from(self._block_hashes, number + 1)
-        self._accounts = AccountCache(streamed_blocks=self._streamed_blocks)
+        self._accounts = AccountCache(self._streamed_blocks)
 
     def _on_foreign_message(self, message: str | bytes) -> None:
         with contextlib.suppress(WireError):
@@ -295,10 +289,8 @@ class ChainTracker:
                 if edit.nonce is not None:
                     self._accounts.on_nonce_raised(edit.address, edit.nonce)
         hashes = tuple(flashblock.metadata.receipts) or tuple(keccak256(raw) for raw in flashblock.diff.transactions)
-        for tx_hash in hashes:
-            transaction = self.listener.get_queued(tx_hash)
-            if transaction is not None:
-                self._accounts.on_included(transaction.sender, transaction.nonce)
+        for transaction in filter(None, map(self.listener.get_queued, hashes)):
+            self._accounts.on_included(transaction.sender, transaction.nonce)
         self.listener.on_preconfirmed(context, number, flashblock.index, hashes)
         extends_sealed = base is not None and self._block_hashes.get(number - 1) == data(base.parent_hash)
         if self._is_dev_chain and flashblock.is_on_demand and extends_sealed and self.sealed_number == number - 1:
@@ -330,7 +322,7 @@ class ChainTracker:
         for number in range(first, newest + 1):
             block = latest
             if number != newest:
-                (found,) = await self._peers.call_many([("eth_getBlockByNumber", (quantity(number), False))], url)
+                (found,) = await self.peers.call_many([("eth_getBlockByNumber", (quantity(number), False))], url)
                 block = expect_object(found, "block")
             if epoch != self.rewind_epoch or await self._detect_reorg(url, number - 1, block.get("parentHash")):
                 return
@@ -340,10 +332,9 @@ class ChainTracker:
 
     async def _read_committed_head(self) -> tuple[str, dict[str, Any]]:
         """Return the URL and the latest block of a client that is on the committed chain, or raise RpcNoResponse."""
-        for url in self._peers.round_robin()[:TRIES_MAX]:
+        for url in self.peers.round_robin()[:TRIES_MAX]:
             with contextlib.suppress(RpcNoResponse, RpcRejected):
-                calls = [("eth_chainId", ()), ("eth_getBlockByNumber", ("latest", False))]
-                chain_id, latest = await self._peers.call_many(calls, url)
+                chain_id, latest = await self.peers.call_many(HEAD_CALLS, url)
                 block = expect_object(latest, "block")
                 number = to_int(block.get("number"))
                 is_announced = self._committed.get(number) == block.get("hash")
@@ -367,7 +358,7 @@ class ChainTracker:
         """
         ancestor = number
         while self._block_hashes.get(ancestor, block_hash) != block_hash:
-            (block,) = await self._peers.call_many([("eth_getBlockByHash", (block_hash, False))], url)
+            (block,) = await self.peers.call_many([("eth_getBlockByHash", (block_hash, False))], url)
             block_hash = expect_object(block, "block").get("parentHash")
             ancestor -= 1
         if ancestor == number:

@@ -56,7 +56,8 @@ class OutboxJournal:
         self._sync_mark = SyncMark(directory / SYNC_MARK_FILE)
         self._is_name_synced = False
         self._compactions = 0
-        self._has_holes = False
+        self.has_holes = False
+        """Whether records may be missing in the middle of the file. Nothing is synced until it is compacted."""
         self._has_unsynced_tail = False  # from an earlier process, whose sync may have failed
         self.loaded_drop_reasons: dict[bytes, str] = {}
         self.lineage: Lineage | None = None
@@ -103,7 +104,7 @@ class OutboxJournal:
             self.damage = f"{self._path}: synced records are damaged or missing at byte {intact_bytes}"
             with suppress(OSError):
                 shutil.copyfile(self._path, self._path.with_name(DAMAGED_FILE))
-        self._has_holes = first_hole is not None or self.damage is not None
+        self.has_holes = first_hole is not None or self.damage is not None
         self._has_unsynced_tail = end > self._sync_mark.position
         os.ftruncate(self._file, end)
         os.lseek(self._file, end, os.SEEK_SET)
@@ -121,39 +122,34 @@ class OutboxJournal:
         try:
             self._written_bytes += _append_record(self._file, records)
         except OSError:
-            self._has_holes = True
+            self.has_holes = True
             raise
 
     async def sync(self) -> bool:
         """Flush the records so far in another thread, and return whether they all survive a power loss."""
         end = os.lseek(self._file, 0, os.SEEK_CUR)
-        if self._has_holes or (end <= self._sync_mark.position and self._is_name_synced):
-            return not self._has_holes
+        if self.has_holes or (end <= self._sync_mark.position and self._is_name_synced):
+            return not self.has_holes
         compactions = self._compactions
         try:
             await asyncio.to_thread(self._flush, self._is_name_synced)
         except OSError:
-            self._has_holes = True  # Linux has discarded the writes, and would report success the next time
+            self.has_holes = True  # Linux has discarded the writes, and would report success the next time
             raise
         if compactions == self._compactions:  # a compaction syncs the new file itself
             self._is_name_synced = True
             self._sync_mark.write(end)
-        return not self._has_holes
+        return not self.has_holes
 
     def _flush(self, is_name_synced: bool) -> None:
         sync_path(self._path)  # by name, because a compaction may close the descriptor meanwhile
         if not is_name_synced:
             sync_directory(self._path.parent)
 
-    @property
-    def has_holes(self) -> bool:
-        """Whether records may be missing in the middle of the file. Nothing is synced until it is compacted."""
-        return self._has_holes
-
     def needs_compaction(self) -> bool:
         """Return whether as many bytes were appended as the last compaction kept, or the file may have holes."""
         is_large = self._written_bytes >= max(COMPACTION_BYTES_MIN, self._kept_bytes)
-        return is_large or self._has_holes or self._has_unsynced_tail
+        return is_large or self.has_holes or self._has_unsynced_tail
 
     def compact(
         self,
@@ -186,9 +182,9 @@ class OutboxJournal:
         self._file = file
         self.lineage = lineage
         self._compactions += 1
-        self._has_holes = True  # unless the new name reaches the disk
+        self.has_holes = True  # unless the new name reaches the disk
         sync_directory(self._path.parent)
-        self._has_holes = self._has_unsynced_tail = False
+        self.has_holes = self._has_unsynced_tail = False
         self._is_name_synced = True
 
     def close(self) -> None:

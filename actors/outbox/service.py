@@ -112,7 +112,6 @@ class OutboxService:
         chain.listener = self
         self.pools = PeerGroup("pool", platform.rpc_client, platform.monotonic)
         self._trace = trace
-        self._public_names = _public_names(settings.target_urls)
         self._tasks = Tasks()
         self.targets = ClientList(
             settings.target_urls,
@@ -122,16 +121,7 @@ class OutboxService:
         """Called with the hash and the reason when an accepted transaction will not be included."""
         self._flush_timer: asyncio.TimerHandle | None = None
         self.admission = AdmissionController(
-            settings,
-            self._chain,
-            self.outbox,
-            self.pools,
-            self,
-            self._trace,
-            self._tasks,
-            registry,
-            log,
-            platform,
+            settings, chain, self.outbox, self.pools, self, trace, self._tasks, registry, log, platform
         )
         done = Counter(
             "ingress_transactions_done",
@@ -195,7 +185,6 @@ class OutboxService:
     async def update_addresses(self, settings: Settings) -> None:
         """Use the targets and trusted rpc-nodes of `settings` from now on."""
         self.admission.trusted_proxies = trusted_proxies(settings.trusted_proxy_addresses, self._log)
-        self._public_names = _public_names(settings.target_urls)
         self._execute_actions(self.outbox.set_targets(self._now(), settings.target_urls))
         for target in await self.targets.set_urls(settings.target_urls):
             if self.is_awake:
@@ -295,10 +284,8 @@ class OutboxService:
 
     def on_preconfirmed(self, context: str, number: int, index: int, hashes: Sequence[bytes]) -> None:
         """Mark the transactions of a flashblock as included, and update the backlog and the traces."""
-        at = self._now()
-        waited_s = self.outbox.table.inclusion_delays_s(at, hashes)
         self.admission.on_included(hashes)
-        self._execute_actions(self.outbox.on_included(number, hashes, waited_s))
+        self._execute_actions(self.outbox.on_preconfirmed(self._now(), number, hashes))
         now = time.time()
         self._trace.on_included(context, number, index, hashes, now, now)
 
@@ -361,8 +348,8 @@ class OutboxService:
         self._chain.restore(self._journal.lineage)
         for number, raw, sender in self._sealed_journal.load() if self._sealed_journal is not None else ():
             with contextlib.suppress(InvalidTransaction):  # accepted by another version
-                self.outbox.restore_sealed(number, validation.decode_with_sender(raw, sender))
-        self.outbox.restore_drop_reasons(self._journal.loaded_drop_reasons)
+                self.outbox.sealed.add(number, validation.decode_with_sender(raw, sender))
+        self.outbox.drop_reasons.update(self._journal.loaded_drop_reasons)
         for arrived_at, raw in entries:
             self._restore(min(arrived_at - clock_offset_s, self._now()), raw)  # the clock may have been set back
         if len(self.outbox.table):
@@ -393,12 +380,10 @@ class OutboxService:
     async def _restore_from_pool(self, target: PoolTarget) -> None:
         """Take over a pool's transactions, so that they also reach the other pools."""
         self._pool_reads_in_progress += 1
-        try:
-            for raw in await self._read_pool(target):
-                self._take_over(raw)
-                await asyncio.sleep(0)
-        finally:
-            self._pool_reads_in_progress -= 1
+        for raw in await self._read_pool(target):
+            self._take_over(raw)
+            await asyncio.sleep(0)
+        self._pool_reads_in_progress -= 1
 
     async def _read_pool(self, target: PoolTarget) -> list[bytes]:
         """Return a pool's transactions and mark it as read, or return none if that fails."""
@@ -580,26 +565,23 @@ class OutboxService:
 
     async def _forward_batch(self, action: ForwardAction) -> None:
         """Forward one batch to one target, in order, and report the outcome to the outbox."""
-        target = self.targets.by_url.get(action.target)
-        if target is None:
+        url = action.target
+        if (target := self.targets.by_url.get(url)) is None:
             return
-        queued = (self.get_queued(tx_hash) for tx_hash in action.hashes)
-        transactions = [transaction for transaction in queued if transaction is not None]
-        if not transactions:
-            self._execute_actions(self.outbox.on_response(self._now(), action.target, {}))
-            return
+        if not (transactions := list(filter(None, map(self.get_queued, action.hashes)))):
+            return self._execute_actions(self.outbox.on_response(self._now(), url, {}))
         try:
-            outcomes = await self.pools[target.url].watch(target.forward(transactions, self._chain.era))
+            outcomes = await self.pools[url].watch(target.forward(transactions, self._chain.era))
         except (RpcNoResponse, RpcRejected):
             outcomes = None
         self._pool_responded.set()
-        if self.targets.by_url.get(action.target) is not target:  # it was removed meanwhile
+        if self.targets.by_url.get(url) is not target:  # it was removed meanwhile
             return
         if outcomes is None:
-            self._execute_actions(self.outbox.on_no_response(self._now(), action.target))
-            return
-        self._forwarded_counter.labels(self._public_names[action.target]).inc(len(transactions))
-        self._execute_actions(self.outbox.on_response(self._now(), action.target, outcomes))
+            return self._execute_actions(self.outbox.on_no_response(self._now(), url))
+        number = self.outbox.queues.targets.index(url)  # /metrics must not reveal the URL
+        self._forwarded_counter.labels(f"target-{number}").inc(len(transactions))
+        self._execute_actions(self.outbox.on_response(self._now(), url, outcomes))
 
     async def _tick_loop(self) -> None:
         while True:
@@ -640,8 +622,3 @@ class OutboxService:
             self.admission.core.backlog.complete(now, [(sender, account.nonce - 1)])
             self.admission.core.backlog.close_gaps(now, sender, pool_nonce)
             self._execute_actions(self.outbox.on_sender_checked(now, sender, account, pool_nonce, parameters))
-
-
-def _public_names(urls: Sequence[str]) -> dict[str, str]:
-    """Return target names for /metrics, which must not reveal the targets' URLs."""
-    return {url: f"target-{number}" for number, url in enumerate(urls)}

@@ -18,7 +18,7 @@ from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.actors.rpc_node.forwarder import TransactionForwarder
-from flashblocks.actors.rpc_node.hand_over import HandOver
+from flashblocks.actors.rpc_node.hand_over import hand_over
 from flashblocks.actors.rpc_node.inclusion_waiters import InclusionWaiters
 from flashblocks.actors.rpc_node.ingresses import Ingresses
 from flashblocks.actors.rpc_node.pool_lookup import PoolLookup
@@ -98,7 +98,6 @@ class RpcSender:
         self.standby = standby
         standby.service.drop_listeners.append(self._on_dropped)
         self.ingresses = Ingresses(ingress_urls, secret, self._on_dropped, platform)
-        self._hand_over = HandOver(standby, self.ingresses)
         self._forwarder = TransactionForwarder(self.ingresses, standby, view, driver, trace.peer_waits)
         self._pacer = SendPacer()
         self._in_flight = 0
@@ -129,7 +128,7 @@ class RpcSender:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.standby.service.run())
             tasks.create_task(self.standby.read_ahead())
-            tasks.create_task(self._hand_over.run())
+            tasks.create_task(hand_over(self.standby, self.ingresses))
 
     async def close(self) -> None:
         """Close the connections and the standby's journal."""
@@ -191,9 +190,8 @@ class RpcSender:
         seconds. A transaction that a fork could not serve is an error, which ends the client's polling.
         """
         wanted = to_bytes(tx_hash, 32)
-        transaction, sent_at = self._sent.get(wanted), self._sent.sent_at(wanted)
-        if transaction is not None and sent_at is not None:
-            await self._wait_for_receipt(transaction, sent_at)
+        if (sent_at := self._sent.sent_at(wanted)) is not None:
+            await self._wait_for_receipt(self._sent[wanted], sent_at)
         location = self._view.find_transaction_for_caller(wanted)
         if location is None and FORK_STATE_UNAVAILABLE in (reason := self._sent.drop_reason(wanted) or ""):
             raise RpcError(SERVER_ERROR, reason, data(wanted))

@@ -10,7 +10,7 @@ told and when a transaction is removed. Its parts keep the state:
 - `RecentlySealed`: what to enqueue again after a rewind.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import takewhile
 
 from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE
@@ -45,7 +45,7 @@ class Outbox:
     """The transactions that are not yet in a sealed block.
 
     `now` is monotonic time in seconds. Methods return the actions to execute, in order. Callers may read `table`,
-    `queues`, `router`, `sealed` and `drop_reasons`, but only the outbox changes them.
+    `queues`, `router`, `sealed` and `drop_reasons`, and fill the last two from a journal.
     """
 
     def __init__(
@@ -97,7 +97,7 @@ class Outbox:
         for evicted in () if replied else self.table.eviction_victims(transaction):
             actions += self._drop(evicted, POOL_FULL, "crowded out", EVICTED_DETAIL)
         self.table.add(entry)
-        self.forget_drop(transaction.hash)
+        self.drop_reasons.pop(transaction.hash, None)
         self.queues.add(transaction, self.router.immediate_targets(self.queues.targets))
         if is_bid:
             self.queues.prioritize(transaction.hash)
@@ -114,18 +114,6 @@ class Outbox:
     def release(self, hashes: Iterable[bytes]) -> list[Action]:
         """Remove transactions for which another ingress is now responsible. Preconfirmed transactions stay."""
         return [self._remove(entry, "handed over") for entry in self._unincluded(hashes) if entry.replied]
-
-    def forget_drop(self, tx_hash: bytes) -> None:
-        """Forget that a transaction was dropped, because it has been sent again."""
-        self.drop_reasons.pop(tx_hash, None)
-
-    def restore_drop_reasons(self, drop_reasons: Mapping[bytes, str]) -> None:
-        """Restore the drop reasons that a previous ingress process recorded, given newest last."""
-        self.drop_reasons.update(drop_reasons)
-
-    def restore_sealed(self, number: int, transaction: Transaction) -> None:
-        """Restore a transaction that a previous ingress process saw sealed in block `number`. Pass the oldest first."""
-        self.sealed.add(number, transaction)
 
     # Targets
 
@@ -205,12 +193,13 @@ class Outbox:
 
     # Chain
 
-    def on_included(self, number: int, hashes: Iterable[bytes], waited_s: Sequence[float] = ()) -> list[Action]:
-        """Stop forwarding transactions that a flashblock of block `number` includes, and prune those of old blocks.
+    def on_preconfirmed(self, now: float, number: int, hashes: Sequence[bytes]) -> list[Action]:
+        """Like `on_included`, for a flashblock that has just arrived, and so shows how long inclusion takes."""
+        self.router.record_inclusion_delays([now - entry.arrived_at for entry in self._unincluded(hashes)])
+        return self.on_included(number, hashes)
 
-        `waited_s` is the result of `table.inclusion_delays_s` for these transactions.
-        """
-        self.router.record_inclusion_delays(waited_s)
+    def on_included(self, number: int, hashes: Iterable[bytes]) -> list[Action]:
+        """Stop forwarding transactions that a flashblock of block `number` includes, and prune those of old blocks."""
         for tx_hash in hashes:
             if (entry := self.table.get(tx_hash)) is not None:
                 self.table.set_included_in(entry, number)
@@ -248,7 +237,7 @@ class Outbox:
         """
         actions: list[Action] = []
         for transaction in self.sealed.pop_after(number):
-            is_nonce_free = self.table.get_by_nonce(transaction.sender, transaction.nonce) is None
+            is_nonce_free = transaction.nonce not in self.table.nonces(transaction.sender)
             if is_nonce_free and self.validate(transaction, was_accepted=True) is None:
                 actions += self.enqueue(now, transaction, replied=True)
         return actions + self.flush(now)
@@ -367,7 +356,7 @@ class Outbox:
     # Forwarding
 
     def _unincluded(self, hashes: Iterable[bytes]) -> Iterator[OutboxEntry]:
-        return (entry for entry in map(self.table.get_unincluded, hashes) if entry is not None)
+        return filter(None, map(self.table.get_unincluded, hashes))
 
     def _is_worth_resending(self, entry: OutboxEntry) -> bool:
         return entry.included_in is None and not self.table.is_beyond_sender_limit(entry.transaction)

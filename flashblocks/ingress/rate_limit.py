@@ -26,6 +26,3 @@ class RateLimiter:
         self._buckets[key] = (tokens - amount if allowed else tokens, now)
         self._buckets.move_to_end(key)
         return allowed
-
-    def __len__(self) -> int:
-        return len(self._buckets)

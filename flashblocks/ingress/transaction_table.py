@@ -5,7 +5,7 @@ loses its last one. A transaction that fills its sender's first gap may exceed t
 Preconfirmed transactions stay until they are sealed, but count against no limit.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
 
@@ -247,10 +247,6 @@ class TransactionTable(TransactionIndex[OutboxEntry]):
     def unincluded_count(self) -> int:
         """The number of transactions that no flashblock has included yet."""
         return len(self._by_hash) - sum(map(len, self._included.values()))
-
-    def inclusion_delays_s(self, now: float, hashes: Iterable[bytes]) -> list[float]:
-        """Return the seconds since arrival for each of these transactions that no earlier flashblock included."""
-        return [now - entry.arrived_at for entry in map(self.get_unincluded, hashes) if entry is not None]
 
     def preconfirming_blocks(self) -> list[int]:
         """Return the numbers of the blocks whose flashblocks include transactions of this table."""

@@ -8,7 +8,7 @@ B = b"\xbb" * 20
 
 
 def test_cached_account_expires() -> None:
-    accounts = AccountCache(age_s_max=10.0)
+    accounts = AccountCache()
     assert accounts.get(A, 0.0) is None
     accounts.update(A, AccountState(3, 100), 0.0)
     assert accounts.get(A, 10.0) == AccountState(3, 100)
@@ -51,12 +51,12 @@ def test_nonce_from_a_client_that_had_not_followed_a_rewind_is_corrected_by_the_
     assert accounts.update(A, AccountState(7, 100), 11.0).nonce == 8
 
 
-def test_cache_size_is_bounded() -> None:
-    accounts = AccountCache(accounts_max=2)
+def test_cache_size_is_bounded(monkeypatch) -> None:
+    monkeypatch.setattr("flashblocks.ingress.accounts.ACCOUNTS_MAX", 2)
+    accounts = AccountCache()
     for byte in range(5):
         accounts.update(bytes([byte]) * 20, AccountState(0, 0), 0.0)
-    assert len(accounts) == 2
-    assert accounts.get(b"\x04" * 20, 0.0) is not None
+    assert [byte for byte in range(5) if accounts.get(bytes([byte]) * 20, 0.0)] == [3, 4]
 
 
 def test_recent_blocks_of_the_stream_override_a_lagging_execution_client():

@@ -78,8 +78,7 @@ def test_slow_inclusion_delays_broadcast_and_resend() -> None:
     for tx in (preconfirmed, left):
         enqueue_and_flush(outbox, 0.0, tx)
         outbox.on_response(0.0, "builder-0", {tx.hash: None})
-    assert outbox.table.inclusion_delays_s(0.9, [preconfirmed.hash]) == [0.9]
-    outbox.on_included(7, [preconfirmed.hash], [0.9])
+    outbox.on_preconfirmed(0.9, 7, [preconfirmed.hash])
     assert forwarded_batches(outbox.tick(2.7)) == {}
     assert forwarded_batches(outbox.tick(2.9)) == {"el-0": (left.hash,), "el-1": (left.hash,)}
     for target in ("el-0", "el-1"):
@@ -611,7 +610,7 @@ def test_rewound_transaction_outlasts_pools_that_still_have_its_block() -> None:
 def rewind_20_transactions(outbox: Outbox) -> tuple[list[bytes], list[Action]]:
     rewound = [transaction(0, nonce) for nonce in range(20)]
     for each in rewound:
-        outbox.restore_sealed(7, each)
+        outbox.sealed.add(7, each)
     return [each.hash for each in rewound], outbox.on_rewind(0.0, 6, clear=False)
 
 
@@ -635,7 +634,7 @@ def test_only_the_transactions_that_a_pool_has_room_for_are_resent() -> None:
 
 def test_rewound_transaction_does_not_displace_a_queued_one_with_its_nonce() -> None:
     outbox, hashes = filled_outbox(1)
-    outbox.restore_sealed(7, transaction(0, 0, tip=10**9))
+    outbox.sealed.add(7, transaction(0, 0, tip=10**9))
     outbox.on_rewind(1.0, 6, clear=False)
     assert tuple(entry.transaction.hash for entry in outbox.table) == hashes
 
@@ -706,7 +705,7 @@ def test_accepted_transaction_never_leaves_without_a_reason_after_a_replacement(
 def test_only_the_newest_drop_reasons_are_kept() -> None:
     outbox = Outbox(TARGETS)
     hashes = [number.to_bytes(32) for number in range(DROPPED_REMEMBERED_MAX + 1)]
-    outbox.restore_drop_reasons(dict.fromkeys(hashes, "why"))
+    outbox.drop_reasons.update(dict.fromkeys(hashes, "why"))
     assert list(outbox.drop_reasons) == hashes[1:]
 
 

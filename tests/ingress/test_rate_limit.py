@@ -26,4 +26,5 @@ def test_bucket_table_is_bounded() -> None:
     limit = RateLimiter(1, 1, keys_max=10)
     for number in range(100):
         limit.try_acquire(str(number), 0.0)
-    assert len(limit) == 10
+    assert not limit.try_acquire("90", 0.0)
+    assert limit.try_acquire("89", 0.0), "an evicted key has a full bucket"
