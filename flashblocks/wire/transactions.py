@@ -38,7 +38,7 @@ NOT_STORED_MESSAGE = f"the ingress cannot write to its disk; {MAYBE_SENT}"
 class ForwardedTransaction(msgspec.Struct, frozen=True, array_like=True):
     """A forwarded transaction: its sequence number on the link, its raw bytes and optional hints (empty if unknown)."""
 
-    number: int
+    number: int  # 0 until the link assigns one
     raw: bytes
     sender: bytes = b""  # as recovered by the forwarding component
     client_address: str = ""  # IP address of the client that submitted it

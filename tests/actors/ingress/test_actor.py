@@ -22,6 +22,7 @@ from flashblocks.wire.flashblock import (
 )
 from flashblocks.wire.frames import build_frame
 from flashblocks.wire.hexadecimal import data, to_bytes
+from flashblocks.wire.transactions import ForwardedTransaction
 from tests.actors.execution.fake_client import FakeExecutionClient, signed_transfer_hex
 from tests.support.waiting import until
 
@@ -200,7 +201,10 @@ async def test_ip_rate_limit_applies_per_wallet_over_a_link(clients: list[FakeEx
     await asyncio.wait_for(up.wait(), 10)
     wallets = ["10.0.0.1", "10.0.0.2", "10.0.0.1"]
     response = link.forward(
-        [(to_bytes(signed_transfer_hex(nonce)), b"", wallet, True) for nonce, wallet in enumerate(wallets)]
+        [
+            ForwardedTransaction(0, to_bytes(signed_transfer_hex(nonce)), b"", wallet, True)
+            for nonce, wallet in enumerate(wallets)
+        ]
     )
     outcomes = await asyncio.wait_for(response, 20)
     assert [outcome.code for outcome in outcomes] == [0, 0, -32005]
@@ -224,7 +228,9 @@ async def test_claimed_sender_is_trusted_only_with_jwt_secret(
     link.start()
     await until(lambda: link.connected, "the rpc-node link is connected")
     signer, claimed = (account.address for account in TEST_ACCOUNTS[:2])
-    await asyncio.wait_for(link.forward([(to_bytes(signed_transfer_hex()), claimed, "", True)]), 20)
+    await asyncio.wait_for(
+        link.forward([ForwardedTransaction(0, to_bytes(signed_transfer_hex()), claimed, "", True)]), 20
+    )
     assert ingress._outbox.table.next_nonce(claimed if believed else signer, 0) == 1
     assert ingress._outbox.table.next_nonce(signer if believed else claimed, 0) == 0
     await link.close()
@@ -252,7 +258,7 @@ async def test_account_is_fetched_unless_a_trusted_rpc_node_has_checked_it(
     await until(lambda: link.connected and ingress._chain.block_parameters, "the ingress is linked and knows the chain")
     sender = TEST_ACCOUNTS[0].address
     too_costly = to_bytes(signed_transfer_hex(value=10**30))
-    (outcome,) = await link.forward([(too_costly, sender, "", True, is_executable)])
+    (outcome,) = await link.forward([ForwardedTransaction(0, too_costly, sender, "", True, is_executable)])
     assert "insufficient funds" in outcome.message, "the pool refuses what the ingress has not checked"
     assert (ingress._chain.cached_account(sender) is None) == (has_secret and is_executable)
     await link.close()

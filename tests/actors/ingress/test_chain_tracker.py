@@ -24,6 +24,9 @@ class Listener:
     def __init__(self) -> None:
         self.calls: list[str] = []
 
+    def get_queued(self, tx_hash: bytes) -> None:
+        pass
+
     def on_streamed(self, epoch: int, payload_id: bytes) -> None:
         pass
 

@@ -9,7 +9,7 @@ from flashblocks.actors.links.http.fast_path import PostResponse
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.jsonrpc.operator_methods import require_token
 from flashblocks.actors.links.jsonrpc.server import ExtraPaths
-from flashblocks.wire.transactions import PATH, ForwardResult
+from flashblocks.wire.transactions import PATH, ForwardedTransaction, ForwardResult
 from tests.support.virtual_clock import START_UNIX_S, World, on_virtual_clock
 
 SECRET = bytes(range(32))
@@ -84,15 +84,15 @@ async def test_a_transaction_link_fails_what_is_in_flight_and_reconnects_after_a
     link = world.platform.forwarding_client("http://pool:1", changes.append, secret=SECRET)
     link.start()
     await asyncio.sleep(1)
-    assert await link.forward([(b"one", b"", "", False)]) == [ForwardResult(1)]
-    in_flight = link.forward([(b"two", b"", "", False)])
+    assert await link.forward([ForwardedTransaction(0, b"one")]) == [ForwardResult(1)]
+    in_flight = link.forward([ForwardedTransaction(0, b"two")])
     pool.kill()
     with pytest.raises(RpcNoResponse):
         await in_flight
     await asyncio.sleep(10)
     pool.start()
     await asyncio.sleep(1)
-    await link.forward([(b"three", b"", "", False)])
+    await link.forward([ForwardedTransaction(0, b"three")])
     assert pool.component.received == [(b"three", True)]
     assert changes == [True, False, True]
     await link.close()
