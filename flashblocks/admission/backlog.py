@@ -28,9 +28,9 @@ class Size(NamedTuple):
     gas: int
     data_bytes: int
 
-    def fits_in(self, other: "Size") -> bool:
-        """Return whether this is no larger than `other` in either respect."""
-        return self.gas <= other.gas and self.data_bytes <= other.data_bytes
+    def is_between(self, low: "Size", high: "Size") -> bool:
+        """Return whether the gas or the data exceeds that of `low`, but not that of `high`."""
+        return low.gas < self.gas <= high.gas or low.data_bytes < self.data_bytes <= high.data_bytes
 
     def union(self, other: "Size") -> "Size":
         """Return the smallest size in which both fit."""
@@ -162,7 +162,7 @@ class Backlog(TransactionIndex[Entry]):
 
         The builder has passed one over if it has included a newer one, and one that should have come later. Smaller
         ones also fill the rest of a flashblock, so they prove nothing while transactions as large as it are included.
-        `largest` is the size of those.
+        `largest` is the size of those. Gas and data are separate limits, so either may be why it did not fit.
         """
         newest = max(entry.since for entry in included)
         advanced = {entry.sender for entry in included}
@@ -175,8 +175,7 @@ class Backlog(TransactionIndex[Entry]):
         largest_from = list(accumulate((entry.candidate.size for entry in reversed(ordered)), Size.union))[::-1]
         for entry in suspects:
             later = bisect_right(orders, _builder_order(entry))
-            size = entry.candidate.size
-            if later < len(orders) and (size.fits_in(largest_from[later]) or not size.fits_in(largest)):
+            if later < len(orders) and not entry.candidate.size.is_between(largest_from[later], largest):
                 entry.is_passed_over = True
                 self._update(now, entry)
 

@@ -72,13 +72,14 @@ def open_fault(seed: int, reason: str) -> object:
     return pytest.param(seed, marks=marks)
 
 
-MISJUDGED = [  # a builder does not say why it leaves a transaction out; this affects about 1 seed in 150
-    open_fault(308, "one with more data than the recent ones seems passed over when it only does not fit"),
+# A transaction with more data than the recent ones is left out only because its gas does not fit.
+SEED_WITH_MORE_DATA = pytest.param(308, marks=pytest.mark.extended)
+MISJUDGED = [  # a builder does not say why it leaves a transaction out
     open_fault(601, "ones that cannot run count until the builder has included one that should come later"),
 ]
 
 
-@pytest.mark.parametrize("seed", [*cases(0), *MISJUDGED])
+@pytest.mark.parametrize("seed", [*cases(0), SEED_WITH_MORE_DATA, *MISJUDGED])
 def test_send_is_busy_only_because_of_transactions_that_can_run_and_go_before_it(seed: int) -> None:
     model = RandomChain(seed)
     highest = model.load(0.4 * model.capacity_per_s, 2, SECONDS, model.users(lambda: 100 * TIP))
