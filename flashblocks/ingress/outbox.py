@@ -428,6 +428,8 @@ class Outbox:
     def _remove(self, entry: OutboxEntry, reason: RemovalReason, detail: str = "") -> Action:
         """Remove an entry, and return the action that reports the removal."""
         tx_hash = entry.transaction.hash
+        if entry.is_only_relayed and reason in ("expired", "crowded out"):
+            detail = ""  # not a drop: the pool that has accepted it keeps it, and relays it again when it can run
         self.table.remove(entry)
         self._awaiting_next_block.pop(tx_hash, None)
         self.queues.discard(tx_hash)

@@ -7,6 +7,8 @@ import pytest
 
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.links.websocket.transaction_link import RelayedTransaction
+from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.ingress.ingress_harness import IngressHarness, hash_of, transfer
 from tests.support.virtual_clock import on_virtual_clock
@@ -71,3 +73,30 @@ async def test_relayed_transaction_is_subject_to_the_limits_until_a_repeat_passe
     await harness.seal(0)
     await relay(harness, 1, is_repeat=True)
     assert await harness.queued() == [1]
+
+
+@pytest.mark.parametrize(("is_also_sent", "pooled"), [(False, [1]), (True, [])])
+@on_virtual_clock
+async def test_pools_keep_an_expired_transaction_that_only_they_accepted(world, tmp_path, is_also_sent, pooled):
+    harness = await IngressHarness.start(world, tmp_path, lifetime_s=2.0)
+    await relay(harness, 1)
+    if is_also_sent:
+        await harness.send(1)
+    assert await harness.queued() == [1]
+    await asyncio.sleep(5.0)
+    assert await harness.queued() == []
+    assert harness.pooled() == [pooled, pooled]
+    assert bool(harness.reported_drops) == is_also_sent
+    await relay(harness, 1, is_repeat=True)
+    assert await harness.queued() == pooled
+
+
+@on_virtual_clock
+async def test_pools_keep_an_evicted_transaction_that_only_they_accepted(world, tmp_path):
+    harness = await IngressHarness.start(world, tmp_path, transactions_max=1)
+    await relay(harness, 2)
+    other = sign_transaction(TEST_ACCOUNTS[1].private_key, chain_id=901, nonce=0, to=bytes(20))
+    await harness.call("eth_sendRawTransaction", data(other))
+    await asyncio.sleep(0.1)
+    assert await harness.queued() == []
+    assert harness.pooled() == [[2], [2]]
