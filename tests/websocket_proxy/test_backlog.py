@@ -50,7 +50,7 @@ def test_keeps_more_single_flashblock_blocks():
 def test_open_block_is_kept_regardless_of_size():
     backlog = filled_backlog([7, 8], bytes_max=15)
     assert backlog.catch_up_from(None) == CatchUp([(8, 0), (8, 1), (8, 2)])
-    assert (len(backlog.ranks), backlog.size_bytes) == (3, 30)
+    assert (len(backlog), backlog.size_bytes) == (3, 30)
 
 
 def test_prepend_respects_bounds():
@@ -89,7 +89,7 @@ def test_clear_allows_lower_block_numbers():
     backlog = Backlog(blocks_max=3, bytes_max=1000)
     backlog.add(7, 0, 10, "old")
     backlog.clear()
-    assert (len(backlog.ranks), backlog.size_bytes, backlog.oldest) == (0, 0, None)
+    assert (len(backlog), backlog.size_bytes, backlog.oldest) == (0, 0, None)
     backlog.add(1, 0, 10, "new")
     assert backlog.catch_up_from(None).items == ["new"]
 
