@@ -81,7 +81,7 @@ async def test_subscriber_without_a_secret_is_not_closed_while_a_ping_waits_behi
     backlog = [flashblock_frame(7, index, bytes(200_000)) for index in range(20)]
     server = FrameServer("127.0.0.1", 0, greet=lambda query: backlog)
     (inbox,) = await subscribe(stack, NarrowLink(12 / 5), server, {})  # one of a proxy's five links
-    await until(lambda: len(inbox.items) >= len(backlog.ranks) or server.counters.losses)
+    await until(lambda: len(inbox.items) >= len(backlog) or server.counters.losses)
     assert server.counters.losses == 0
     assert inbox.items == backlog
 
