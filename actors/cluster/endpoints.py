@@ -166,6 +166,7 @@ class Endpoints(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     keeper: list[str] = []  # the URLs at which the controller may run
     listens: list[Listener] = []
     ray_address: str = ""
+    allows_faults: bool = False
     remarks: list[str] | None = None
     unused_hosts: list[str] = []  # sentences that name them, and the commands that use them
     withheld_accounts: list[str] = []  # the addresses that `without_secret_keys` has removed from `accounts`

@@ -23,6 +23,7 @@ HOST_HANDLERS: dict[str, str] = {
     "read-trace-changes": "flashblocks.actors.hosts.jaeger:read_trace_changes",
     "read-source-address": "flashblocks.actors.hosts.collector_relay:read_source_address",
     "record-fault": "flashblocks.actors.cluster.host_requests:record_host_fault",
+    "fault": "flashblocks.actors.hosts.fault_requests:handle_fault_request",
 }
 """``module:function`` by request name. The function takes a `HostPaths` and the request's arguments, and may block."""
 

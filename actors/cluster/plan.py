@@ -108,6 +108,8 @@ class ClusterOptions(msgspec.Struct, frozen=True, kw_only=True):
     idle_timeout_s: int = int(ServerLimits().idle_s_max)
     dev_access: DevAccess = "local"
     """Who may use the unlocked accounts and the development methods."""
+    allow_faults: bool = False
+    """Whether the hosts of a multi-host cluster accept faults other than signals."""
     chain_id: int = 901
     log_level: str = "info"
     rewindable: bool = False

@@ -65,6 +65,12 @@ def identify_process(pid: int) -> str:
         return f"{pid}:"
 
 
+def is_running(identity: str) -> bool:
+    """Return whether the process that `identify_process` described is still alive."""
+    pid = int(identity.partition(":")[0])
+    return is_alive(pid) and identify_process(pid) == identity
+
+
 def read_parent_pid(pid: int) -> int:
     """Return the pid of a process's parent, or 0 if there is none."""
     try:

@@ -103,6 +103,7 @@ def describe_hosts(
         keeper=list(spec.controller_urls()),
         listens=exposed_listeners(spec, plan),
         ray_address=spec.ray_address,
+        allows_faults=spec.options.allow_faults,
         remarks=list(placement.remarks),
         unused_hosts=describe_unused_hosts(spec.options, placement, ray_hosts),
     )

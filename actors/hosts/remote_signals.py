@@ -3,28 +3,34 @@
 A helper process calls the hosts' agents through Ray, and the agents send the signals. Each remote process gets a number
 above the local pid range (`remote_pid`). These numbers appear in a mirror of the controller's ``endpoints.json``.
 
-    python -P -m flashblocks.actors.hosts.remote_signals NAME RAY
+    python -P -m flashblocks.actors.hosts.remote_signals NAME RAY SOCKET
 
 It reads lines of "ADDRESS PID SIGNAL [GROUP]" and prints "1" or "0" for each. Every host records a fault in GROUP.
+It also runs a `FaultForwarder` at SOCKET.
 """
 
 from __future__ import annotations
 
+import asyncio
 import signal
 import subprocess
 import sys
 import threading
 import uuid
+from pathlib import Path
 from types import TracebackType
+from typing import Any
 
 from msgspec.structs import replace
 
 from flashblocks.actors.cluster.endpoints import Endpoints, Group, Process, decode_endpoints, read_endpoints
+from flashblocks.actors.cluster.fault_holder import listen_at
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.undo import Undo, remove_paths
 from flashblocks.actors.component import real_time
 from flashblocks.actors.component.start_directory import ROOT, own_python
 from flashblocks.actors.hosts.controller_client import fetch_first
+from flashblocks.actors.hosts.fault_requests import FaultForwarder, forwarder_socket
 from flashblocks.actors.hosts.start import checked_driver_environment
 from flashblocks.wire.durable import write_file
 
@@ -59,6 +65,7 @@ class RemoteHosts:
             "flashblocks.actors.hosts.remote_signals",
             directory.name,
             state.ray_address,
+            str(forwarder_socket(self.endpoints.absolute())),
         ]
         self._stopped = threading.Event()
         self._lock = threading.Lock()
@@ -81,7 +88,7 @@ class RemoteHosts:
             pass
         if line.strip() != READY:
             raise ConnectionError("cannot connect to Ray, so processes on other hosts cannot be signalled")
-        self._removal.arm(remove_paths, [str(self.endpoints)])
+        self._removal.arm(remove_paths, [str(self.endpoints), str(forwarder_socket(self.endpoints))])
         self._fetch_once()
         self._mirror.start()
         return self
@@ -163,12 +170,12 @@ def main(arguments: list[str]) -> int:
     """Read signal requests from stdin and send them through the hosts' agents until end of file."""
     from flashblocks.actors.hosts import ray_cluster
 
-    name, address = arguments
-    with ray_cluster.connect(address, name):
-        _, agents, _ = ray_cluster.actors_by_role(name)
-        # The first call to an agent opens a connection, and would record a fault too late.
-        ray_cluster.call_all(agents, "busy_addresses", [], timeout_s=CONNECT_S_MAX)
-        print(READY, flush=True)
+    name, address, path = arguments
+
+    async def ask_host(host: str, request: dict[str, Any]) -> Any:
+        return await ray_cluster.send_request(name, ray_cluster.AGENT_PREFIX + host, "fault", request)
+
+    def send_signals(agents: dict[str, Any]) -> None:
         for line in sys.stdin:
             host, pid, number, *groups = line.split()
             for group in groups:  # without waiting, because a host may be down
@@ -177,6 +184,13 @@ def main(arguments: list[str]) -> int:
                 {host: agents[host]}, "send_signal", int(pid), int(number), timeout_s=SIGNAL_S_MAX
             )
             print(int(bool(sent.get(host))), flush=True)
+
+    with ray_cluster.connect(address, name), listen_at(Path(path)) as listener:
+        _, agents, _ = ray_cluster.actors_by_role(name)
+        # The first call to an agent opens a connection, and would record a fault too late.
+        ray_cluster.call_all(agents, "busy_addresses", [], timeout_s=CONNECT_S_MAX)
+        print(READY, flush=True)
+        asyncio.run(FaultForwarder(ask_host).run(listener, asyncio.to_thread(send_signals, agents)))
     return 0
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from flashblocks.actors.cluster.undo import Undo, remove_paths
-from flashblocks.actors.component.processes import identify_process, is_alive
+from flashblocks.actors.component.processes import identify_process, is_running
 from flashblocks.chaos.directory_lock import lock_directory
 from flashblocks.chaos.target import DrillTarget
 from flashblocks.wire.durable import write_file
@@ -78,9 +78,7 @@ def _sum_holds(directory: Path) -> Effects:
     """Add up the holds of running processes. A process that has exited may have lost its guard too."""
     total: dict[str, float] = {}
     for hold in directory.glob("*.json"):
-        owner = hold.name.partition("-")[0]
-        pid = int(owner.partition(":")[0])
-        if is_alive(pid) and identify_process(pid) == owner:
+        if is_running(hold.name.partition("-")[0]):
             for name, size in json.loads(hold.read_bytes()).items():
                 total[name] = total.get(name, 0) + size
     return total

@@ -154,6 +154,12 @@ class SignalFault(Fault):
         return self._suspension
 
 
+def hang_components(target: DrillTarget, actor_names: Sequence[str]) -> SignalFault:
+    """Return a hang of the current processes of actors such as ``sequencer-0/builder``."""
+    entries = (entry for entry in target.endpoints().components() if entry.actor_name in actor_names)
+    return SignalFault(target, HANG, [Victim(entry.instance, entry.component, entry.process.pid) for entry in entries])
+
+
 class KillAtFlashblock(SignalFault):
     """Kill the leader's conductor right after the first, middle or last flashblock of a block."""
 

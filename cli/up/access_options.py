@@ -43,6 +43,12 @@ def configure(group: argparse._ArgumentGroup, defaults: ClusterOptions) -> None:
         help="seconds after which the RPC nodes and ingresses close an idle connection; keep it above a load "
         "balancer's",
     )
+    group.add_argument(
+        "--allow-faults",
+        action="store_true",
+        help="with --address, let holders of the JWT secret inject faults of hosts, links, clocks and disks, until "
+        "the cluster stops; a single machine always allows them",
+    )
     development = group.add_mutually_exclusive_group()
     development.add_argument(
         "--no-dev-methods",

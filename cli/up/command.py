@@ -397,6 +397,7 @@ def run(options: argparse.Namespace) -> int:
         operator_addresses=access_options.read_operator_addresses(options),
         idle_timeout_s=options.idle_timeout,
         dev_access=access_options.read_dev_access(options),
+        allow_faults=options.allow_faults,
         chain_id=_chain_id(options, custom) if fork is None else fork.chain_id,
         upgrades=_upgrades(options),
         seats={

@@ -1,0 +1,123 @@
+"""Faults that each affected host applies itself, in a process that also ends them: see `fault_holder`."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import secrets
+import threading
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from flashblocks.actors.cluster.fault_holder import PREPARE_S_MAX, HolderGone, ask_at, ask_holder
+from flashblocks.actors.cluster.undo import Undo
+from flashblocks.actors.component import real_time as time
+from flashblocks.actors.component.processes import identify_process
+from flashblocks.actors.hosts.fault_requests import LIFT_S_MAX, NOT_ALLOWED, forwarder_socket
+from flashblocks.chaos.faults.process import Fault
+from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.wire.jwt import bearer_header
+
+THIS_MACHINE = ""
+"""The host of every process of a single-machine cluster."""
+FAULT_ID_BITS = 63
+
+
+class HostFault(Fault):
+    """The entry `name` of `HOST_FAULTS`, with its arguments for each host. A subclass sets `kind` and `victims`.
+
+    No host applies the fault before all have accepted it. With `seconds`, each also ends it by itself.
+    """
+
+    def __init__(
+        self, target: DrillTarget, name: str, arguments: Mapping[str, dict[str, Any]], seconds: float | None = None
+    ) -> None:
+        self._target = target
+        self._name = name
+        self._arguments = arguments
+        self._seconds = None if seconds is None else float(seconds)
+        self._endpoints = str(target.endpoints_path.absolute())
+        self._id = secrets.randbits(FAULT_ID_BITS)
+        self._due_at = math.inf
+        self._release = Undo()
+
+    async def prepare(self) -> None:
+        """Start the holders, unless they run. Raises DrillError if a host refuses or does not respond."""
+        if self._release.armed_call:
+            return
+        if reason := host_faults_skip_reason(self._target):
+            raise DrillError(reason)
+        self._release.arm(lift_on_hosts, self._endpoints, self._id, list(self._arguments))
+        token = bearer_header(self._target.secret(), time.time()).get("Authorization", "")
+        requests = {host: {"name": self._name, "arguments": own} for host, own in self._arguments.items()}
+        _raise_first_error(await _ask_all(self._endpoints, self._id, "prepare", requests, token))
+
+    async def inject(self) -> None:
+        """Apply the fault on all hosts at once. Raises DrillError if one fails."""
+        await self.prepare()
+        self._due_at = time.host_monotonic() + (self._seconds or math.inf)
+        requests = {host: {"seconds": self._seconds} for host in self._arguments}
+        _raise_first_error(await _ask_all(self._endpoints, self._id, "inject", requests))
+
+    async def lift(self) -> None:
+        """Undo the fault. A host that does not respond does that by itself. Raises DrillError if it ended early."""
+        if not self._release.armed_call:
+            return
+        is_early = time.host_monotonic() < self._due_at
+        results = await _ask_all(self._endpoints, self._id, "lift", {host: {} for host in self._arguments})
+        self._release.dismiss()
+        hosts = [
+            host or "this machine" for host, result in results.items() if isinstance(result, HolderGone) or not result
+        ]
+        if is_early and hosts:
+            raise DrillError(
+                f"the fault ({self.kind}) ended early on {', '.join(hosts)}: the process that held it was killed, "
+                "or the host lost its connection to this machine"
+            )
+
+    def abandon(self) -> None:
+        """Undo the fault."""
+        self._release.run()
+
+    def whole_undo(self) -> Undo:
+        """Return what undoes the fault on all hosts."""
+        return self._release
+
+
+def host_faults_skip_reason(target: DrillTarget) -> str | None:
+    """Return why the cluster's hosts would refuse every `HostFault`, or None."""
+    endpoints = target.endpoints()
+    return NOT_ALLOWED if endpoints.hosts and not endpoints.allows_faults else None
+
+
+def lift_on_hosts(endpoints: str, fault_id: int, hosts: list[str]) -> None:
+    """Lift a fault on the hosts that respond. The caller's thread may have a running event loop."""
+    thread = threading.Thread(
+        target=time.run, args=[_ask_all(endpoints, fault_id, "lift", {host: {} for host in hosts})]
+    )
+    thread.start()
+    thread.join()
+
+
+async def _ask_all(
+    endpoints: str, fault_id: int, step: str, requests: Mapping[str, dict[str, Any]], token: str = ""
+) -> dict[str, Any]:
+    """Return each host's result or error."""
+
+    async def ask(host: str, arguments: dict[str, Any]) -> Any:
+        if host == THIS_MACHINE:
+            return await ask_holder(Path(endpoints), fault_id, step, arguments, identify_process(os.getpid()))
+        request = {"fault_id": fault_id, "arguments": arguments, "token": token}
+        timeout_s = LIFT_S_MAX if step == "lift" else PREPARE_S_MAX
+        return await ask_at(forwarder_socket(Path(endpoints)), host, step, request, timeout_s)
+
+    results = await asyncio.gather(*(ask(*request) for request in requests.items()), return_exceptions=True)
+    return dict(zip(requests, results, strict=True))
+
+
+def _raise_first_error(results: Mapping[str, Any]) -> None:
+    for host, result in results.items():
+        if isinstance(result, BaseException):
+            raise DrillError(str(result) if host in str(result) else f"{host}: {result}")

@@ -1,0 +1,125 @@
+"""Who may have a host apply a fault, and what ends it there. The fault is a hang of a real process on each host."""
+
+import asyncio
+import contextlib
+import shutil
+import subprocess
+
+import psutil
+import pytest
+
+from flashblocks.actors.cluster import fault_holder
+from flashblocks.actors.cluster.plan import JWT_FILE
+from flashblocks.actors.component.processes import is_stalled
+from flashblocks.chaos.faults.on_hosts import HostFault
+from flashblocks.chaos.target import DrillError
+from tests.chaos.faults.agents import HEAD, Agents
+from tests.support.waiting import until
+
+HOSTS = ("first", "second")
+
+
+class Site:
+    def __init__(self, directory, stack):
+        self._stack = stack
+        self.pids = {}
+        for host in HOSTS:
+            process = stack.enter_context(subprocess.Popen(["sleep", "600"]))
+            stack.callback(process.kill)
+            self.pids[host] = process.pid
+        groups = [{"name": host, "actors": {"conductor": {"pid": pid}}} for host, pid in self.pids.items()]
+        self.agents = stack.enter_context(Agents(directory, HOSTS, groups=groups))
+
+    def hang(self, seconds=None):
+        arguments = {host: {"actor_names": [f"{host}/conductor"]} for host in HOSTS}
+        fault = HostFault(self.agents.target, "hang", arguments, seconds)
+        fault.kind = "hang"
+        self._stack.callback(fault.abandon)
+        return fault
+
+    def stopped(self):
+        return {host for host, pid in self.pids.items() if is_stalled(pid)}
+
+    def holders(self, *hosts):
+        paths = {str(self.agents.directories[host] / "endpoints.json") for host in hosts}
+        commands = ((process, process.info["cmdline"] or []) for process in psutil.process_iter(["cmdline"]))
+        return [process for process, words in commands if fault_holder.__name__ in words and paths & set(words)]
+
+
+@pytest.fixture
+async def site(tmp_path):
+    with contextlib.ExitStack() as stack:
+        site = Site(tmp_path, stack)
+        yield site
+    await until(lambda: not site.holders(*HOSTS))
+
+
+@pytest.mark.release
+async def test_fault_acts_only_between_inject_and_lift(site):
+    fault = site.hang()
+    await fault.prepare()
+    assert site.stopped() == set()
+    await fault.inject()
+    await until(lambda: site.stopped() == set(HOSTS))
+    await fault.lift()
+    assert site.stopped() == set()
+
+
+@pytest.mark.extended
+async def test_one_host_without_permission_keeps_all_unchanged(site):
+    site.agents.write_spec("second", allow_faults=False)
+    with pytest.raises(DrillError, match=r"second: .* up --allow-faults"):
+        await site.hang().inject()
+    assert site.stopped() == set()
+
+
+@pytest.mark.parametrize("secret", ["ab" * 32, ""], ids=["another", "none"])
+@pytest.mark.extended
+async def test_hosts_refuse_an_injector_without_the_secret(site, secret):
+    (site.agents.directories[HEAD] / JWT_FILE).write_text(secret)
+    with pytest.raises(DrillError, match=r"needs the cluster's current jwt\.hex"):
+        await site.hang().inject()
+    assert site.holders(*HOSTS) == []
+
+
+@pytest.mark.extended
+async def test_hosts_end_a_timed_fault_themselves(site):
+    fault = site.hang(seconds=0.1)
+    await fault.inject()
+    await until(lambda: not site.holders(*HOSTS))
+    assert site.stopped() == set()
+    await fault.lift()
+
+
+@pytest.mark.release
+async def test_fault_without_an_end_lasts_only_on_the_host_that_is_still_reached(site):
+    fault = site.hang()
+    await fault.inject()
+    site.agents.unreachable.add("second")
+    await until(lambda: site.stopped() == {"first"}, wait_s_max=3 * fault_holder.LEASE_S)
+    await asyncio.sleep(fault_holder.LEASE_S / 3)
+    assert site.stopped() == {"first"}
+    site.agents.unreachable.clear()
+    with pytest.raises(DrillError, match="ended early on second:"):
+        await fault.lift()
+
+
+@pytest.mark.extended
+async def test_fault_ends_with_its_injector(site):
+    await site.hang().inject()
+    site.agents.__exit__()
+    assert site.stopped() == set()
+
+
+@pytest.mark.release
+async def test_fault_ends_when_its_holder_is_killed_or_the_cluster_stops(site):
+    fault = site.hang()
+    await fault.inject()
+    (holder,) = site.holders("first")
+    holder.kill()
+    await until(lambda: site.stopped() == {"second"})
+    with pytest.raises(DrillError, match="ended early on first:"):
+        await fault.lift()
+    await site.hang().inject()
+    shutil.rmtree(site.agents.directories["first"])
+    await until(lambda: site.stopped() == {"second"})
