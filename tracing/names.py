@@ -3,6 +3,7 @@
 # Attributes
 GROUP = "service.instance.id"
 NAMESPACE = "service.namespace"
+RELEASE = "service.version"
 TX_HASH = "tx.hash"
 PAYLOAD_ID = "payload.id"
 BLOCK_NUMBER = "block.number"

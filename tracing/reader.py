@@ -46,6 +46,7 @@ class Span(msgspec.Struct, frozen=True, kw_only=True):
     error: str | None = None
     links: tuple[tuple[str, str], ...] = ()
     cluster: str = ""
+    release: str = ""
 
     @property
     def stage(self) -> str:
@@ -115,12 +116,13 @@ def spans_from_otlp(batch: Mapping[str, Any]) -> Iterator[Span]:
                     error=(status.get("message") or str(attributes.get(names.OUTCOME, "error"))) if failed else None,
                     links=tuple((link["traceId"], link["spanId"]) for link in span.get("links", [])),
                     cluster=str(resource_attributes.get(names.CLUSTER, "")),
+                    release=str(resource_attributes.get(names.RELEASE, "")),
                 )
 
 
 def spans_to_otlp(spans: Iterable[Span]) -> dict[str, Any]:
     """Convert spans to one OTLP JSON object that Jaeger's UI can open. The inverse of `spans_from_otlp`."""
-    by_resource: dict[tuple[str, str, str], list[dict[str, Any]]] = {}
+    by_resource: dict[tuple[tuple[str, str], ...], list[dict[str, Any]]] = {}
     for span in spans:
         obj: dict[str, Any] = {
             "traceId": span.trace_id,
@@ -135,20 +137,21 @@ def spans_to_otlp(spans: Iterable[Span]) -> dict[str, Any]:
         }
         if span.parent_id:
             obj["parentSpanId"] = span.parent_id
-        by_resource.setdefault((span.service, span.instance, span.cluster), []).append(obj)
+        by_resource.setdefault((("service.name", span.service), *_process_tags(span).items()), []).append(obj)
     return {
         "resourceSpans": [
             {
-                "resource": {
-                    "attributes": attributes_json(
-                        {"service.name": service, names.GROUP: instance} | ({names.CLUSTER: cluster} if cluster else {})
-                    )
-                },
+                "resource": {"attributes": attributes_json(dict(resource))},
                 "scopeSpans": [{"scope": {"name": "flashblocks"}, "spans": own}],
             }
-            for (service, instance, cluster), own in by_resource.items()
+            for resource, own in by_resource.items()
         ]
     }
+
+
+def _process_tags(span: Span) -> dict[str, str]:
+    optional = {names.CLUSTER: span.cluster, names.RELEASE: span.release}
+    return {names.GROUP: span.instance} | {name: value for name, value in optional.items() if value}
 
 
 def spans_to_jaeger(spans: Sequence[Span]) -> dict[str, Any]:
@@ -174,7 +177,7 @@ def spans_to_jaeger(spans: Sequence[Span]) -> dict[str, Any]:
         }
 
     processes = {
-        f"{span.service} {span.instance}": {"serviceName": span.service, "tags": tags({names.GROUP: span.instance})}
+        f"{span.service} {span.instance}": {"serviceName": span.service, "tags": tags(_process_tags(span))}
         for span in spans
     }
     return {"data": [{"traceID": spans[0].trace_id, "spans": list(map(convert, spans)), "processes": processes}]}
@@ -204,6 +207,7 @@ def spans_from_jaeger(response: Mapping[str, Any]) -> Iterator[Span]:
                 error=str(tags.get("otel.status_description") or tags.get(names.OUTCOME, "error")) if failed else None,
                 links=tuple((each["traceID"], each["spanID"]) for each in references if each["refType"] != "CHILD_OF"),
                 cluster=str(resource_attributes.get(names.CLUSTER, "")),
+                release=str(resource_attributes.get(names.RELEASE, "")),
             )
 
 

@@ -20,6 +20,7 @@ from opentelemetry.trace import (
     SpanKind,
 )
 
+from flashblocks._version import package_version
 from flashblocks.tracing import exporter_config, names
 from flashblocks.tracing.context import SLOW_S, TraceContext, run_name
 from flashblocks.tracing.otlp_json import FileExporter
@@ -244,7 +245,8 @@ def _resource(component: str, group: str, namespace: str) -> Resource:
     attributes = {"service.name": component, names.GROUP: group, names.HOST: machine, names.JAEGER_HOST: machine}
     if run_name():
         attributes[names.RUN] = run_name().hex()
-    return Resource.create(attributes | ({names.NAMESPACE: namespace} if namespace else {}))
+    resource = Resource.create(attributes | ({names.NAMESPACE: namespace} if namespace else {}))
+    return Resource({names.RELEASE: package_version()}).merge(resource)  # OTEL_RESOURCE_ATTRIBUTES may name another
 
 
 def create_tracer(

@@ -401,6 +401,7 @@ def as_json(spans: Sequence[Any], link: str | None) -> dict[str, Any]:
                 "name": span.stage,
                 "service": span.service,
                 "instance": span.instance,
+                "release": span.release or None,
                 "start_ms": _ms(span.start - zero),
                 "duration_ms": _ms(span.seconds),
                 "error": span.error,

@@ -9,11 +9,13 @@ from aiohttp import web
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.trace import SpanKind
 
+from flashblocks._version import package_version
 from flashblocks.tracing.context import TraceContext, block_root, failover_root, parse_traceparent, transaction_root
 from flashblocks.tracing.otlp_json import FileExporter
-from flashblocks.tracing.reader import read_files
+from flashblocks.tracing.reader import read_files, spans_from_jaeger, spans_from_otlp, spans_to_jaeger, spans_to_otlp
 from flashblocks.tracing.tracer import Tracer, create_tracer
 from tests.support.ports import CLOSED_ADDRESS
+from tests.tracing.tracer_harness import record_send
 
 THREAD_EXIT_S_MAX = 40.0
 
@@ -142,3 +144,12 @@ def test_unwritable_traces_are_dropped_with_a_warning(tmp_path, caplog):
     tracer.close()
     assert exporter.dropped == 1
     assert "cannot write the traces" in caplog.text
+
+
+@pytest.mark.parametrize(("attributes", "release"), [("", package_version()), ("service.version=canary", "canary")])
+def test_spans_carry_the_release_also_when_they_are_saved(tmp_path, monkeypatch, attributes, release):
+    monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", attributes)
+    record_send(tmp_path, bytes(32), 10.0)
+    spans = read_files(tmp_path)
+    for copy in (spans, spans_from_otlp(spans_to_otlp(spans)), spans_from_jaeger(spans_to_jaeger(spans))):
+        assert {span.release for span in copy} == {release}
