@@ -21,6 +21,7 @@ HOST_HANDLERS: dict[str, str] = {
     "read-trace-window": "flashblocks.actors.operations.traces:read_trace_window",
     "read-period": "flashblocks.actors.operations.traces:read_host_period",
     "read-trace-changes": "flashblocks.actors.hosts.jaeger:read_trace_changes",
+    "read-trace-history": "flashblocks.actors.hosts.jaeger_history:read_trace_history",
     "read-source-address": "flashblocks.actors.hosts.collector_relay:read_source_address",
     "record-fault": "flashblocks.actors.cluster.host_requests:record_host_fault",
     "fault": "flashblocks.actors.hosts.fault_requests:handle_fault_request",

@@ -17,6 +17,7 @@ import msgspec
 from flashblocks.actors.cluster.container import is_in_container
 from flashblocks.actors.cluster.placement import LOOPBACK, http_url
 from flashblocks.actors.component.own_programs import own_program
+from flashblocks.actors.external.jaeger_capacity import TRACES_KEPT, TRANSACTION_SPANS
 from flashblocks.tracing.collector_variables import TRACES_PATH, collector_variables, jaeger_v1_variables
 
 JAEGER = "jaeger"
@@ -33,13 +34,9 @@ OTLP_PORT = 4318
 PORT_STEP = 1000  # no component's port ends in the same three digits
 PORT_TRIES_MAX = 16  # further ports would be in Linux's ephemeral range
 # Jaeger's process stays under 500 MB: its code takes about 80 MB, and the rest is Go's heap.
-STORE_BYTES = 220 * 2**20
-TRANSACTION_SPANS = 13
-SPAN_BYTES = 1500  # estimated from the Go types of a span with seven attributes and a link
 HEAP_TARGET_MIB = 330  # Go would otherwise let the heap grow to twice the stored traces
 HEAP_MIB_MAX = 380
 HEAP_SPIKE_MIB = 30  # Jaeger refuses spans once its heap is this close to the maximum
-TRACES_KEPT = STORE_BYTES // (TRANSACTION_SPANS * SPAN_BYTES)  # a block counts as several (`jaeger_padding.py`)
 VERSION_S_MAX = 30.0
 CONFIG_FILE = "config.yaml"
 UI_CONFIG_FILE = "ui.json"

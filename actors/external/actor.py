@@ -25,6 +25,7 @@ from flashblocks.actors.component.start_directory import START_VARIABLE, absolut
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.external.bootstrap import BootstrapSpec, bootstrap_cluster
 from flashblocks.actors.external.jaeger_failovers import FailoverKeeper, KeeperSpec
+from flashblocks.actors.external.jaeger_history import HistorySender
 from flashblocks.actors.external.output import ProgramOutput
 from flashblocks.actors.external.readiness import wait_until_ready
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
@@ -133,6 +134,7 @@ class ExternalBinary:
             self._tasks.spawn(bootstrap_cluster(self._program.founding, self._log, self._platform), "found")
         if self._program.failover_keeper is not None:
             self._tasks.spawn(FailoverKeeper(self._program.failover_keeper).run(), "keep failovers")
+            self._tasks.spawn(HistorySender(self._program.failover_keeper).send_directory(), "send earlier traces")
         while self._process.poll() is None:  # noqa: ASYNC110 – Popen has no awaitable exit
             await asyncio.sleep(POLL_S)
         raise CannotStart(self._exit_message(self._program.command))

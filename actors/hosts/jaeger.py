@@ -1,7 +1,7 @@
 """The Jaeger of a multi-host cluster, which a Ray actor runs on the head.
 
 The actor is in the cluster's namespace, so ``down`` on any host ends it, and Ray restarts it after the head restarts.
-A new Jaeger is empty, until the hosts' agents have sent it their failovers and faults again.
+A new Jaeger is empty, until the hosts' agents have sent it their traces again.
 Jaeger listens on loopback, and `CollectorRelay` passes it the hosts' spans.
 """
 
@@ -25,7 +25,8 @@ from flashblocks.actors.cluster.jaeger import JAEGER, head_jaeger_ports, jaeger_
 from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE
 from flashblocks.actors.external.actor import ExternalBinary, ProgramSpec, Settings
 from flashblocks.actors.external.jaeger_failovers import FailoverKeeper, TraceChanges, TraceFollower
-from flashblocks.actors.hosts.collector_relay import CollectorRelay
+from flashblocks.actors.hosts.collector_relay import Agents, CollectorRelay
+from flashblocks.actors.hosts.jaeger_history import send_history_of_hosts
 from flashblocks.actors.hosts.spec import ClusterSpec
 
 RESTART_PAUSE_S = 2.0
@@ -47,11 +48,17 @@ class HeadJaeger:
     """Runs Jaeger, and restarts it when it exits. `ray_cluster` makes this class a Ray actor."""
 
     def __init__(
-        self, run_dir: str, program: dict[str, Any], poll_agents: PollAgents, relay: CollectorRelay | None = None
+        self,
+        run_dir: str,
+        program: dict[str, Any],
+        poll_agents: PollAgents,
+        relay: CollectorRelay | None = None,
+        history_agents: Agents | None = None,
     ) -> None:
         self.has_relay = relay is not None  # Ray restarts an earlier release's actor with that release's arguments
         self._outcome = StartOutcome()
-        running = keep_running(Path(run_dir), msgspec.convert(program, ProgramSpec), poll_agents, self._outcome, relay)
+        spec = msgspec.convert(program, ProgramSpec)
+        running = keep_running(Path(run_dir), spec, poll_agents, self._outcome, relay, history_agents)
         threading.Thread(target=asyncio.run, args=(running,), daemon=True).start()
 
     def wait_until_started(self) -> str:
@@ -72,9 +79,14 @@ class StartOutcome:
 
 
 async def keep_running(
-    run_dir: Path, program: ProgramSpec, poll_agents: PollAgents, outcome: StartOutcome, relay: CollectorRelay | None
+    run_dir: Path,
+    program: ProgramSpec,
+    poll_agents: PollAgents,
+    outcome: StartOutcome,
+    relay: CollectorRelay | None,
+    history_agents: Agents | None,
 ) -> None:
-    """Run Jaeger and keep the hosts' failovers in it, until cancelled."""
+    """Run Jaeger, send it the hosts' earlier traces, and keep their failovers in it, until cancelled."""
     assert program.failover_keeper is not None
     without_keeper = msgspec.structs.replace(program, failover_keeper=None)
     settings = Settings(name=JAEGER, data_dir=str(run_dir / JAEGER / JAEGER), program=without_keeper)
@@ -88,6 +100,8 @@ async def keep_running(
             async with relay.serving() if relay else nullcontext(), asyncio.TaskGroup() as tasks:
                 outcome.is_known.set()
                 tasks.create_task(keeper.run())
+                if history_agents is not None:
+                    tasks.create_task(send_history_of_hosts(program.failover_keeper, history_agents))
                 await jaeger.run()
         except Exception as error:
             traceback.print_exc()

@@ -158,9 +158,8 @@ class ClusterActors:
         from flashblocks.actors.hosts.jaeger import HeadJaeger, head_jaeger_program
 
         spec = self._spec
-        relay = CollectorRelay(
-            spec.jaeger_host, head_jaeger_ports(spec.port_offset).otlp, AgentPoller(spec.options.name)
-        )
+        name = spec.options.name
+        relay = CollectorRelay(spec.jaeger_host, head_jaeger_ports(spec.port_offset).otlp, AgentPoller(name))
         return (
             ray.remote(HeadJaeger)
             .options(  # type: ignore[attr-defined]
@@ -172,7 +171,7 @@ class ClusterActors:
                 resources=_pinned_to(spec.jaeger_host),
                 runtime_env=runtime_env_for(spec.installations.default),
             )
-            .remote(spec.run_dir, head_jaeger_program(spec), AgentPoller(spec.options.name).poll, relay)
+            .remote(spec.run_dir, head_jaeger_program(spec), AgentPoller(name).poll, relay, AgentPoller(name))
         )
 
     def ensure_jaeger_responds(self) -> None:

@@ -205,7 +205,7 @@ async def test_the_heads_jaeger_is_restarted_and_gets_the_hosts_failovers_again(
 
     relay = CollectorRelay(HEAD_ADDRESS, ports.otlp, StaticAgents({}))
     running = asyncio.create_task(
-        keep_running(run_dir, msgspec.convert(spec, ProgramSpec), poll_agents, StartOutcome(), relay)
+        keep_running(run_dir, msgspec.convert(spec, ProgramSpec), poll_agents, StartOutcome(), relay, None)
     )
     try:
         first = await until(pid_with_the_failover)

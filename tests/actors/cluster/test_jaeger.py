@@ -10,8 +10,6 @@ import pytest
 
 from flashblocks.actors.cluster.jaeger import (
     DOWNLOAD_PAGE,
-    SPAN_BYTES,
-    TRANSACTION_SPANS,
     JaegerError,
     JaegerPorts,
     choose_jaeger_ports,
@@ -21,6 +19,7 @@ from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import OFFSET_MAX, OFFSET_STEP, cluster_ports
 from flashblocks.actors.component.terminal import wrap
 from flashblocks.actors.external.actor import Settings
+from flashblocks.actors.external.jaeger_capacity import SPAN_BYTES, TRANSACTION_SPANS
 from flashblocks.cli.main import main
 from flashblocks.cli.trace.jaeger import TRACES_MAX
 
