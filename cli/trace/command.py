@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import math
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -17,11 +16,11 @@ import msgspec
 from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.jaeger import JAEGER, STANDARD_JAEGER
 from flashblocks.actors.cluster.run_directory import RunDirectory
-from flashblocks.actors.component.aliases import parse_duration_s
 from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts.start import find_clusters
 from flashblocks.cli.discovery import add_name_option, find_cluster, is_url
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
+from flashblocks.cli.times import duration_argument
 from flashblocks.cli.trace.last_failover import wait_for_last_failover
 from flashblocks.tracing.cluster_variables import EXPORT_S
 from flashblocks.tracing.pause import PAUSE_MEANING, format_pause
@@ -67,7 +66,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     )
     parser.add_argument(
         "--last",
-        type=_parse_window,
+        type=duration_argument,
         default=argparse.SUPPRESS,
         metavar="DURATION",
         help=f"summarize the traces of this period, such as 10s or 5m, before now or before the cluster stopped "
@@ -112,16 +111,6 @@ def _parse_jaeger_url(text: str) -> str:
     if url and not is_url(url, ("http", "https")):
         raise argparse.ArgumentTypeError(f"expected a URL such as {STANDARD_JAEGER}")
     return url
-
-
-def _parse_window(text: str) -> float:
-    try:
-        seconds = parse_duration_s(text, "s")
-    except ValueError:
-        seconds = 0.0
-    if not 0 < seconds < math.inf:
-        raise argparse.ArgumentTypeError(f"expected a positive duration such as 60s or 5m, got {text!r}")
-    return seconds
 
 
 def run(options: argparse.Namespace) -> int:
