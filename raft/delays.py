@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from statistics import median_low
 from typing import Final
 
@@ -52,7 +52,32 @@ class RoundTrips:
         return int(1000 * max((self.shortest_s.get(name, 0.0) for name in members), default=0))
 
 
-class StallMeter:
+class StallProbe:
+    """Runs a timer on the event loop again and again, and passes the time and the timer's delay to `on_probe`."""
+
+    def __init__(self, interval_s: float, on_probe: Callable[[float, float], None]) -> None:
+        self._interval_s = interval_s
+        self._on_probe = on_probe
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Measure until `stop`."""
+        loop = asyncio.get_running_loop()
+        due_at = loop.time() + self._interval_s
+
+        def probe() -> None:
+            self._on_probe(loop.time(), loop.time() - due_at)
+            self.start()
+
+        self._timer = loop.call_at(due_at, probe)
+
+    def stop(self) -> None:
+        """Stop measuring."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+
+class StallMeter(StallProbe):
     """Measures how late this process runs a timer. Runs on the event loop, which unlike Raft waits for no disk.
 
     Attributes:
@@ -63,6 +88,7 @@ class StallMeter:
     """
 
     def __init__(self) -> None:
+        super().__init__(STALL_PROBE_INTERVAL_S, self.record)
         self.stall_s = 0.0
         self.onset_stall_s = 0.0
         self._calm_at = -math.inf
@@ -70,28 +96,11 @@ class StallMeter:
         self.is_starved_alone = False
         self._stalls: deque[tuple[float, float]] = deque()  # when each ended, and its duration
         self._worse_than_peers_since = math.inf
-        self._timer: asyncio.TimerHandle | None = None
 
     @property
     def shared_stall_s(self) -> float:
         """As much of `stall_s` as most peers have too."""
         return min(self.stall_s, median_low(self.peer_stalls_s or (0.0,)))
-
-    def start(self) -> None:
-        """Measure until `stop`."""
-        loop = asyncio.get_running_loop()
-        due_at = loop.time() + STALL_PROBE_INTERVAL_S
-
-        def probe() -> None:
-            self.record(loop.time(), loop.time() - due_at)
-            self.start()
-
-        self._timer = loop.call_at(due_at, probe)
-
-    def stop(self) -> None:
-        """Stop measuring."""
-        if self._timer is not None:
-            self._timer.cancel()
 
     def record(self, now: float, late_s: float) -> None:
         """Record that a timer ran this late."""

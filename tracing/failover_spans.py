@@ -12,6 +12,7 @@ import msgspec
 
 from flashblocks.tracing import names
 from flashblocks.tracing.context import TraceContext, failover_root
+from flashblocks.tracing.events import Event, Kind, record_event
 from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import StageRecorder
 
@@ -313,4 +314,7 @@ class FailoverTrace:
         known_at = spans[names.DETECT].end - SPAN_S_MIN / 2 if names.DETECT in spans else whole.start
         tracer.record_span(root, cause[:LABEL_CHARACTERS_MAX], known_at, known_at, label)
         tracer.record_root(root, names.FAILOVER, whole.start, whole.end, attributes)
+        kind = Kind.FAILOVER if previous else Kind.ELECTION
+        detail = f"to {self._node}; {cause}" if previous else "no earlier leader is known"
+        record_event(tracer, Event(kind, previous or self._node, whole.start, whole.end, detail), root)
         tracer.flush_in_background()  # if this process died now, no other would record the failover

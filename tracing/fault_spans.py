@@ -13,6 +13,7 @@ import msgspec
 
 from flashblocks.tracing import names
 from flashblocks.tracing.context import TraceContext
+from flashblocks.tracing.events import Event, Kind, record_event
 from flashblocks.wire.hexadecimal import WireError
 
 if TYPE_CHECKING:
@@ -70,4 +71,6 @@ class FaultTrace:
         }
         failure = FAILED if record.outcome == FAILED else None
         self._tracer.record_root(root, name, record.start, record.end, attributes, error=failure)
+        detail = record.kind if record.outcome == OK else f"{record.kind}, {record.outcome}"
+        record_event(self._tracer, Event(Kind.FAULT, record.target, record.start, record.end, detail), root)
         await asyncio.to_thread(self._tracer.flush, EXPORT_S_MAX)

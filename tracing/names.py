@@ -1,5 +1,8 @@
 """The names of all spans and attributes. They follow the OpenTelemetry semantic conventions where those exist."""
 
+EVENTS = "events"
+"""The service of every event's span."""
+
 # Attributes
 GROUP = "service.instance.id"
 NAMESPACE = "service.namespace"
@@ -43,6 +46,10 @@ FAILOVER_EPOCH = "failover.epoch"
 """The epoch in which the last failover that a transaction waited for ended."""
 FAULT_KIND = "fault.kind"
 FAULT_TARGET = "fault.target"
+EVENT_KIND = "event.kind"
+"""Every event's span has it, and no other span."""
+EVENT_TARGET = "event.target"
+EVENT_DETAIL = "event.detail"
 SUBSCRIBERS = "subscribers"
 CLOCK_OFFSET_MS = "clock.offset_ms"
 """How far the leader's clock was ahead of the conductors' majority, if that is more than an error of measurement."""
@@ -112,3 +119,7 @@ FIRST_FLASHBLOCK = "failover first flashblock"
 
 FAULT = "fault"
 """A trace of one span, whose name also has the fault's kind."""
+
+# Events that have files of their own, besides a failover
+ELECTION = "election"
+STALL = "stall"

@@ -27,7 +27,9 @@ FILES_KEPT_MAX = 10  # readers sort the files by name, so their numbers have one
 FAILOVERS_SUFFIX = ".failovers.jsonl"
 FAILOVERS_FILE_SIZE_BYTES_MAX = 160 * 1024  # about 20 failovers
 FAULTS_SUFFIX = ".faults.jsonl"
-FAULTS_FILE_SIZE_BYTES_MAX = 20 * 1024  # about 20 faults
+FAULTS_FILE_SIZE_BYTES_MAX = 48 * 1024  # about 20 faults, or 40 other events
+STALLS_SUFFIX = ".stalls.jsonl"
+KEPT_SUFFIXES = (FAILOVERS_SUFFIX, FAULTS_SUFFIX, STALLS_SUFFIX)
 ATTRIBUTE_CACHE_SIZE = 128  # the spans of one flashblock share nearly all attributes
 NO_ERROR = {"code": StatusCode.UNSET.value, "message": ""}
 
@@ -37,8 +39,8 @@ _log = logging.getLogger("opentelemetry.flashblocks")
 class FileExporter:
     """Appends one OTLP JSON object per batch to `path`, and rotates the file to `path.1` and so on.
 
-    At most `files_max` files are kept, within the disk budget. A batch that cannot be written is dropped. Failovers
-    and faults have files of their own, so that neither load nor empty blocks rotate them away.
+    At most `files_max` files are kept, within the disk budget. A batch that cannot be written is dropped. Failovers,
+    stalls, and faults with the other events, have files of their own, so that nothing else rotates them away.
     """
 
     def __init__(self, path: Path, size_bytes_max: int = FILE_SIZE_BYTES_MAX, files_max: int = FILES_KEPT_MAX) -> None:
@@ -47,12 +49,16 @@ class FileExporter:
         self._file = RotatingFile(path, size_bytes_max, files_max)
         self._failovers = RotatingFile(path.with_suffix(FAILOVERS_SUFFIX), FAILOVERS_FILE_SIZE_BYTES_MAX, files_max)
         self._faults = RotatingFile(path.with_suffix(FAULTS_SUFFIX), FAULTS_FILE_SIZE_BYTES_MAX, files_max)
+        self._stalls = RotatingFile(path.with_suffix(STALLS_SUFFIX), FAULTS_FILE_SIZE_BYTES_MAX, files_max)
+        self._by_event = {names.FAILOVER: self._failovers, names.ELECTION: self._failovers, names.STALL: self._stalls}
         with suppress(OSError):  # `export` reports it
             path.parent.mkdir(parents=True, exist_ok=True)
 
     def export(self, resource: Resource, spans: Sequence[SpanRecord]) -> SpanExportResult:
         """Write one batch."""
-        by_file: dict[RotatingFile, list[SpanRecord]] = {self._failovers: [], self._faults: [], self._file: []}
+        by_file: dict[RotatingFile, list[SpanRecord]] = {
+            file: [] for file in (self._failovers, self._faults, self._stalls, self._file)
+        }
         for span in spans:
             by_file[self._file_of(span)].append(span)
         try:
@@ -67,6 +73,8 @@ class FileExporter:
         return SpanExportResult.SUCCESS
 
     def _file_of(self, span: SpanRecord) -> RotatingFile:
+        if kind := span.attributes.get(names.EVENT_KIND):
+            return self._by_event.get(str(kind), self._faults)
         if names.CAUSE in span.attributes:
             return self._failovers
         return self._faults if names.FAULT_KIND in span.attributes else self._file

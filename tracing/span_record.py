@@ -17,6 +17,7 @@ from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
 from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 from opentelemetry.trace import Link, SpanContext, SpanKind, Status, StatusCode, TraceFlags
 
+from flashblocks.tracing import names
 from flashblocks.tracing.context import TraceContext
 
 SAMPLED = TraceFlags(TraceFlags.SAMPLED)
@@ -55,14 +56,22 @@ class ExporterAdapter:
 
     def __init__(self, resource: Resource, exporter: Exporter) -> None:
         self._resource = resource
+        self._event_resource = resource.merge(Resource({"service.name": names.EVENTS}))
         self._exporter = exporter
 
     def export(self, spans: Sequence[SpanRecord]) -> None:
         """Export a batch, converted to SDK spans if the exporter requires it. Raises OSError if that fails."""
+        if events := [span for span in spans if names.EVENT_KIND in span.attributes]:
+            self._export(self._event_resource, events)
+            spans = [span for span in spans if names.EVENT_KIND not in span.attributes]
+        if spans:
+            self._export(self._resource, spans)
+
+    def _export(self, resource: Resource, spans: Sequence[SpanRecord]) -> None:
         if isinstance(self._exporter, SpanExporter):
-            result = self._exporter.export([self._to_readable_span(span) for span in spans])
+            result = self._exporter.export([self._to_readable_span(resource, span) for span in spans])
         else:
-            result = self._exporter.export(self._resource, spans)
+            result = self._exporter.export(resource, spans)
         if result is SpanExportResult.FAILURE:
             raise OSError("the spans were not exported")
 
@@ -71,12 +80,12 @@ class ExporterAdapter:
         if isinstance(self._exporter, SpanExporter):
             self._exporter.shutdown()
 
-    def _to_readable_span(self, span: SpanRecord) -> ReadableSpan:
+    def _to_readable_span(self, resource: Resource, span: SpanRecord) -> ReadableSpan:
         return ReadableSpan(
             span.name,
             context=SpanContext(span.ids.trace_id, span.ids.span_id, is_remote=False, trace_flags=SAMPLED),
             parent=None if span.parent is None else _remote_context(span.parent),
-            resource=self._resource,
+            resource=resource,
             attributes=span.attributes,
             links=[Link(_remote_context(link)) for link in span.links],
             kind=span.kind,

@@ -19,6 +19,7 @@ HOST_HANDLERS: dict[str, str] = {
     "read-start-error": "flashblocks.actors.operations.installation:read_start_error",
     "read-trace-spans": "flashblocks.actors.operations.traces:read_trace_spans",
     "read-trace-window": "flashblocks.actors.operations.traces:read_trace_window",
+    "read-events": "flashblocks.actors.operations.traces:read_host_events",
     "read-period": "flashblocks.actors.operations.traces:read_host_period",
     "read-trace-changes": "flashblocks.actors.hosts.jaeger:read_trace_changes",
     "read-trace-history": "flashblocks.actors.hosts.jaeger_history:read_trace_history",

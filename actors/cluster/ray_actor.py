@@ -21,6 +21,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -100,6 +101,8 @@ class ComponentActor:
 
     def stop(self) -> bool:
         """Stop the component gracefully and return whether it stopped within `STOP_S_MAX`."""
+        pid = getattr(self._component, "pid", None) or os.getpid()
+        self._write_atomically(stop_marker_path(self._pid_file), str(pid))
         if self._loop is not None and self._stopping is not None:
             self._loop.call_soon_threadsafe(self._stopping.set)
         return self._stopped.wait(STOP_S_MAX)
@@ -139,8 +142,7 @@ class ComponentActor:
         # After a host reboots, Ray may restart the actor before the host's files have been delivered again.
         while self._wait_for and not os.path.exists(self._wait_for):
             time.sleep(DELIVERY_POLL_S)
-        with suppress(FileNotFoundError):
-            os.environ.update(json.loads(self._pid_file.parent.with_name(VARIABLES_FILE).read_bytes()))
+        load_variables(self._pid_file.parent.parent)
         skip_unneeded_imports()
         from flashblocks.actors.cluster.spec_file import read_cluster_hosts
         from flashblocks.actors.component.fault_times import set_own_group
@@ -185,9 +187,11 @@ class ComponentActor:
         return self._component, self._stopping
 
     def _on_started(self, log: Logger) -> None:
+        from flashblocks.actors.component.event_reports import report_event, watch_stalls
         from flashblocks.actors.component.process import finish_startup
 
         finish_startup(log)
+        watch_stalls(actor_name_of(self._pid_file), partial(report_event, self._pid_file.parent.parent))
         self._started.set()
         start_error_path(self._pid_file).unlink(missing_ok=True)
         self._write_pid_file()
@@ -255,6 +259,22 @@ def worker_pid_path(pid_file: Path) -> Path:
     return pid_file.with_name(f"{pid_file.name}.worker")
 
 
+def actor_name_of(pid_file: Path) -> str:
+    """Return the name of the actor that writes a pid file."""
+    return pid_file.name.replace(".", "/")
+
+
+def stop_marker_path(pid_file: Path) -> Path:
+    """Return the path of the file with the pid of the actor's last process that was asked to stop."""
+    return pid_file.with_name(f".{pid_file.name}.stopped")
+
+
+def load_variables(run_dir: Path) -> None:
+    """Add the cluster's variables to this process's environment, if the run directory has any."""
+    with suppress(FileNotFoundError):
+        os.environ.update(json.loads((run_dir / VARIABLES_FILE).read_bytes()))
+
+
 def start_error_path(pid_file: Path) -> Path:
     """Return the path of the file in which an actor records why its component failed to start."""
     return pid_file.with_name(f"{pid_file.name}.why")
@@ -272,9 +292,9 @@ def read_pid_file(path: Path) -> tuple[int, bool] | None:
     """Return (pid, serving) from an actor's pid file, or None if the file is missing or malformed."""
     try:
         pid, state = path.read_text().split()
+        return int(pid), state == "serving"
     except (OSError, ValueError):
         return None
-    return int(pid), state == "serving"
 
 
 def skip_unneeded_imports() -> None:

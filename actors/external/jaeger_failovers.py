@@ -1,4 +1,4 @@
-"""Keep failovers and faults in the cluster's own Jaeger, by sending each again when Jaeger has evicted it.
+"""Keep failovers and other events in the cluster's own Jaeger, by sending each again when Jaeger has evicted it.
 
 Jaeger's memory holds a fixed number of traces and evicts the oldest, which under load is minutes old. Its disk storage
 would keep everything, but at 100 tx/s it costs a seventh of a core and 30 MB of disk a minute.
@@ -20,12 +20,14 @@ import orjson
 
 from flashblocks.actors.external.jaeger_padding import BlockCounter, empty_traces
 from flashblocks.tracing.collector_variables import TRACES_PATH
+from flashblocks.tracing.events import Kind
 from flashblocks.tracing.jaeger_thrift import RESPONSE_S_MAX, post_thrift, send_request
-from flashblocks.tracing.otlp_json import FAILOVERS_SUFFIX, FAULTS_SUFFIX
+from flashblocks.tracing.otlp_json import KEPT_SUFFIXES
 
 POLL_S = 0.1
 READ_PERIOD_S = 1.0
 PADDING_TRACES_MAX = 10_000  # in one request; a host that was cut off reports all its blocks at once
+OWN_QUOTAS = (Kind.FAULT, Kind.STALL)  # they can be frequent, and must not displace a crash
 STORE_S = 1.0
 """Time in which Jaeger stores a trace that it has received. Sending it again earlier would duplicate its spans."""
 
@@ -46,7 +48,7 @@ class TraceChanges(NamedTuple):
 
     new_blocks: int
     kept: list[bytes]
-    """The lines of all failovers, and those of all faults. Empty if neither has changed."""
+    """The lines of all failovers, and those of all other events. Empty if neither has changed."""
 
 
 class TraceFollower:
@@ -58,27 +60,28 @@ class TraceFollower:
         self._file_sizes: dict[Path, int] = {}
 
     def read_changes(self, from_start: bool = False) -> TraceChanges:
-        """Return the changes since the last call. With *from_start*, that is all failovers and faults, and no block."""
-        kinds = [list(self._cluster_dir.glob(f"*/*/traces/*{suffix}*")) for suffix in (FAILOVERS_SUFFIX, FAULTS_SUFFIX)]
+        """Return the changes since the last call. With *from_start*, that is all events, and no block."""
+        kinds = [list(self._cluster_dir.glob(f"*/*/traces/*{suffix}*")) for suffix in KEPT_SUFFIXES]
         sizes = {path: path.stat().st_size for paths in kinds for path in paths}
         has_changed = from_start or sizes != self._file_sizes
         kept = [b"\n".join(map(Path.read_bytes, paths)) for paths in kinds if has_changed]
+        kept[1:] = kept and [b"\n".join(kept[1:])]  # a head of the previous release expects two kinds
         self._file_sizes = sizes
         new_blocks = self._blocks.count_new()
         return TraceChanges(0 if from_start else new_blocks, kept)
 
 
 class FailoverKeeper:
-    """Keeps the newest failovers of the trace files, and as many faults, in Jaeger. Times are monotonic seconds.
+    """Keeps the newest failovers of the trace files in Jaeger, and as many faults, stalls and other events.
 
-    The files are those in the cluster's directory, unless *read_changes* follows others.
+    Times are monotonic seconds. The files are those in the cluster's directory, unless *read_changes* follows others.
     """
 
     def __init__(self, spec: KeeperSpec, read_changes: Callable[[], TraceChanges] | None = None) -> None:
         self._spec = spec
         self._read_changes = read_changes or TraceFollower(Path(spec.cluster_dir)).read_changes
         self._read_at = -READ_PERIOD_S
-        self._traces: dict[str, dict[str, Any]] = {}  # as OTLP JSON, by trace id
+        self._traces: dict[str, list[dict[str, Any]]] = {}  # the OTLP JSON of each resource, by trace id
         self._sent_at: OrderedDict[str, float] = OrderedDict()  # in the order in which Jaeger evicts them
         self._unchecked: set[str] = set()
 
@@ -109,7 +112,8 @@ class FailoverKeeper:
             return False
         is_missing = not self._is_stored(trace_id)
         if is_missing:
-            send_traces(self._spec, self._traces[trace_id])
+            for batch in self._traces[trace_id]:
+                send_traces(self._spec, {"resourceSpans": [batch]})
             self._sent_at[trace_id] = now
             self._sent_at.move_to_end(trace_id)
         self._unchecked.discard(trace_id)
@@ -124,19 +128,26 @@ class FailoverKeeper:
             if trace_id in self._traces
         )
 
-    def _parse_newest(self, lines: bytes) -> dict[str, dict[str, Any]]:
-        found: dict[str, dict[str, Any]] = {}
+    def _parse_newest(self, lines: bytes) -> dict[str, list[dict[str, Any]]]:
+        found: dict[str, dict[bytes, dict[str, Any]]] = {}  # by trace id and resource
         started: dict[str, int] = {}
+        quotas: dict[str, str] = {}
         for line in lines.splitlines():
             with suppress(KeyError, TypeError, ValueError):  # a line may be unfinished
                 (batch,) = orjson.loads(line)["resourceSpans"]
                 (scope,) = batch["scopeSpans"]
                 for span in scope["spans"]:
-                    started[span["traceId"]] = int(span["startTimeUnixNano"])
-                    own = found.setdefault(span["traceId"], {**batch, "scopeSpans": [{**scope, "spans": []}]})
+                    trace_id = span["traceId"]
+                    started[trace_id] = int(span["startTimeUnixNano"])
+                    if (kind := span["name"].partition(" ")[0]) in OWN_QUOTAS:
+                        quotas[trace_id] = kind
+                    empty = {**batch, "scopeSpans": [{**scope, "spans": []}]}
+                    own = found.setdefault(trace_id, {}).setdefault(orjson.dumps(batch["resource"]), empty)
                     own["scopeSpans"][0]["spans"].append(span)
-        newest = sorted(found, key=started.__getitem__)[-self._spec.failovers_max :]
-        return {trace_id: {"resourceSpans": [found[trace_id]]} for trace_id in newest}
+        ordered = sorted(found, key=started.__getitem__)
+        by_quota = ([each for each in ordered if quotas.get(each) == kind] for kind in (None, *OWN_QUOTAS))
+        newest = {trace_id for trace_ids in by_quota for trace_id in trace_ids[-self._spec.failovers_max :]}
+        return {trace_id: list(found[trace_id].values()) for trace_id in ordered if trace_id in newest}
 
     def _is_stored(self, trace_id: str) -> bool:
         from flashblocks.http_session import create_session

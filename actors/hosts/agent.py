@@ -23,6 +23,7 @@ from typing import Any
 
 import msgspec
 
+from flashblocks.actors.cluster.event_recorder import EventRecorder
 from flashblocks.actors.cluster.host_requests import HostPaths, handle_host_request
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, LOG_DIRECTORY
 from flashblocks.actors.cluster.ports import can_listen
@@ -67,11 +68,13 @@ class HostAgent:
         self._memory_kills = MemoryKills()
         self._live_pids: set[int] = set()
         self._killed_for_memory: deque[int] = deque(maxlen=KILLS_MAX)
+        self._events = EventRecorder(HostPaths(self._data_dir, self._run_dir))
         self._restore()
         self._polled_at = time.monotonic()
         self._stopping = threading.Event()
         if recreate_controller is not None:
             threading.Thread(target=self._watch_controller, args=(recreate_controller,), daemon=True).start()
+            threading.Thread(target=self._record_events, daemon=True).start()
 
     def prepare(self) -> str:
         """Create the run and data directories. Return an error message, or "" on success.
@@ -191,6 +194,12 @@ class HostAgent:
     def stop_watching_controller(self) -> None:
         """Stop recreating the controller, because the cluster is being torn down."""
         self._stopping.set()
+        self._events.stop()
+
+    def _record_events(self) -> None:
+        while not self._delivered_path.exists():  # the recorder needs the cluster's run id and variables
+            time.sleep(PID_FILES_POLL_S)
+        self._events.start()
 
     def _watch_controller(self, recreate_controller: Callable[[ClusterSpec], None]) -> None:
         while not self._stopping.wait(CONTROLLER_SILENT_S_MAX):
@@ -214,6 +223,7 @@ class HostAgent:
 
     def remove(self, keeps_chain: bool = False) -> None:
         """Remove this run's files. A persistent data directory and its logs are kept."""
+        self._events.stop()
         state = self._read_state()
         if state is not None and state.marker == self._marker:
             if state.temporary_data and not keeps_chain:

@@ -12,12 +12,14 @@ from flashblocks.actors.cluster.plan import JWT_FILE, RAFT_PASSWORD_FILE
 from flashblocks.actors.cluster.ray_actor import WAKE_PIPE
 from flashblocks.actors.cluster.ray_environment import TOKEN_FILE
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY, RunDirectory
+from flashblocks.actors.component.event_reports import EVENT_SOCKET
 from flashblocks.actors.local.fast_start.preloaded_workers import LAUNCHER_FILE
 from flashblocks.wire.durable import write_file
 
 KEPT_PATTERNS = (
     "*.json",
     "requests",
+    EVENT_SOCKET,
     TOKEN_FILE,
     LAUNCHER_FILE,
     f"i*/{LAUNCHER_FILE}",  # of the installations that a rollout has added

@@ -27,6 +27,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import LocalRay, describe_endpoints
+from flashblocks.actors.cluster.event_recorder import EventRecorder
 from flashblocks.actors.cluster.generated_accounts import read_generated_accounts
 from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.cluster.operator_config import OPERATOR_CONFIG_FILE, operator_config
@@ -104,6 +105,7 @@ class Supervisor:
             self._start_watcher,
             on_new_pid=self._write_endpoints,
         )
+        self._events = EventRecorder(HostPaths(self._data_dir, directory.path))
 
         # The requests of operations
         self._resizing = asyncio.Lock()
@@ -194,6 +196,7 @@ class Supervisor:
             ray.preloaded.mark_started()
         self._rollout = LocalRollout(self._directory, ray.cluster, ray.preloaded, ray.call, self._registry)
         await self._request_server.start()
+        self._events.start()
         self._start_watcher(self._keep_run_files())
         self._start_watcher(self._trim_ray_logs())
         await asyncio.sleep(0)  # it protects the files before the cluster counts as ready
@@ -319,6 +322,7 @@ class Supervisor:
         await self._request_server.close()
         for task in list(self._watchers):
             task.cancel()
+        await asyncio.to_thread(self._events.stop)
         if self._ray.needs_shutdown:
             await self._run_shutdown_step(self._ray.cluster.stop_components(STOP_COMPONENTS_S_MAX))
             await self._run_shutdown_step(self._ray.call(self._ray.cluster.shutdown))

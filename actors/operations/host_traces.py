@@ -18,6 +18,8 @@ from flashblocks.actors.operations.period_files import PeriodFiles
 from flashblocks.tracing.reader import Span
 from flashblocks.tracing.window import Window
 
+EVENTS_S_MAX = 10.0  # includes the connection to Ray
+
 T = TypeVar("T")
 
 
@@ -39,6 +41,11 @@ class HostTraces:
         """Return the window of each host that responds."""
         return list(self._ask_all("read-trace-window", {"since": since, "until": until}, Window).values())
 
+    def read_events(self, since: float, until: float) -> list[Span]:
+        """Return the spans of the events that overlap a period, from the hosts that respond soon."""
+        parts = self._ask_all("read-events", {"since": since, "until": until}, list[Span], EVENTS_S_MAX).values()
+        return [span for part in parts for span in part]
+
     def read_periods(self, since: float, until: float, *, with_logs: bool) -> dict[str, PeriodFiles]:
         """Return the files of the time between two Unix times, for each host that responds."""
         period = {"since": since, "until": until, "with_logs": with_logs}
@@ -49,13 +56,15 @@ class HostTraces:
         failed = [f"{host} sent no files: {reason}" for host, reason in sorted(self.failures.items())]
         return [*failed, *(f"{host} {note}" for host, files in periods.items() for note in files.notes)]
 
-    def _ask_all(self, request: str, arguments: dict[str, Any], kind: type[T]) -> dict[str, T]:
+    def _ask_all(
+        self, request: str, arguments: dict[str, Any], kind: type[T], timeout_s: float = REQUEST_S_MAX
+    ) -> dict[str, T]:
         """Return the response of each host that responds."""
         found = {}
 
         async def try_host(host: str) -> None:
             try:
-                packed = await self._requests.ask(host, request, arguments, REQUEST_S_MAX)
+                packed = await self._requests.ask(host, request, arguments, timeout_s)
                 found[host] = msgspec.json.decode(zlib.decompress(packed), type=kind)
             except ClusterError as error:
                 self.failures[host] = str(error)

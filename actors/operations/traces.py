@@ -9,6 +9,7 @@ import msgspec
 
 from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.operations.period_files import read_period
+from flashblocks.tracing.events import read_events
 from flashblocks.tracing.reader import read_files
 from flashblocks.tracing.window import read_window
 
@@ -21,6 +22,11 @@ def read_trace_spans(host: HostPaths, needle: str) -> bytes:
 def read_trace_window(host: HostPaths, since: float, until: float) -> bytes:
     """Return the packed `Window` of this host's files."""
     return _pack(read_window(host.data_dir, since, until))
+
+
+def read_host_events(host: HostPaths, since: float, until: float) -> bytes:
+    """Return the packed spans of this host's events that overlap a period."""
+    return _pack(read_events(host.data_dir, since, until))
 
 
 def read_host_period(host: HostPaths, since: float, until: float, with_logs: bool) -> bytes:

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from flashblocks.cli.output import CommandError
 from flashblocks.tracing import names
 from flashblocks.tracing.context import run_name
+from flashblocks.tracing.events import events_between
 from flashblocks.tracing.reader import Span, newest_root, spans_from_jaeger, spans_from_otlp
 from flashblocks.tracing.window import LEAD_S, Window, roots_and_hops
 from flashblocks.wire.urls import split_credentials
@@ -98,11 +99,25 @@ class Jaeger:
             )
         return window
 
+    def read_events(self, since: float, until: float) -> Window:
+        """Return the spans of the events that overlap the time between two Unix times, oldest first."""
+        notes: list[str] = []
+        first = max(0.0, since - LOOK_BACK_S)  # Jaeger searches by start time
+        slices = self._search_in_slices(names.EVENTS, "", first, until, 0.0, notes, first_slice_s=until - first)
+        return Window(since, until, events_between(itertools.chain(*slices), since, until), notes)
+
     def _search_in_slices(
-        self, service: str, operation: str, first: float, until: float, duration_s_min: float, notes: list[str]
+        self,
+        service: str,
+        operation: str,
+        first: float,
+        until: float,
+        duration_s_min: float,
+        notes: list[str],
+        first_slice_s: float = FIRST_SLICE_S,
     ) -> Iterator[Sequence[Span]]:
         """Search a period in slices of time that are short enough for one response. Jaeger's API has no paging."""
-        slice_s = until - first if duration_s_min else FIRST_SLICE_S
+        slice_s = until - first if duration_s_min else first_slice_s
         limit = TRACES_PER_SLICE_MAX
         while until > first:
             since = max(first, until - slice_s)

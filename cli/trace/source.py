@@ -24,6 +24,7 @@ from flashblocks.cli.output import CommandError
 from flashblocks.cli.trace.jaeger import Jaeger
 from flashblocks.tracing import names, reader
 from flashblocks.tracing.context import run_name, set_run_name
+from flashblocks.tracing.events import events_between, read_events
 from flashblocks.tracing.reader import Span
 from flashblocks.tracing.window import LEAD_S, Window, read_batches, read_window
 
@@ -73,6 +74,10 @@ class TraceFiles:
         lines = (line for _, batches in read_batches(self.directory, since, until) for line in batches)
         return Window(since, until, [span for line in lines for span in reader.parse_line(line)])
 
+    def read_events(self, since: float, until: float) -> Window:
+        """Return the spans of the events that overlap the time between two Unix times, oldest first."""
+        return Window(since, until, read_events(self.directory, since, until))
+
     def _read(self, needle: str) -> list[Span]:
         return reader.read_files(self.directory, needle)
 
@@ -103,6 +108,12 @@ class HostFiles(TraceFiles):
         if self._hosts.failures:
             spans += super().read_period(since, until).spans
         return Window(since, until, spans, self._hosts.describe_gaps(periods))
+
+    def read_events(self, since: float, until: float) -> Window:
+        """Return the spans of the events that overlap the time between two Unix times, oldest first."""
+        spans = self._hosts.read_events(since, until) + super().read_events(since, until).spans
+        notes = [f"The events that {each} recorded are missing." for each in self._describe_failures()]
+        return Window(since, until, events_between(spans, since, until), notes)
 
     def _read_from(self, earliest: float, since: float, until: float) -> Window:
         parts = self._hosts.read_windows(earliest, until)

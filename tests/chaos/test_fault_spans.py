@@ -77,7 +77,7 @@ class Recorders:
         return server
 
     def spans(self):
-        return sorted(read_files(self.directory), key=lambda span: span.start)
+        return sorted((span for span in read_files(self.directory) if not span.parent_id), key=lambda span: span.start)
 
 
 @pytest.fixture

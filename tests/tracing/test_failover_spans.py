@@ -126,7 +126,9 @@ def test_starts_in_whole_microseconds_give_the_true_order_as_jaeger_needs(harnes
     failover.on_committed("sequencer-0", 3, 7, 3, 10.0)
     failover.on_leader_status(3, KILLED)
     take_over(failover)
-    rows = sorted((int(span.start * 1e6), span.name) for span in harness.spans() if span.parent_id)
+    rows = sorted(
+        (int(span.start * 1e6), span.name) for span in harness.spans() if span.parent_id and span.service == "test"
+    )
     assert [name for _, name in rows] == [
         *("failover still leading sequencer-0", "failover detect sequencer-0"),
         "leader lost: conductor: connection closed",

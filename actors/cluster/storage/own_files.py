@@ -16,6 +16,7 @@ from flashblocks.actors.cluster.size import SIZE_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE, FORK_FILE, GENESIS_OUTLINE_FILE, GENESIS_STATE_PREFIX
 from flashblocks.actors.component.restored_data import RESTORED_DIRECTORY
 from flashblocks.actors.external.programs import DEPENDENCY_SET_FILE, L1_CHAIN_FILE, ROLLUP_FILE
+from flashblocks.tracing.names import EVENTS
 
 OWN_PATTERNS = (
     *(GENESIS_FILE, CHAIN_FILE, ROLLUP_FILE, L1_CHAIN_FILE, FORK_FILE, ACCOUNTS_FILE, JWT_FILE, RAFT_PASSWORD_FILE),
@@ -23,6 +24,7 @@ OWN_PATTERNS = (
     *(f"{GENESIS_STATE_PREFIX}*.{suffix}*" for suffix in ("mdb", "tmp")),
     *(f"sequencer-[0-9]/{each}" for each in ("op-node", "conductor", "rollup-boost", "builder", "fallback-el")),
     *("proxy-[0-9]/websocket-proxy", "rpc-[0-9]/rpc-node", "ingress-[0-9]/ingress", "page-0/page"),
+    f"{EVENTS}/host-*",
     *(f"{each}/{each}" for each in ("l1", "batcher", JAEGER)),
 )
 """What a single-machine cluster or a restore writes, except the logs."""

@@ -16,7 +16,7 @@ from flashblocks.tracing.tracer import create_tracer
 from tests.tracing.http_server import serving
 from tests.tracing.tracer_harness import hex_id, record_failover, write_fault
 
-NEWEST_TWO = {hex_id(failover_root(901, epoch)): 8 for epoch in (3, 4)}
+NEWEST_TWO = {hex_id(failover_root(901, epoch)): 9 for epoch in (3, 4)}
 
 
 class FakeJaeger:
@@ -68,7 +68,7 @@ def test_faults_are_kept_too_and_displace_no_failover(keeper, jaeger, tmp_path):
     _, *newest = [write_fault(tmp_path, start, start + 1) for start in (50, 60, 70)]
     keeper.poll(2.0)
     keeper.poll(4.0)
-    assert jaeger.spans == NEWEST_TWO | dict.fromkeys(newest, 1)
+    assert jaeger.spans == NEWEST_TWO | dict.fromkeys(newest, 2)
 
 
 def test_a_failure_of_jaeger_is_retried(keeper, jaeger):

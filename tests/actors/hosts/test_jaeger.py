@@ -60,7 +60,7 @@ def test_a_new_jaeger_gets_the_failovers_of_each_host_once_also_after_a_lost_res
 
     def respond(path, body):
         if path == "/v1/traces":
-            stored.extend({span.trace_id for span in spans_from_otlp(json.loads(body))})
+            stored.extend(span.trace_id for span in spans_from_otlp(json.loads(body)) if not span.parent_id)
             return 200, b"{}"
         return 200 if path.rpartition("/")[2] in stored else 404, b"{}"
 

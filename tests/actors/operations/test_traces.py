@@ -69,7 +69,7 @@ def test_the_period_of_every_host_is_saved_and_each_gap_is_named(hosts, tmp_path
     assert sorted(root.attributes[names.EPOCH] for root in saved_failovers(tmp_path / "kept")) == [2, 3]
     spans = read_files(tmp_path / "kept")
     assert fault in {span.trace_id for span in spans}
-    assert len(spans) == len(read_files(tmp_path / "a")) + 1
+    assert len(spans) == len(read_files(tmp_path / "a")) + 2  # the fault and its event
 
 
 def test_a_host_sends_only_the_newest_whole_lines_of_its_largest_files(hosts, tmp_path, monkeypatch):

@@ -1,0 +1,137 @@
+"""Records the events of one host: its components' crashes and restarts, and what other processes report.
+
+It runs on a thread of the supervisor or of the host's agent, because a process cannot record its own crash.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import threading
+import time
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flashblocks.actors.cluster.host_requests import HostPaths
+from flashblocks.actors.cluster.process_registry import OUT_OF_MEMORY, MemoryKills
+from flashblocks.actors.cluster.ray_actor import actor_name_of, load_variables, read_pid_file, stop_marker_path
+from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
+from flashblocks.actors.component.chain_files import read_cluster_run_id
+from flashblocks.actors.component.event_reports import EVENT_SOCKET
+from flashblocks.actors.component.processes import is_alive, wait_for_exit
+from flashblocks.tracing import names
+from flashblocks.tracing.context import set_run_name
+from flashblocks.tracing.events import Event, Kind, record_event
+from flashblocks.tracing.stall_limit import StallLimit
+
+if TYPE_CHECKING:
+    from flashblocks.tracing.tracer import Tracer
+
+POLL_S = 0.5
+STOP_S_MAX = 1.5
+REPORT_BYTES_MAX = 16 * 1024
+
+
+@dataclass
+class _Process:
+    """The last process in which a component was serving."""
+
+    pid: int
+    ended_at: float | None = None
+    is_planned: bool = False
+
+
+class EventRecorder:
+    """Records a host's events from `start` to `stop`, under ``events/host-NAME`` in the data directory."""
+
+    def __init__(self, host: HostPaths) -> None:
+        self._host = host
+        self._thread = threading.Thread(target=self._run_thread, name="events", daemon=True)
+        self._stopping = threading.Event()
+        self._processes: dict[Path, _Process] = {}  # by pid file
+        self._exits: dict[Path, asyncio.Task[None]] = {}
+        self._memory_kills = MemoryKills()
+        self._stalls = StallLimit()
+        self._socket: socket.socket
+        self._tracer: Tracer
+
+    def start(self) -> None:
+        """Start recording, unless `stop` has been called."""
+        if not self._stopping.is_set():
+            self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+            path = self._host.run_dir / EVENT_SOCKET
+            with suppress(OSError):  # crashes are recorded without it
+                path.unlink(missing_ok=True)
+                self._socket.bind(str(path))
+            self._thread.start()
+
+    def stop(self) -> None:
+        """Stop recording, and wait a moment for the export."""
+        self._stopping.set()
+        if self._thread.is_alive():
+            self._thread.join(STOP_S_MAX)
+
+    def _run_thread(self) -> None:
+        load_variables(self._host.run_dir)
+        from flashblocks.tracing.tracer import create_tracer
+
+        set_run_name(read_cluster_run_id(self._host.data_dir))
+        machine = socket.gethostname()
+        self._tracer = create_tracer(names.EVENTS, machine, self._host.data_dir / names.EVENTS / f"host-{machine}")
+        with self._socket, closing(self._tracer):
+            asyncio.run(self._run())
+
+    async def _run(self) -> None:
+        asyncio.get_running_loop().add_reader(self._socket, self._read_reports)
+        while not self._stopping.is_set():
+            self._memory_kills.poll()
+            with suppress(OSError):  # the run directory is being removed
+                self._read_pid_files()
+            for stall in self._stalls.take(time.time()):
+                record_event(self._tracer, stall)
+            await asyncio.sleep(POLL_S)
+        self._read_reports()
+
+    def _read_reports(self) -> None:
+        with suppress(OSError, msgspec.DecodeError):
+            while True:
+                event = msgspec.json.decode(self._socket.recv(REPORT_BYTES_MAX, socket.MSG_DONTWAIT), type=Event)
+                if event.kind is Kind.STALL:
+                    self._stalls.add(event)
+                else:
+                    record_event(self._tracer, event)
+
+    def _read_pid_files(self) -> None:
+        """Watch each process that has begun to serve. The attempts that fail before that are part of one restart."""
+        directory = self._host.run_dir / PID_FILES_DIRECTORY
+        paths = {Path(each) for each in os.scandir(directory) if each.is_file() and not each.name.startswith(".")}
+        for path in self._processes.keys() - paths:
+            if self._processes[path].is_planned:  # its component was removed
+                del self._processes[path]
+        for path in paths:
+            pid, is_serving = read_pid_file(path) or (0, False)
+            last = self._processes.get(path)
+            if not is_serving or (last is not None and last.pid == pid):
+                continue
+            if last is not None:
+                serving_at = path.stat().st_mtime
+                detail = "planned" if last.is_planned else "after a crash"
+                restart = Event(Kind.RESTART, actor_name_of(path), last.ended_at or serving_at, serving_at, detail)
+                record_event(self._tracer, restart)
+            self._processes[path] = _Process(pid)
+            if last is not None or is_alive(pid):  # otherwise it ended before this recorder started
+                self._exits[path] = asyncio.create_task(self._record_exit(path, self._processes[path]))
+
+    async def _record_exit(self, pid_file: Path, process: _Process) -> None:
+        await wait_for_exit(process.pid)
+        process.ended_at = now = time.time()
+        with suppress(OSError):
+            process.is_planned = stop_marker_path(pid_file).read_text() == str(process.pid)
+        if not process.is_planned and not self._stopping.is_set():
+            detail = OUT_OF_MEMORY if self._memory_kills.explains_exit() else f"process {process.pid} ended"
+            record_event(self._tracer, Event(Kind.CRASH, actor_name_of(pid_file), now, now, detail))

@@ -1,0 +1,102 @@
+"""A host's crashes, restarts and stalls become spans. The components are real processes with pid files."""
+
+import asyncio
+import os
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+import pytest
+
+from flashblocks.actors.cluster.event_recorder import EventRecorder
+from flashblocks.actors.cluster.host_requests import HostPaths
+from flashblocks.actors.cluster.ray_actor import format_pid_file, stop_marker_path
+from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
+from flashblocks.actors.component.event_reports import report_event, watch_stalls
+from flashblocks.tracing.events import Event, Kind, read_events
+from flashblocks.wire.durable import write_file
+from tests.support.waiting import wait_until
+
+RPC = "rpc-0/rpc-node"
+
+
+class Host:
+    def __init__(self, root):
+        self.paths = HostPaths(root / "data", root)
+        self.pid_file = root / PID_FILES_DIRECTORY / "rpc-0.rpc-node"
+        self.pid_file.parent.mkdir()
+        self.recorder = EventRecorder(self.paths)
+        self.process = None
+
+    def start_process(self, serving=True):
+        self.process = subprocess.Popen(["sleep", "600"])
+        write_file(self.pid_file, format_pid_file(self.process.pid, serving).encode(), durable=False)
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+    def events(self, count):
+        wait_until(lambda: len(read_events(self.paths.data_dir, 0)) >= count)
+        return read_events(self.paths.data_dir, 0)
+
+    def wait_until_watched(self):
+        """The recorder reads the pid files before it records a stall."""
+        report_event(self.paths.run_dir, Event(Kind.STALL, RPC, 1, 2))
+        self.events(1)
+
+
+@pytest.fixture
+def host(monkeypatch):
+    monkeypatch.setattr("flashblocks.actors.cluster.event_recorder.POLL_S", 0.02)
+    with tempfile.TemporaryDirectory() as root:  # a socket's path must be short
+        host = Host(Path(root))
+        host.start_process()
+        host.recorder.start()
+        host.wait_until_watched()
+        yield host
+        host.recorder.stop()
+        host.kill()
+
+
+def test_crash_is_an_error_at_once_and_its_restart_lasts_until_the_component_serves(host):
+    before = time.time()
+    host.kill()
+    _, crash = host.events(2)
+    assert (crash.service, crash.name) == ("events", f"crash {RPC}")
+    assert crash.error
+    assert before <= crash.start <= time.time()
+
+    host.start_process(serving=False)
+    host.kill()
+    host.start_process()
+    _, _, restart = host.events(3)
+    assert (restart.name, restart.attributes["event.detail"]) == (f"restart {RPC}", "after a crash")
+    assert restart.start == crash.start
+
+
+def test_process_that_was_asked_to_stop_has_not_crashed(host):
+    stop_marker_path(host.pid_file).write_text(str(host.process.pid))
+    host.kill()
+    host.start_process()
+    _, restart = host.events(2)
+    assert (restart.name, restart.attributes["event.detail"]) == (f"restart {RPC}", "planned")
+
+
+def test_report_is_dropped_without_a_recorder(tmp_path):
+    report_event(tmp_path, Event(Kind.STALL, RPC, 1, 2))
+    assert not os.listdir(tmp_path)
+
+
+async def test_blocked_event_loop_is_reported_with_its_time():
+    stalls = asyncio.Queue()
+    probe = watch_stalls(RPC, stalls.put_nowait)
+    before = time.time()
+    time.sleep(0.6)  # noqa: ASYNC251
+    after = time.time()
+    stall = await stalls.get()
+    probe.stop()
+    assert (stall.kind, stall.target) == (Kind.STALL, RPC)
+    assert stall.start < before + 0.25
+    assert stall.end >= after

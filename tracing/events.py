@@ -1,0 +1,96 @@
+"""Events: crashes, restarts, lost hosts, lost quorums, failovers, faults, stalls and operators' actions, as spans.
+
+Jaeger searches one service at a time, so every event's span belongs to the service `events`, whoever records it. A
+failover and a fault have a trace already, to which their event is added. Every other event is a trace of one span.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from enum import StrEnum
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flashblocks.tracing import names
+
+if TYPE_CHECKING:
+    from flashblocks.tracing.context import TraceContext
+    from flashblocks.tracing.reader import Span
+    from flashblocks.tracing.tracer import Tracer
+
+TEXT_CHARACTERS_MAX = 500
+CLUSTER = "cluster"
+"""The target of an event that concerns no particular process or host."""
+
+
+class Kind(StrEnum):
+    """The values of the tag `event.kind`."""
+
+    CRASH = "crash"
+    RESTART = "restart"
+    HOST_LOST = "host-lost"
+    HOST_BACK = "host-back"
+    QUORUM_LOST = "quorum-lost"
+    QUORUM_BACK = "quorum-back"
+    FAILOVER = names.FAILOVER
+    ELECTION = names.ELECTION  # of a leader that knows of no predecessor
+    FAULT = names.FAULT
+    STALL = names.STALL
+    OPERATOR = "operator"
+
+
+ERRORS = frozenset({Kind.CRASH, Kind.HOST_LOST, Kind.QUORUM_LOST})
+
+
+class Event(msgspec.Struct, frozen=True):
+    """What happened to `target` between two Unix times.
+
+    `target` is a process such as `rpc-0/rpc-node`, a group or a host, or several of them with commas. `detail` must not
+    quote arguments or error messages, which may hold secrets.
+    """
+
+    kind: Kind
+    target: str
+    start: float
+    end: float
+    detail: str = ""
+
+
+def record_event(tracer: Tracer, event: Event, root: TraceContext | None = None) -> None:
+    """Record an event without waiting for a sink, in the trace of `root` or else in its own. It is never sampled."""
+    if not tracer.samples_any:
+        return
+    target = event.target[:TEXT_CHARACTERS_MAX]
+    detail = event.detail[:TEXT_CHARACTERS_MAX]
+    attributes = {names.EVENT_KIND: event.kind.value, names.EVENT_TARGET: target, names.EVENT_DETAIL: detail}
+    if root is None:
+        subject = detail if event.kind is Kind.OPERATOR else target
+        name = f"{event.kind} {subject.partition(',')[0]}"
+        error = (detail or event.kind.value) if event.kind in ERRORS else None
+        tracer.record_standalone(name, event.start, event.end, attributes, error=error)
+    else:
+        attributes[names.STAGE] = names.LABEL
+        tracer.record_span(root, f"event {event.kind}", event.start, event.end, attributes)
+    tracer.flush_in_background()  # the next event may be the end of this process
+
+
+def read_events(directory: Path, since: float, until: float = math.inf) -> list[Span]:
+    """Return the spans of the events in the files under `directory` that overlap a period, oldest first."""
+    from flashblocks.tracing.otlp_json import KEPT_SUFFIXES
+    from flashblocks.tracing.reader import read_files
+
+    files = (read_files(directory, pattern=f"**/traces/*{suffix}*") for suffix in KEPT_SUFFIXES)
+    return events_between((span for spans in files for span in spans), since, until)
+
+
+def events_between(spans: Iterable[Span], since: float, until: float = math.inf) -> list[Span]:
+    """Return the distinct events among `spans` that overlap the time between two Unix times, oldest first."""
+    found = {
+        span.trace_id: span
+        for span in spans
+        if names.EVENT_KIND in span.attributes and span.end >= since and span.start <= until
+    }
+    return sorted(found.values(), key=lambda span: (span.start, span.end))
