@@ -25,7 +25,7 @@ from flashblocks.actors.component.chain_files import read_cluster_run_id
 from flashblocks.actors.local import ray_access
 from flashblocks.chaos.background_loop import BackgroundLoop
 from flashblocks.chaos.checking.evaluation import INTERRUPTED
-from flashblocks.chaos.expectation import RecoveryBound, StreamExpectation
+from flashblocks.chaos.expectation import RecoveryBound, ServiceLimits, StreamExpectation
 from flashblocks.chaos.fault_lifecycle import FaultLifecycle, outlast_faults, stake_wait_s_max
 from flashblocks.chaos.faults import network
 from flashblocks.chaos.faults.process import ACTORS, HANG, KILL, Fault, LeadershipTransfer, SignalFault, Victim
@@ -427,6 +427,10 @@ class Chain:
         *,
         expect: Expectation = StreamExpectation.CONTINUES,
         gap_ms_max: float | None = None,
+        wait_ms_p99_max: float | None = None,
+        wait_ms_max: float | None = None,
+        failed_share_max: float | None = None,
+        unavailable_s_max: float | None = None,
         accounts: Sequence[Account] | None = None,
         drill: DrillDescription = CHECKED_BLOCK,
     ) -> Check:
@@ -444,6 +448,10 @@ class Chain:
             tps: Transfers per second to send; 0 sends none.
             expect: How the stream must behave for the report to pass.
             gap_ms_max: The longest time without a flashblock that passes; by default, any.
+            wait_ms_p99_max: The same for the p99 of the load's waits for a preconfirmation. It needs 300 transactions.
+            wait_ms_max: The same for the longest of those waits.
+            failed_share_max: The same for the share of the load's requests that fail, such as 0.01.
+            unavailable_s_max: The same for the total time in which the load gets no preconfirmation.
             accounts: The senders of the load, which the block must not use; by default the second half of `accounts`.
             drill: What the report says about the drill that the block runs.
         """
@@ -451,6 +459,8 @@ class Chain:
             raise ValueError(f"tps must be 0 or more, not {tps}")
         if gap_ms_max is not None and not 0 < gap_ms_max < math.inf:
             raise ValueError(f"gap_ms_max must be greater than 0, not {gap_ms_max}")
+        limits = ServiceLimits(wait_ms_p99_max, wait_ms_max, failed_share_max, unavailable_s_max)
+        limits.validate(tps)
         self._begin_call(needs_turn=True)
         senders = self.accounts[len(self.accounts) // 2 :] if accounts is None else accounts
         endpoints = self.target.endpoints()
@@ -464,6 +474,7 @@ class Chain:
             expect=StreamExpectation(expect),
             bound=drill.bound,
             gap_ms_max=gap_ms_max,
+            limits=limits,
             interval_ms=endpoints.interval_ms,
             jaeger=endpoints.jaeger,
             cluster=self.name,

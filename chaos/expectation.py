@@ -1,7 +1,8 @@
-"""A drill's expectations of the public stream: its behaviour during the fault and its recovery time bound."""
+"""What a drill or a test expects: the stream's behaviour during the fault, its recovery time, and service levels."""
 
 from __future__ import annotations
 
+import math
 from enum import StrEnum
 from typing import NoReturn
 
@@ -26,6 +27,30 @@ class StreamExpectation(StrEnum):
 
 
 MAY_PAUSE = (StreamExpectation.CONTINUES, StreamExpectation.SERVES)
+
+
+class ServiceLimits(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The worst service levels that pass. With None, any value does."""
+
+    wait_ms_p99_max: float | None = None
+    wait_ms_max: float | None = None
+    failed_share_max: float | None = None
+    unavailable_s_max: float | None = None
+
+    def validate(self, tps: float) -> None:
+        """Raise ValueError for a limit that no run can meet, or that no run can exceed."""
+        for name, value in msgspec.structs.asdict(self).items():
+            if value is None:
+                continue
+            is_number = isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value)
+            if name.startswith("wait") and not (is_number and value > 0):
+                raise ValueError(f"{name} must be a number greater than 0, not {value!r}")
+            if not (is_number and value >= 0):
+                raise ValueError(f"{name} must be a number, 0 or more, not {value!r}")
+            if name == "failed_share_max" and value >= 1:
+                raise ValueError(f"{name} must be less than 1, such as 0.01 for 1 %, not {value!r}")
+            if not tps:
+                raise ValueError(f"{name} is measured with the load, so tps must be greater than 0")
 
 
 class RecoveryBound(msgspec.Struct, frozen=True):

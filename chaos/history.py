@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.chaos.expectation import RecoveryBound, StreamExpectation
+from flashblocks.chaos.expectation import RecoveryBound, ServiceLimits, StreamExpectation
 from flashblocks.wire.files import read_text
 from flashblocks.wire.hexadecimal import WireError, to_int
 
@@ -33,6 +33,7 @@ class DrillStarted(msgspec.Struct, frozen=True, tag="began", kw_only=True):
     title: str = ""
     gap_ms_max: float | None = None
     """The longest time without a flashblock that passes."""
+    limits: ServiceLimits = ServiceLimits()
     needs_transactions: bool = False
     """Whether a pass needs a preconfirmed transaction even if `tps` is 0."""
     interval_ms: float | None = None
@@ -158,10 +159,18 @@ class ConnectionChanged(msgspec.Struct, frozen=True, tag="link"):
 
 
 class TransactionSent(msgspec.Struct, frozen=True, tag="sent"):
-    """A client sent a transaction to the RPC endpoint for the first time."""
+    """A client began to send a transaction to the RPC endpoint, for a request that was due at `due_at`."""
 
     at: float
     transaction: str
+    due_at: float | None = None
+    """None in the history of an earlier release."""
+
+
+class SendDelayed(msgspec.Struct, frozen=True, tag="delayed"):
+    """A request was due, but the client was blocked. If it is ever sent, a `TransactionSent` has this `due_at`."""
+
+    at: float
 
 
 class TransactionAcknowledged(msgspec.Struct, frozen=True, tag="acknowledged"):
@@ -369,6 +378,7 @@ HistoryEvent = (
     | ConnectionChanged
     | TransactionSent
     | TransactionAcknowledged
+    | SendDelayed
     | SendFailed
     | TransactionPreconfirmed
     | TransactionIncluded

@@ -32,9 +32,11 @@ from flashblocks.chaos.history import (
     HistoryEvent,
     ObservedBlock,
     ProcessReplaced,
+    RecordingEnded,
     RewindAnnounced,
     TransactionAcknowledged,
     TransactionIncluded,
+    TransactionSent,
     TransactionSuperseded,
 )
 from flashblocks.chaos.observer_process import ObserverProcess, Plan, ScheduledLift
@@ -110,9 +112,11 @@ class StreamProgress:
 async def wait_for_backlog(history: Sequence[HistoryEvent], stall_s: float = INCLUSION_DEADLINE_S) -> None:
     """Wait while the transactions that an outage has delayed are being streamed. A slow machine needs longer for them.
 
+    Those that were sent during the run are late too, because the service levels need the end of their waits.
     The wait ends when none is late, or when none of the late ones has been streamed for `stall_s`.
     """
     late: set[str] = set()
+    ended_at = next((each.at for each in history if isinstance(each, RecordingEnded)), 0.0)
     deadline = time.monotonic() + SETTLE_S_MAX
     progressed_at = time.monotonic()
     while time.monotonic() < min(deadline, progressed_at + stall_s):
@@ -121,6 +125,9 @@ async def wait_for_backlog(history: Sequence[HistoryEvent], stall_s: float = INC
             progressed_at = time.monotonic()
         since = time.time() - INCLUSION_DEADLINE_S / 2
         late = {each.transaction for each in history if isinstance(each, TransactionAcknowledged) and each.at < since}
+        late |= {
+            each.transaction for each in history if isinstance(each, TransactionSent) and (each.due_at or 0) < ended_at
+        }
         ended = (each for each in history if isinstance(each, TransactionIncluded | TransactionSuperseded))
         late -= streamed | {each.transaction for each in ended}
         if not late:

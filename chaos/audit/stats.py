@@ -8,11 +8,11 @@ import msgspec
 
 from flashblocks.chaos.checking.evidence import Verdict
 from flashblocks.chaos.checking.preconfirmations import format_outcomes, format_unread_receipts
+from flashblocks.chaos.checking.service_levels import P99_SAMPLES_MIN
 
 BUCKET_RATIO = 1.02  # ratio between adjacent histogram buckets, which gives 2 % resolution
 BUCKET_MS_MIN = 0.1
 BINS_MAX = 240
-P99_SAMPLES_MIN = 300
 INITIAL_BIN_S = 1.0
 
 

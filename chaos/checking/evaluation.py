@@ -40,8 +40,9 @@ from flashblocks.chaos.checking.named_traces import (
     trace_transaction,
 )
 from flashblocks.chaos.checking.quorum_losses import quorum_losses
+from flashblocks.chaos.checking.service_levels import check_service, measure_service
 from flashblocks.chaos.checking.stakes import Stake, find_stakes
-from flashblocks.chaos.checking.waits import SERVED_WAIT_MS_MAX, describe_poor_service, transaction_waits
+from flashblocks.chaos.checking.waits import SERVED_WAIT_MS_MAX, describe_poor_service
 from flashblocks.chaos.expectation import MAY_PAUSE, RecoveryBound, StreamExpectation
 from flashblocks.chaos.history import (
     ActorRestored,
@@ -161,8 +162,16 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     stake_at_faults: int = 0
     """The preconfirmed transactions that were unsealed at those faults of the leader that its conductor outlived."""
     wait_ms_p50: float | None = None
-    """The median time from a send of the load to its preconfirmation. None without load."""
+    """The median time from when a transaction of the load was due to its preconfirmation. None without load."""
+    wait_ms_p99: float | None = None
+    """None if the load had too few transactions for it."""
     wait_ms_max: float | None = None
+    requests: int = 0
+    failed_requests: int | None = None
+    """None without load, and in the history of an earlier release."""
+    failed_share: float | None = None
+    unavailable_s: float | None = None
+    """The total time in which transactions were due, but none was preconfirmed. None without load."""
     slowest_transaction: TracedTransaction | None = None
     silent_block: TracedBlock | None = None
     """The block that was being built during the longest silence."""
@@ -244,7 +253,13 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         doubts.append(f"the checker never connected to {', '.join(unobserved)}; {UNOBSERVED_ADVICE}")
     if started is not None and not is_aborted:
         doubts += check_stake(history, started, stakes, restarts)
-    waits = transaction_waits(history)
+    interval_ms = (started.interval_ms if started is not None else None) or _median_interval_ms(history)
+    service = measure_service(history, interval_ms)
+    waits = service.waits
+    if started is not None:
+        breaches, unproven = check_service(service, started.limits)
+        violations += breaches
+        doubts += unproven
     return DrillResult(
         drill=started.drill if started is not None else "",
         verdict=verdict_of(violations, doubts),
@@ -266,7 +281,7 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         failover_pauses_ms=[each.took_ms for each in measured_failovers(history)],
         failovers=trace_failovers(history, started),
         longest_silence_ms=None if silence is None else silence.ms,
-        interval_ms=(started.interval_ms if started is not None else None) or _median_interval_ms(history),
+        interval_ms=interval_ms,
         faults=fault_durations(history),
         warnings=warn_of_brief_faults(history),
         cluster=started.cluster if started is not None else "",
@@ -274,7 +289,12 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         stakes=stakes,
         stake_at_faults=count_stake_at_faults(history),
         wait_ms_p50=percentile([each.ms for each in waits], 50) if waits else None,
+        wait_ms_p99=service.wait_ms_p99,
         wait_ms_max=waits[-1].ms if waits else None,
+        requests=service.requests,
+        failed_requests=service.failed_requests,
+        failed_share=service.failed_share,
+        unavailable_s=service.unavailable_s,
         slowest_transaction=trace_transaction(waits[-1], started) if waits else None,
         silent_block=None if silence is None else trace_block(history, *silence, started),
         unobserved=unobserved,

@@ -25,7 +25,10 @@ class LoadObserver:
     follows_rewinds = False
     """Whether `on_sealed` must also be called for a transaction that is sealed again after a rewind."""
 
-    def on_signed(self, transaction: str) -> None:
+    def on_delayed(self, due_at: float) -> None:
+        """Handle a request that is due, but is sent later or never."""
+
+    def on_signed(self, transaction: str, due_at: float) -> None:
         """Handle a transaction that is about to be sent."""
 
     def on_accepted(self, transaction: str, at: float, *, is_awaited: bool) -> None:
@@ -121,9 +124,13 @@ class DrillObserver(LoadObserver):
         self._poll_count = 0
         self._rewind_count = 0
 
-    def on_signed(self, transaction: str) -> None:
+    def on_delayed(self, due_at: float) -> None:
+        """Record the request, which the service levels count even if it is never sent."""
+        self._record(history.SendDelayed(due_at))
+
+    def on_signed(self, transaction: str, due_at: float) -> None:
         """Record the send."""
-        self._record(history.TransactionSent(time.time(), transaction))
+        self._record(history.TransactionSent(time.time(), transaction, due_at))
 
     def on_accepted(self, transaction: str, at: float, *, is_awaited: bool) -> None:
         """Record the acknowledgement."""

@@ -160,9 +160,12 @@ class LoadSender:
                 self._requests.spawn(self._send(number, due_at))
             else:
                 self.counts.not_sent_in_time += 1
+                self._tracker.on_delayed(due_at)
         return time.time() - started_at
 
     async def _send(self, number: int, due_at: float) -> None:
+        if self._connection_slots.locked() or self._tracker.rewind is not None:
+            self._tracker.on_delayed(due_at)
         # Wait for a connection first. Otherwise queued calls would all time out, or follow a nonce rejected meanwhile.
         async with self._connection_slots:
             await self._tracker.wait_for_rewind_to_end()

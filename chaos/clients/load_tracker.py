@@ -119,10 +119,14 @@ class LoadTracker:
         self.node_error = ""
         """Why the last attempt to read the new blocks failed, if it did."""
 
+    def on_delayed(self, due_at: float) -> None:
+        """Record that a request cannot be sent at its due time."""
+        self._observer.on_delayed(due_at)
+
     def on_signed(self, transaction: bytes, timing: TransactionTiming) -> None:
         """Begin to follow a transaction."""
         self.timings[transaction] = timing
-        self._observer.on_signed(data(transaction))
+        self._observer.on_signed(data(transaction), timing.due_at)
 
     def on_accepted(self, transaction: bytes, timing: TransactionTiming) -> None:
         """Record that the node has accepted a transaction."""

@@ -126,7 +126,7 @@ def _format_violations(result: DrillResult) -> list[str]:
 
 
 def format_experience(result: DrillResult) -> list[str]:
-    """Return the lines on the stake, the longest silence, the transactions' waits, and unread receipts."""
+    """Return the lines on the stake, the longest silence, the service levels, and unread receipts."""
     lines = _format_stakes(result)
     if (silence_ms := result.longest_silence_ms) is not None:
         meaning = " between two flashblocks" if is_delay(silence_ms, result.interval_ms) else ""
@@ -134,7 +134,14 @@ def format_experience(result: DrillResult) -> list[str]:
     if result.slowest_transaction is not None:
         waiting = ", and still waiting" if result.slowest_transaction.is_waiting else ""
         median, longest = map(format_ms, (result.wait_ms_p50, result.wait_ms_max))
-        lines.append(f"transactions waited for a preconfirmation: median {median} ms, longest {longest} ms{waiting}")
+        p99 = "" if result.wait_ms_p99 is None else f"p99 {result.wait_ms_p99:.0f} ms, "
+        lines.append(
+            f"transactions waited for a preconfirmation: median {median} ms, {p99}longest {longest} ms{waiting}"
+        )
+    if result.unavailable_s is not None:
+        share = f" ({100 * result.failed_share:.3g} %)" if result.failed_share else ""
+        failed = "not recorded" if result.failed_share is None else f"{result.failed_requests} of {result.requests}"
+        lines.append(f"time without service {result.unavailable_s:.2f} s; failed requests: {failed}{share}")
     if result.unread_receipts:
         lines.append(format_unread_receipts(result.unread_receipts))
     return lines

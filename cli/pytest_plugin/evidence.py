@@ -3,6 +3,8 @@
 Both travel on the report of the test's teardown, which xdist passes to its controller, and are printed in the terminal
 summary. Python's warnings would instead fail the suites that treat them as errors. Every pytest run in the environment
 loads this module, so it imports the chaos API only once a test has used it.
+
+A JUnit file gets each test's figures as properties, and a failed test's evidence in the text of its failure.
 """
 
 from __future__ import annotations
@@ -35,6 +37,20 @@ NAME_CHARACTERS_MAX = 30
 FAILOVER_S_MAX = 5.0
 EVIDENCE = "flashblocks_evidence"
 WARNINGS = "flashblocks_warnings"
+FIGURES = (
+    "verdict",
+    "fault_count",
+    "at_stake",
+    "lost",
+    "gap_ms_max",
+    "wait_ms_p50",
+    "wait_ms_p99",
+    "wait_ms_max",
+    "requests",
+    "failed_share",
+    "unavailable_s",
+)
+"""The attributes of a result that become properties in a JUnit file."""
 TUNNEL_HINT = "run these commands on this host; from your workstation, log in with: ray attach cluster.yaml -p {port}"
 
 
@@ -51,6 +67,8 @@ class _Test:
     warnings: list[str] = field(default_factory=list)
     copies: tempfile.TemporaryDirectory[str] | None = None
     """The clusters' logs and traces. A cluster may stop before the test is known to fail."""
+    directory: Path | None = None
+    """Where its files are kept. It is chosen at the first failure, which a JUnit file gets before the teardown."""
     jaeger: str = ""
     """The Jaeger program that a cluster was started with."""
     deployed: list[Chain] = field(default_factory=list)
@@ -122,10 +140,17 @@ class EvidencePlugin(ChainObserver):
         test = self._test
         test.has_failed |= report.failed
         self._find_in_fixtures(item)
+        has_evidence = test.has_failed and (test.uses_chain or bool(test.reports))
+        if has_evidence and test.directory is None and not self._reason_to_keep_nothing():
+            with suppress(OSError):  # `_keep_files` tries again, and reports the error
+                self._make_directory(item.name)
+        report.user_properties += _properties(test)
+        if has_evidence and report.failed and self._config.getoption("xmlpath", None):
+            _add_to_failure(report, test)
         if report.when == "teardown":
             if test.warnings:
                 setattr(report, WARNINGS, test.warnings)
-            if test.has_failed and (test.uses_chain or test.reports):
+            if has_evidence:
                 setattr(report, EVIDENCE, "\n".join([*map(repr, test.reports), *self._keep_files(item.name)]))
             self._forget_test()
 
@@ -171,7 +196,7 @@ class EvidencePlugin(ChainObserver):
                 config.getini("tmp_path_retention_count")
             ):
                 return "pytest's tmp_path_retention options keep no files"
-        if self._kept_tests >= KEPT_TESTS_MAX:
+        if self._kept_tests >= KEPT_TESTS_MAX and self._test.directory is None:
             return f"{KEPT_TESTS_MAX} failed tests have kept theirs; run this test alone"
         return ""
 
@@ -200,15 +225,20 @@ class EvidencePlugin(ChainObserver):
             if not RunDirectory(chain.name).is_multi_host():
                 test.gaps.append(f"cluster {chain.name} has stopped, so its hosts sent no files")
 
+    def _make_directory(self, test_name: str) -> Path:
+        name = re.sub(r"\W", "_", test_name, flags=re.ASCII)[:NAME_CHARACTERS_MAX]
+        directory: Path = self._config._tmp_path_factory.mktemp(f"{name}-flashblocks")  # type: ignore[attr-defined]
+        self._test.directory = directory
+        self._kept_tests += 1
+        return directory
+
     def _keep_files(self, test_name: str) -> list[str]:
         """Save the failed test's files, and return the lines that say where they are and how to open them."""
         if reason := self._reason_to_keep_nothing():
             return [f"no files were kept, because {reason}"]
-        self._kept_tests += 1
-        name = re.sub(r"\W", "_", test_name, flags=re.ASCII)[:NAME_CHARACTERS_MAX]
         try:
-            directory: Path = self._config._tmp_path_factory.mktemp(f"{name}-flashblocks")  # type: ignore[attr-defined]
             test = self._test
+            directory = test.directory or self._make_directory(test_name)
             for chain in {each.name: each for each in test.deployed}.values():
                 if all(each.name != chain.name for each in test.chains):
                     self._copy_files(chain, is_open=False)
@@ -224,6 +254,24 @@ class EvidencePlugin(ChainObserver):
             ]
         except OSError as error:
             return [f"the files could not be kept: {error}"]
+
+
+def _properties(test: _Test) -> list[tuple[str, object]]:
+    """Return the figures and the text of each report, and the evidence's path. xdist can pass only plain values."""
+    values: dict[str, object] = {"evidence": test.directory}
+    for number, report in enumerate(test.reports, 1):
+        values |= {f"checked-{number}.{name}": getattr(report.result, name) for name in FIGURES}
+        values[f"checked-{number}.report"] = report
+    return [(f"flashblocks.{name}", str(value)) for name, value in values.items() if value is not None]
+
+
+def _add_to_failure(report: pytest.TestReport, test: _Test) -> None:
+    """Append the test's reports and the evidence's path to a failure's text. Many CI servers show nothing else."""
+    text = "\n".join([*map(repr, test.reports), *([f"the evidence is in {test.directory}"] if test.directory else [])])
+    if add_section := getattr(report.longrepr, "addsection", None):
+        add_section("flashblocks", text)
+    else:
+        report.longrepr = f"{report.longrepr}\n{text}"
 
 
 def _save_reports(reports: list[Report], directory: Path) -> list[str]:

@@ -80,7 +80,7 @@ def failover(header: DrillStarted | None = None, silence_s: float = 0.35) -> lis
     """Return a history with one SIGKILL at 103.1 s, after which the successor publishes `silence_s` later."""
     blocks = range(1, 6)
     clients: list[HistoryEvent] = [
-        TransactionSent(100.0, "t1.1"),
+        TransactionSent(100.0, "t1.1", 100.0),
         TransactionAcknowledged(100.01, "t1.1"),
         TransactionPreconfirmed(100.2, "t1.1", 1),
         TransactionIncluded(102.1, "t1.1", 1),

@@ -81,6 +81,19 @@ def test_checked_lifts_and_reports_a_fault_that_the_block_left_in_effect(chain, 
     assert [result for _, _, result in load_results(tmp_path / "report")] == [report.result]
 
 
+@pytest.mark.parametrize("name", ["wait_ms_p99_max", "wait_ms_max", "failed_share_max", "unavailable_s_max"])
+def test_limit_of_a_service_level_is_validated_first_and_needs_evidence(chain, name):
+    useless = {"failed_share_max": [1, 5], "unavailable_s_max": []}.get(name, [0])
+    for value in (-1, math.nan, math.inf, "0.5", True, *useless):
+        with pytest.raises(ValueError, match=f"{name} must be"):
+            chain.checked(**{name: value})
+    with pytest.raises(ValueError, match="tps must be greater than 0"):
+        chain.checked(tps=0, **{name: 0.5})
+    with chain.checked(**{name: 0.5}) as report:  # the scripted load records no send
+        pass
+    assert [text.partition(":")[0] for text in report.result.doubts] == [name]
+
+
 def lift_at_the_end_of_checked(chain):
     chain.inject(NotedFault())
 

@@ -15,7 +15,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.chaos.checking.checker import CHANGED_RESULT, check
 from flashblocks.chaos.checking.failover_causes import measured_failovers
 from flashblocks.chaos.clients.subscribers import to_seen_event
-from flashblocks.chaos.history import SealAnnounced, TransactionAcknowledged
+from flashblocks.chaos.history import RecordingEnded, SealAnnounced, TransactionAcknowledged, TransactionSent
 from flashblocks.chaos.recorder import LEADER_RETAINED_S, STAKE_INDEX_MIN, Recorder, StreamProgress, wait_for_backlog
 from flashblocks.chaos.target import DrillTarget
 from tests.actors.op_node.single_sequencer import SingleSequencer
@@ -50,8 +50,16 @@ async def test_flashblock_in_flight_at_a_fault_does_not_show_that_the_leader_sti
 
 
 @pytest.mark.extended
-async def test_recording_waits_for_a_backlog_until_it_is_streamed_or_stalls():
-    history = [TransactionAcknowledged(at=1.0, transaction="0x01")]
+@pytest.mark.parametrize(
+    "events",
+    [
+        [TransactionAcknowledged(at=1.0, transaction="0x01")],
+        [TransactionSent(1.0, "0x01", 1.0), RecordingEnded(1.5), TransactionSent(1.6, "0x02", 1.6)],
+    ],
+    ids=["accepted", "sent during the run"],
+)
+async def test_recording_waits_for_a_backlog_until_it_is_streamed_or_stalls(events):
+    history = list(events)
     await wait_for_backlog(history, stall_s=0.01)
     waiting = asyncio.create_task(wait_for_backlog(history, stall_s=600))
     await asyncio.sleep(0)

@@ -84,6 +84,14 @@ def test_transaction_that_waited_for_a_quorum_names_the_failover(chain):
     assert json.loads(run("trace", command.split()[3], "--json").stdout)["name"] == "failover"
 
 
+def test_hung_rpc_node_breaches_every_service_level_although_the_stream_goes_on(chain):
+    limits = {"wait_ms_p99_max": 3000, "wait_ms_max": 3000, "failed_share_max": 0, "unavailable_s_max": 3}
+    with chain.checked(**limits) as report:
+        chain.hang("rpc-0", seconds=7)
+    assert [text.partition(":")[0] for text in report.violations] == list(limits), report
+    assert report.result.unavailable_s > 6 and report.result.wait_ms_max > 6000
+
+
 def test_new_leader_can_be_awaited_and_compared(chain):
     chain.wait_until_healthy()
     old = chain.leader()

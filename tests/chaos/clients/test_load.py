@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import time
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any
@@ -12,6 +13,7 @@ import structlog
 
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.chaos import history
+from flashblocks.chaos.checking.waits import request_waits
 from flashblocks.chaos.clients import load, load_discards, load_sender, load_tracker
 from flashblocks.chaos.clients.load import LoadError, LoadGenerator, LoadOptions, LoadTarget, quantiles
 from flashblocks.cli.load import _print_report
@@ -22,6 +24,7 @@ from flashblocks.wire.keccak import keccak256
 from tests.support.endpoints import make_endpoints
 from tests.support.idle_clock import IdleClock
 from tests.support.ports import CLOSED_ADDRESS
+from tests.support.waiting import until
 
 ENDPOINTS: dict[str, Any] = {
     "chain_id": 901,
@@ -198,6 +201,24 @@ async def test_load_of_a_drill_records_each_stage_and_has_no_verdict_of_its_own(
     assert (report.sealed, report.verdict) == (5, "inconclusive")
     for stage in (history.TransactionSent, history.TransactionAcknowledged, history.TransactionIncluded):
         assert sorted(each.transaction for each in events if isinstance(each, stage)) == sorted(node.hashes)
+
+
+@pytest.mark.usefixtures("short_timeouts")
+@pytest.mark.parametrize(("limit", "sent"), [("CONNECTIONS_MAX", 5), ("CONCURRENT_SENDS_MAX", 1)])
+async def test_history_has_the_requests_that_were_due_while_the_sender_was_blocked(limit, sent, monkeypatch) -> None:
+    monkeypatch.setattr(load, "SEND_S_MAX", 600)
+    monkeypatch.setattr(load_sender, limit, 1)
+    events: list[Any] = []
+    async with serving(node := FakeNode(silent=1)) as endpoints:
+        generator = LoadGenerator(LoadTarget.of(endpoints), LoadOptions(tps=50, duration_s=0.1), events.append)
+        running = asyncio.create_task(generator.run())
+        await until(lambda: sum(isinstance(each, history.SendDelayed) for each in events) == 4, "four are blocked")
+        released_at = time.time()
+        node.released.set()
+        await running
+    waits = request_waits([*events, history.DrillAborted(released_at + 600, "")])
+    assert (len(waits), sum(each.has_ended for each in waits)) == (5, sent)
+    assert all(each.due_at <= released_at <= each.end for each in waits)
 
 
 class StuckNode(FakeNode):

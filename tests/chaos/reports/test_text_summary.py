@@ -57,13 +57,14 @@ def test_a_silence_within_the_interval_is_no_delay():
 
 def test_the_verdict_is_followed_by_the_violations_the_stake_the_silence_and_the_waits():
     header = msgspec.structs.replace(drill_started(), gap_ms_max=250, cluster="test-7")
-    history = [*failover(header), TransactionSent(103.2, "t2.6"), KILLED]
+    history = [*failover(header), TransactionSent(103.2, "t2.6", 103.2), KILLED]
     assert format_result(evaluate(history)).split("\n\n")[0].splitlines() == [
         "FAIL: 1 fault, 50 flashblocks (seed 7), on cluster test-7",
         "  violation: outage: no flashblock for 351 ms, at most 250 allowed, in block 2",
         "at stake: 5 preconfirmed transactions were unsealed at the failover; all kept",
         "longest silence 450 ms (normally 200 ms) between two flashblocks",
         "transactions waited for a preconfirmation: median 251 ms, longest 251 ms",
+        "time without service 0.00 s; failed requests: 0 of 1",
     ]
     assert "cluster: test-7" in results_table([evaluate(history)])
 

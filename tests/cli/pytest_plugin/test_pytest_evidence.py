@@ -11,6 +11,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from junitparser import JUnitXml, Properties
 
 from flashblocks.actors.cluster.jaeger import JAEGER, JaegerError, find_jaeger
 from flashblocks.cli.main import main
@@ -20,11 +21,12 @@ from flashblocks.tracing.reader import read_files
 
 ROOT = Path(__file__).parents[3]
 SCRIPTED_FIXTURE = """
-import contextlib, math, shutil, tempfile
+import contextlib, functools, math, shutil, tempfile
 from pathlib import Path
 
 import pytest
 
+from flashblocks.chaos import recorder
 from flashblocks.chaos.checking import fault_durations
 from flashblocks.chaos.observers import OBSERVERS
 from flashblocks.cli.pytest_plugin import evidence as pytest_evidence
@@ -35,6 +37,7 @@ from tests.support.endpoints import write_endpoints
 fault_durations.EFFECTIVE_MS_MIN = math.inf
 cluster_variables.EXPORT_S = pytest_evidence.FAILOVER_S_MAX = 0
 pytest_evidence.KEPT_TESTS_MAX = 6
+recorder.wait_for_backlog = functools.partial(recorder.wait_for_backlog, stall_s=0)
 
 
 @contextlib.contextmanager
@@ -155,6 +158,49 @@ def test_fail():
         with pytest.raises(ValueError):
             pass
 """
+JUNIT_TESTS = """
+import time
+
+import pytest
+
+from flashblocks.chaos.history import SendFailed, TransactionSent
+
+
+def check(chain, **limits):
+    with chain.checked(**limits) as report:
+        now = time.time()
+        report.history += [TransactionSent(now, "0x01", now), SendFailed(now, "0x01", "refused")]
+    return report
+
+
+@pytest.fixture
+def breaks_in_teardown():
+    yield
+    raise RuntimeError("teardown")
+
+
+def test_passes(shared):
+    assert check(shared).passed
+
+
+def test_second_block_fails(shared):
+    reports = [check(shared), check(shared, failed_share_max=0.5)]
+    assert all(each.passed for each in reports)
+
+
+def test_fails_twice(shared, breaks_in_teardown):
+    with shared.checked():
+        raise RuntimeError("my app printed \\x1b[0m")
+
+
+@pytest.mark.xfail(strict=True)
+def test_passes_unexpectedly(shared):
+    check(shared)
+
+
+def test_without_a_chain():
+    assert False
+"""
 REAL_TESTS = """
 import ray
 
@@ -230,6 +276,33 @@ def test_each_kind_of_failure_keeps_its_own_evidence(options, tmp_path, capsys):
         assert (kept / "report.html").exists() == texts[name].startswith(("PASS", "FAIL"))
     (only,) = (tmp_path / "temporary files").iterdir()
     assert len([path for path in only.glob("**/test_*-flashblocks[0-9]") if not path.is_symlink()]) == 6
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("options", [[], ["-p", "xdist", "-n", "1"]], ids=["one process", "xdist"])
+def test_junit_file_has_the_figures_the_reports_and_the_evidence(options, tmp_path):
+    (tmp_path / "conftest.py").write_text(SCRIPTED_FIXTURE)
+    (tmp_path / "test_app.py").write_text(JUNIT_TESTS)
+    last_line, _ = run_pytest(tmp_path, "-W", "error", "--junitxml", "junit.xml", *options)
+    assert last_line.startswith("4 failed, 1 passed, 1 error in")
+    (suite,) = JUnitXml.fromfile(str(tmp_path / "junit.xml"))
+    passed, second, *twice, unexpected, unrelated = suite
+
+    def properties(case):
+        return {each.name.removeprefix("flashblocks."): each.value for each in case.child(Properties) or ()}
+
+    figures = properties(passed)
+    assert (figures["checked-1.verdict"], figures["checked-1.failed_share"]) == ("pass", "1.0")
+    assert float(figures["checked-1.wait_ms_max"]) > 0 and float(figures["checked-1.unavailable_s"]) >= 0
+    assert figures["checked-1.report"].startswith("PASS: ") and "\ntime without service" in figures["checked-1.report"]
+    assert figures.keys().isdisjoint({"evidence", "checked-1.wait_ms_p99"})
+    assert [properties(second)[f"checked-{number}.verdict"] for number in (1, 2)] == ["pass", "fail"]
+    assert "\n  violation: failed_share_max: " in second.result[0].text
+    assert len(twice) == 2 and not properties(unrelated)
+    for case in (second, *twice, unexpected):
+        evidence, report = (properties(case)[name] for name in ("evidence", "checked-1.report"))
+        assert Path(evidence, "report.html").exists() and Path(evidence, "checked-1.history.jsonl").exists()
+        assert evidence in case.result[0].text and report in case.result[0].text
 
 
 @pytest.mark.extended
