@@ -20,7 +20,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import psutil
 
@@ -28,6 +28,7 @@ from flashblocks.actors.component.own_programs import find_program
 from flashblocks.tracing import names
 from flashblocks.tracing.builder_spans import BuildTrace
 from flashblocks.tracing.context import transaction_root
+from flashblocks.tracing.delays import Arrival
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import Tracer, create_tracer
 from flashblocks.tracing.transaction_spans import SendTrace
@@ -43,6 +44,13 @@ NAME = "tracing-cost"
 COMMAND_S_MAX = 300.0
 WARM_UP_S = 10
 FLASHBLOCKS = find_program("flashblocks")
+
+
+class _Transaction(NamedTuple):
+    hash: bytes
+    sender: bytes
+    nonce: int
+    max_fee_per_gas: int
 
 
 def cost_per_span_us(tracer: Tracer) -> float:
@@ -73,6 +81,7 @@ def cost_per_second_ms(tracer: Tracer, *, all_traced: bool) -> float:
     for index, first in enumerate(range(0, TRANSACTIONS, per_flashblock), 1):
         own = hashes[first : first + per_flashblock]
         for tx_hash in own:
+            node.on_submitted(_Transaction(tx_hash, tx_hash[-1:] * 20, 0, 10**9), Arrival(now, now))
             node.on_accepted(tx_hash, now, now, "")
             ingress.on_accepted(tx_hash, now, now, transaction_root(tx_hash).traceparent)
             node.on_forwarded(tx_hash, now)
@@ -83,6 +92,8 @@ def cost_per_second_ms(tracer: Tracer, *, all_traced: bool) -> float:
         builder.on_published(payload_id, 1, index, own, now)
         for stage in (names.VALIDATE, names.COMMIT, names.PUBLISH, *[names.FAN_OUT] * PROXIES, names.PENDING):
             stages.record_flashblock(text, stage, now, now, number=1, index=index, payload_id=payload_id)
+        for sends in (ingress, node):
+            sends.on_flashblock(CHAIN_ID, 1, payload_id, now)
         ingress.on_included(text, 1, index, own, now, now)
         node.on_included(text, 1, index, own, now, now)
         if index % 10 == 0:

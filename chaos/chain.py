@@ -480,7 +480,7 @@ class Chain:
             cluster=self.name,
             hosts=tuple(host.address for host in endpoints.hosts if host.instances),
             chain_id=self.chain_id,
-            run_id=read_cluster_run_id(Path(endpoints.data_dir)).hex(),
+            run_id=endpoints.run_id or read_cluster_run_id(Path(endpoints.data_dir)).hex(),
         )
         recorder = Recorder(self.target, header)
         report = Report(recorder.history, Path(endpoints.data_dir), is_multi_host=bool(endpoints.hosts))

@@ -24,12 +24,13 @@ from flashblocks.tracing.context import (
     stage_span,
     transaction_root,
 )
+from flashblocks.tracing.sampling import TraceBudget
 from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import StageRecorder, flashblock_attributes
+from flashblocks.tracing.waits import WAIT_S_MIN, Wait
 from flashblocks.wire.bounded_dict import BoundedDict
 
 SAMPLED_PER_FLASHBLOCK_MAX = 16
-SLOW_PER_FLASHBLOCK_MAX = 16
 FAILOVER_PER_FLASHBLOCK_MAX = 64
 SLOW_POOL_WAIT_S = 1.0
 FAILOVER_FLASHBLOCKS = 10
@@ -85,6 +86,8 @@ class BuildTrace:
         self._builds = BoundedDict[tuple[bytes, int], _Build](BUILDS_TRACKED_MAX)
         self._uncommitted = deque[_Published](maxlen=BUILDS_TRACKED_MAX)
         self._failover_left = 0
+        self._budget = TraceBudget()
+        self._last_full_at = 0.0
         self._request: TraceContext | None = None
 
     def on_transaction_received(self, tx_hash: bytes, now: float, traceparent: str = "") -> None:
@@ -145,11 +148,19 @@ class BuildTrace:
         self._builds[payload_id, index] = _Build(start, end, span, traced)
         return FrameContext(span, tuple(traced)).text
 
-    def on_published(self, payload_id: bytes, number: int, index: int, hashes: Sequence[bytes], now: float) -> None:
-        """Record the pool and inclusion spans of the transactions in a published flashblock."""
+    def on_published(
+        self, payload_id: bytes, number: int, index: int, hashes: Sequence[bytes], now: float, *, is_full: bool = False
+    ) -> None:
+        """Record the pool and inclusion spans of the transactions in a published flashblock.
+
+        It `is_full` if the builder has left out transactions for lack of room or time.
+        """
         build = self._builds.pop((payload_id, index), None)
         if build is None:
             return
+        last_full_at = self._last_full_at
+        if is_full:
+            self._last_full_at = now
         if self._failover_left and index:
             self._failover_left -= 1
         if build.traced:
@@ -176,6 +187,8 @@ class BuildTrace:
             own = stage_span(trace, names.INCLUDE, build.span)
             pool = tracer.record_span(admit, names.POOL, since, started, attributes)
             tracer.record_group(pool, since, started)
+            if last_full_at - since >= WAIT_S_MIN:
+                Wait(names.FULL_FLASHBLOCKS, "room in a flashblock", since, last_full_at).record(tracer, pool)
             tracer.record_span(admit, names.INCLUDE, started, now, attributes, links=[build.span], span_context=own)
 
     def on_committed(self, payload_id: bytes, index: int) -> None:
@@ -197,23 +210,21 @@ class BuildTrace:
         """Select the transactions to trace among those that have a root span.
 
         Transactions that already have spans from an uncommitted flashblock come first, and those whose senders asked
-        for a trace second. Then come the sampled ones with the smallest hashes and the slow ones, or nearly all after a
-        failover. The sampler applies only to ordinary transactions.
+        for a trace second. Then come the slow ones, and the sampled ones with the smallest hashes, or nearly all after
+        a failover. The sampler applies only to ordinary transactions.
         """
         known = [(tx_hash, waiting) for tx_hash in hashes if (waiting := self._arrivals.get(tx_hash)) is not None]
         chosen = [tx_hash for tx_hash, waiting in known if waiting.traced]
         usual_max = max(0, SAMPLED_PER_FLASHBLOCK_MAX - len(chosen))
         new = sorted(((tx_hash, waiting) for tx_hash, waiting in known if not waiting.traced), key=itemgetter(0))
         chosen += [tx_hash for tx_hash, waiting in new if waiting.is_requested][:REQUESTED_PER_FLASHBLOCK_MAX]
+        waits_s = {tx_hash: now - waiting.since for tx_hash, waiting in new if not waiting.is_requested}
+        slow = {tx_hash: waited_s for tx_hash, waited_s in waits_s.items() if waited_s > SLOW_POOL_WAIT_S}
+        chosen += self._budget.select_slow(slow, now, max(0, TRACED_TRANSACTIONS_MAX - len(chosen)))
         if self._failover_left:
             chosen += [tx_hash for tx_hash, _ in new[:FAILOVER_PER_FLASHBLOCK_MAX]]
         else:
-            others = [(tx_hash, now - waiting.since) for tx_hash, waiting in new if not waiting.is_requested]
-            slow = [tx_hash for tx_hash, waited_s in others if waited_s > SLOW_POOL_WAIT_S]
-            usual = [
-                tx_hash for tx_hash, waited_s in others if waited_s <= SLOW_POOL_WAIT_S and self._is_sampled(tx_hash)
-            ]
-            chosen += usual[:usual_max] + slow[:SLOW_PER_FLASHBLOCK_MAX]
+            chosen += [tx_hash for tx_hash in waits_s if tx_hash not in slow and self._is_sampled(tx_hash)][:usual_max]
         return list(dict.fromkeys(chosen))[:TRACED_TRANSACTIONS_MAX]
 
     def _is_sampled(self, tx_hash: bytes) -> bool:

@@ -6,9 +6,9 @@ from typing import NamedTuple
 from flashblocks.tracing import names
 from flashblocks.tracing.context import TraceContext
 from flashblocks.tracing.tracer import Tracer
+from flashblocks.tracing.waits import Wait
 from flashblocks.wire.bounded_dict import BoundedDict
 
-WAIT_S_MIN = 0.1
 EARLIER_S_MAX = 1.0
 """A wait that ended this shortly before a send, such as for its nonce, belongs to it."""
 KEYS_MAX = 4_096
@@ -55,6 +55,6 @@ class PeerWaits:
             self._parents[tx_hash] = parent
 
     def _record(self, parent: TraceContext, wait: PeerWait) -> None:
-        attributes = {names.STAGE: names.LABEL, names.PEER: wait.peer, names.OUTCOME: wait.outcome}
-        name = f"{names.PEER_WAIT} {wait.peer} ({wait.purpose})"
-        self._tracer.record_span(parent, name, wait.start, wait.end, attributes)
+        attributes = {names.PEER: wait.peer, names.OUTCOME: wait.outcome}
+        subject = f"{wait.peer} ({wait.purpose})"
+        Wait(names.SLOW_PEER, subject, wait.start, wait.end, attributes).record(self._tracer, parent)

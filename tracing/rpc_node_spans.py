@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from flashblocks.tracing import names
+from flashblocks.tracing.delays import SignedTransaction
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire.bounded_dict import BoundedDict
@@ -36,6 +37,8 @@ class PendingTrace:
         hashes: Sequence[bytes],
         now: float,
         epoch: int = 0,
+        base_fee: int = 0,
+        transactions: Sequence[SignedTransaction] = (),
     ) -> None:
         """Record that a flashblock has been applied to the `pending` block."""
         arrived = self._arrived.pop(digest, now)
@@ -48,7 +51,7 @@ class PendingTrace:
             index=index,
             payload_id=payload_id,
         )
-        self._sends.on_flashblock(self._chain_id, epoch, payload_id, arrived)
+        self._sends.on_flashblock(self._chain_id, epoch, payload_id, arrived, base_fee, transactions)
         self._sends.on_included(context_text, number, index, hashes, arrived, now)
 
     def on_sealed(self, number: int, hashes: Sequence[bytes], now: float) -> None:

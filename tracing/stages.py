@@ -8,7 +8,7 @@ from math import isfinite
 from typing import TYPE_CHECKING
 
 from opentelemetry.trace import SpanKind
-from prometheus_client import CollectorRegistry, Histogram
+from prometheus_client import CollectorRegistry, Counter, Histogram
 
 from flashblocks.tracing import names
 from flashblocks.tracing.context import (
@@ -83,6 +83,12 @@ class StageRecorder:
             registry=registry,
         )
         self._histogram_of = cache(durations.labels)  # `labels` takes as long as an observation
+        self.untraced = Counter(
+            "flashblocks_untraced_transactions",
+            "Transactions that sampling left without a trace, by kind",
+            ["kind"],
+            registry=registry,
+        )
 
     def observe(self, stage: str, seconds: float, trace: TraceContext | None = None) -> None:
         """Add a duration to the stage histogram, with the trace as its exemplar if the trace is recorded.

@@ -55,7 +55,7 @@ class Tracer:
         """Whether a send with a sampled traceparent is traced, whatever the ratio."""
         self._sample_ratio = sample_ratio
         self._closed = False
-        self._group = group
+        self.instance = group
         batching = batching or exporter_config.BatchConfig()
         self._flush_timeout_s = batching.timeout_ms / 1000
         self._adapters = [ExporterAdapter(_resource(component, group, namespace), each) for each in exporters]
@@ -100,7 +100,7 @@ class Tracer:
 
     def record_group(self, parent: TraceContext, start: float, end: float) -> None:
         """Record a span that names this instance, as the child of a span whose released name does not."""
-        self.record_span(parent, f"on {self._group}", start, end, {names.STAGE: names.LABEL})
+        self.record_span(parent, f"on {self.instance}", start, end, {names.STAGE: names.LABEL})
 
     def record_stage(
         self,
@@ -121,7 +121,7 @@ class Tracer:
         `instance` defaults to this component's. `span_context` is a context allocated earlier by `new_span_context`.
         """
         attributes = {**attributes, names.STAGE: stage}
-        name = f"{stage} {instance or self._group}"
+        name = f"{stage} {instance or self.instance}"
         return self._record(parent, span_context, name, start, end, attributes, kind, error, links)
 
     def record_root(

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import Counter, OrderedDict, deque
-from collections.abc import Iterable
+from collections import Counter, OrderedDict
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -20,26 +20,25 @@ from flashblocks.tracing.context import (
     REQUESTED_PER_FLASHBLOCK_MAX,
     SLOW_S,
     TraceContext,
-    failover_root,
     is_forwarded_request,
     parse_frame_context,
     parse_traceparent,
     stage_span,
     transaction_root,
 )
+from flashblocks.tracing.delays import Arrival, DelayTracker, NonceArrival, SignedTransaction, Submission
 from flashblocks.tracing.peer_waits import PeerWaits
+from flashblocks.tracing.sampling import DROPPED, KEPT_AT_ONCE_MAX, ORDINARY, REJECTED, SLOW, TraceBudget
 from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import MESSAGING, StageRecorder, jsonrpc_attributes
 from flashblocks.tracing.tracer import new_trace
-from flashblocks.wire.payload_id import payload_era
+from flashblocks.wire.bounded_dict import BoundedDict
 
 WAITING_MAX = 16_384
 WAITING_S_MAX = 720.0  # longer than the ingress takes to drop a transaction that cannot run, and to report why
 WAITING_REPORT_INTERVAL_S = 1.0
-FAILOVERS_TRACKED_MAX = 16
+SUBMISSIONS_MAX = 4_096  # as many as can be on their way to acceptance
 UNLISTED_PER_FLASHBLOCK_MAX = 64
-ERRORS_PER_S_MAX = 50
-SLOW_PER_FLASHBLOCK_MAX = 16
 CALLER_RECORDS_ROOT = "\0ours"
 """Passed in place of a traceparent to say that the caller records the root span. No HTTP header can have this value."""
 
@@ -47,28 +46,22 @@ CALLER_RECORDS_ROOT = "\0ours"
 class PendingSend(msgspec.Struct, gc=False):
     """An accepted transaction that has not yet appeared in a flashblock."""
 
-    start: float
+    start: float  # the arrival of its request, or of the earliest of several
+    call_start: float  # identifies the call that created this entry
     end: float
     records_root: bool
     parent: TraceContext | None
     is_requested: bool = False  # whether the sender asked for a trace, with a sampled traceparent
     forwarded: float | None = None
+    submission: Submission | None = None
+    latest_nonce: NonceArrival | None = None  # once it is included
 
 
 class _Kind(NamedTuple):
     """What decides how often a transaction is sampled."""
 
-    is_slow: bool
+    name: str
     is_requested: bool
-
-
-class _Failover(NamedTuple):
-    """The pause in the stream before the first flashblock of `epoch`."""
-
-    start: float
-    end: float
-    epoch: int
-    trace: TraceContext
 
 
 class SendTrace:
@@ -83,10 +76,10 @@ class SendTrace:
         self.peer_waits = PeerWaits(stages.tracer)
         self._span_name = span_name  # name of the span from the request to its response
         self._waiting: OrderedDict[bytes, PendingSend] = OrderedDict()
-        self._error_windows = {False: (0, 0), True: (0, 0)}  # by `is_requested`: (second, errors in that second)
-        self._untraced = Counter[_Kind]()  # included transactions that no root stands for yet
-        self._newest = (0, 0, 0.0)  # the epoch, the era and the arrival of the newest flashblock
-        self._failovers: deque[_Failover] = deque(maxlen=FAILOVERS_TRACKED_MAX)
+        self._submissions = BoundedDict[bytes, Submission](SUBMISSIONS_MAX)
+        self._budgets = {False: TraceBudget(), True: TraceBudget()}  # by `is_requested`
+        self._untraced = Counter[_Kind]()  # transactions that no root stands for yet
+        self._delays = DelayTracker(stages.tracer.instance)
         self._reported_waiting = 0
 
     async def run(self) -> None:
@@ -104,13 +97,26 @@ class SendTrace:
             self._stages.tracer.record_standalone(names.WAITING, min(starts, default=now), now, attributes)
         self._reported_waiting = len(starts)
 
-    def on_flashblock(self, chain_id: int, epoch: int, payload_id: bytes, arrived: float) -> None:
-        """Record a new flashblock, before its transactions. A new epoch without a rewind shows a failover."""
-        last_epoch, last_era, last_arrived = self._newest
-        era = payload_era(payload_id)
-        if 0 < last_epoch < epoch and era == last_era:
-            self._failovers.append(_Failover(last_arrived, arrived, epoch, failover_root(chain_id, epoch)))
-        self._newest = max(epoch, last_epoch), era, arrived
+    def on_flashblock(
+        self,
+        chain_id: int,
+        epoch: int,
+        payload_id: bytes,
+        arrived: float,
+        base_fee: int = 0,
+        transactions: Sequence[SignedTransaction] = (),
+    ) -> None:
+        """Record a new flashblock, before `on_included`."""
+        self._delays.on_flashblock(chain_id, epoch, payload_id, arrived, base_fee, transactions)
+
+    def on_submitted(self, transaction: SignedTransaction, arrival: Arrival) -> None:
+        """Record a client's transaction once it is decoded, before it is accepted or rejected."""
+        submission = Submission(transaction.sender, transaction.nonce, transaction.max_fee_per_gas, arrival)
+        self._submissions[transaction.hash] = submission
+        sent = self._waiting.get(transaction.hash)
+        if sent is not None and sent.records_root and arrival.at < sent.start:  # a retry was read before the original
+            sent.start = arrival.at
+            sent.submission = submission
 
     def on_accepted(self, tx_hash: bytes, start: float, end: float, traceparent: str) -> None:
         """Start tracking an accepted transaction. `traceparent` is the caller's header."""
@@ -136,27 +142,19 @@ class SendTrace:
             sent.forwarded = now
 
     def on_rejected(self, tx_hash: bytes, start: float, end: float, traceparent: str, error: str) -> None:
-        """Record a rejected transaction in a separate trace, regardless of sampling, up to ERRORS_PER_S_MAX.
+        """Record a rejected transaction in a separate trace, within the budget for its kind.
 
         The transaction's own trace is reserved for a later attempt that may be accepted. `tx_hash` is empty if the
         input was not decoded.
         """
         waiting = self._waiting.get(tx_hash)
-        if waiting is not None and waiting.start == start:  # otherwise the entry belongs to an earlier, accepted call
+        if waiting is not None and waiting.call_start == start:  # otherwise it belongs to an earlier, accepted call
             del self._waiting[tx_hash]
         sent = self._create_entry(tx_hash, start, end, traceparent)
-        if self._may_record_error(sent, end) and self._stages.tracer.enabled and sent.records_root:
-            attributes: dict[str, Attribute] = {**jsonrpc_attributes(names.SEND), names.OUTCOME: error}
-            if tx_hash:
-                attributes[names.TX_HASH] = "0x" + tx_hash.hex()
+        if sent.records_root and (attributes := self._sample_error(sent, REJECTED, end, error)):
             trace = new_trace()
-            self._record_root(trace, sent, end, attributes, error)
+            self._record_root(trace, sent, end, end, {**attributes, **_identify(tx_hash, sent)}, error)
             self.peer_waits.record(tx_hash, trace, is_final=False)
-
-    def on_rejected_early(self, tx_hash: bytes, now: float, traceparent: str, error: str) -> None:
-        """Record a transaction that an rpc-node rejects without forwarding it, if its sender asked for a trace."""
-        if self._create_entry(tx_hash, now, now, traceparent).is_requested:
-            self.on_rejected(tx_hash, now, now, traceparent, error)
 
     def on_included(
         self, context_text: str, number: int, index: int | None, hashes: Iterable[bytes], arrived: float, now: float
@@ -165,19 +163,20 @@ class SendTrace:
         context = parse_frame_context(context_text)
         listed = frozenset(() if context is None else context.transactions)
         left = UNLISTED_PER_FLASHBLOCK_MAX if context is None else 0
-        slow_left = SLOW_PER_FLASHBLOCK_MAX
         requested_left = REQUESTED_PER_FLASHBLOCK_MAX if context is None else 0
+        included = {tx_hash: sent for tx_hash in hashes if (sent := self._waiting.pop(tx_hash, None)) is not None}
+        # A transaction that was slow for the ingress was even slower for the rpc-node, which thus records the root.
+        slow = {tx_hash: now - sent.start for tx_hash, sent in included.items() if now - sent.start > SLOW_S}
+        kept = listed.union(self._budgets[False].select_slow(slow, now, KEPT_AT_ONCE_MAX))
         traced: list[tuple[bytes, PendingSend, _Kind]] = []
-        for tx_hash in hashes:
-            sent = self._waiting.pop(tx_hash, None)
-            if sent is None:
-                continue
-            # A transaction that was slow for the ingress was even slower for the rpc-node, which thus records the root.
-            is_slow = now - sent.start > SLOW_S
-            slow = is_slow and slow_left > 0
+        untraced = Counter[_Kind]()
+        for tx_hash, sent in included.items():
+            if sent.submission is not None:
+                sent.latest_nonce = self._delays.on_included(sent.submission)
+            own_kind = _Kind(SLOW if tx_hash in slow else ORDINARY, sent.is_requested)
             unlisted = left > 0 and sent.records_root and self._is_sampled(tx_hash)
             requested = sent.is_requested and requested_left > 0
-            recorded = tx_hash in listed or unlisted or slow or requested
+            recorded = tx_hash in kept or unlisted or requested
             trace = transaction_root(tx_hash) if recorded else None
             self._stages.observe(self._total_stage, now - sent.start, trace)
             if self._span_name == names.SEND:
@@ -186,11 +185,12 @@ class SendTrace:
                 self._stages.observe(self._span_name, sent.end - sent.start, trace)
             if recorded:
                 left = left - 1
-                slow_left = slow_left - slow
                 requested_left = requested_left - requested
-                traced.append((tx_hash, sent, _Kind(is_slow, sent.is_requested)))
-            else:
-                self._untraced[_Kind(is_slow, sent.is_requested)] += sent.records_root
+                traced.append((tx_hash, sent, own_kind))
+            elif sent.records_root:
+                untraced[own_kind] += 1
+        for own_kind, count in untraced.items():
+            self._count_untraced(own_kind, count)
         # Some kinds are sampled more often, so a transaction stands only for the untraced ones of its own kind.
         roots = Counter(own_kind for _, sent, own_kind in traced if sent.records_root)
         weights = {own_kind: 1 + self._untraced.pop(own_kind, 0) / count for own_kind, count in roots.items()}
@@ -203,7 +203,7 @@ class SendTrace:
                 attributes[names.FLASHBLOCK_INDEX] = index
             if weights.get(own_kind, 1) > 1:
                 attributes[names.SAMPLE_WEIGHT] = weights[own_kind]
-            self._record(tx_hash, sent, now, attributes, None)
+            self._record(tx_hash, sent, arrived, now, attributes, None)
             if self._span_name == names.SEND and self._stages.tracer.enabled:
                 kind, messaging = MESSAGING[names.PRECONFIRM]
                 trace = transaction_root(tx_hash)
@@ -218,16 +218,24 @@ class SendTrace:
                 )
 
     def on_dropped(self, tx_hash: bytes, now: float, reason: str) -> None:
-        """Record that an accepted transaction was dropped, regardless of sampling, up to ERRORS_PER_S_MAX."""
+        """Record that an accepted transaction was dropped, within the budget for its kind."""
         sent = self._waiting.pop(tx_hash, None)
-        if sent is not None and self._may_record_error(sent, now):
-            self._record(tx_hash, sent, now, {names.OUTCOME: reason}, reason)
+        if sent is not None and (attributes := self._sample_error(sent, DROPPED, now, reason)):
+            self._record(tx_hash, sent, now, now, attributes, reason)
 
-    def _may_record_error(self, sent: PendingSend, now: float) -> bool:
-        second, count = self._error_windows[sent.is_requested]
-        count = count + 1 if second == int(now) else 1
-        self._error_windows[sent.is_requested] = int(now), count
-        return count <= ERRORS_PER_S_MAX
+    def _sample_error(self, sent: PendingSend, name: str, now: float, error: str) -> dict[str, Attribute] | None:
+        """Return the attributes of a rejected or dropped transaction, or count it if it is not to be traced."""
+        kind = _Kind(name, sent.is_requested)
+        if self._stages.tracer.enabled and self._budgets[sent.is_requested].try_spend(name, now):
+            untraced = self._untraced.pop(kind, 0) if sent.records_root else 0
+            return {names.OUTCOME: error} | ({names.SAMPLE_WEIGHT: 1 + untraced} if untraced else {})
+        if sent.records_root:
+            self._count_untraced(kind, 1)
+        return None
+
+    def _count_untraced(self, kind: _Kind, count: int) -> None:
+        self._untraced[kind] += count
+        self._stages.untraced.labels(kind.name).inc(count)
 
     def _is_sampled(self, tx_hash: bytes) -> bool:
         tracer = self._stages.tracer
@@ -244,24 +252,38 @@ class SendTrace:
             sent = self._waiting[oldest]
             if len(self._waiting) <= WAITING_MAX and now - sent.start < WAITING_S_MAX:
                 return
-            del self._waiting[oldest]
             if sent.records_root:
-                self._record(oldest, sent, now, {names.OUTCOME: names.TRANSACTION_LOST}, names.TRANSACTION_LOST)
+                self.on_dropped(oldest, now, names.TRANSACTION_LOST)
+            else:
+                del self._waiting[oldest]
 
     def _create_entry(self, tx_hash: bytes, start: float, end: float, traceparent: str) -> PendingSend:
-        if traceparent in ("", CALLER_RECORDS_ROOT):
-            return PendingSend(start, end, not traceparent, None)
+        if traceparent == CALLER_RECORDS_ROOT:
+            return PendingSend(start, start, end, False, None)
         caller = parse_traceparent(traceparent)
         is_requested = caller is not None and caller.sampled and self._stages.tracer.follows_callers
         if caller is not None and caller.trace_id == transaction_root(tx_hash).trace_id:
-            return PendingSend(start, end, False, None, is_requested and is_forwarded_request(tx_hash, traceparent))
-        return PendingSend(start, end, True, caller, is_requested)
+            is_requested = is_requested and is_forwarded_request(tx_hash, traceparent)
+            return PendingSend(start, start, end, False, None, is_requested)
+        submission = self._submissions.get(tx_hash)
+        arrived = start if submission is None else min(start, submission.arrival.at)
+        return PendingSend(arrived, start, end, True, caller, is_requested, submission=submission)
 
     def _record_root(
-        self, root: TraceContext, sent: PendingSend, end: float, attributes: dict[str, Attribute], error: str | None
+        self,
+        root: TraceContext,
+        sent: PendingSend,
+        waited_until: float,
+        end: float,
+        attributes: dict[str, Attribute],
+        error: str | None,
     ) -> None:
-        """Record the root span. If the sender asked for the trace, make its own trace lead there."""
+        """Record the root span and its waits. If the sender asked for the trace, make its own trace lead there."""
         tracer = self._stages.tracer
+        for wait in self._delays.find_waits(sent.start, waited_until, sent.submission, sent.latest_nonce):
+            wait.record(tracer, root)
+            if wait.cause == names.FAILOVER:
+                attributes[names.FAILOVER_EPOCH] = wait.attributes[names.FAILOVER_EPOCH]
         caller = sent.parent
         if caller is not None and sent.is_requested:
             label = {**attributes, names.STAGE: names.LABEL}
@@ -273,20 +295,21 @@ class SendTrace:
         )
 
     def _record(
-        self, tx_hash: bytes, sent: PendingSend, end: float, attributes: dict[str, Attribute], error: str | None
+        self,
+        tx_hash: bytes,
+        sent: PendingSend,
+        waited_until: float,
+        end: float,
+        attributes: dict[str, Attribute],
+        error: str | None,
     ) -> None:
         tracer = self._stages.tracer
         if not tracer.enabled:
             return
         trace = transaction_root(tx_hash)
-        attributes = {**attributes, **jsonrpc_attributes(names.SEND), names.TX_HASH: "0x" + tx_hash.hex()}
+        attributes = {**attributes, **_identify(tx_hash, sent)}
         if sent.records_root:
-            for each in (each for each in self._failovers if sent.start < each.end):
-                attributes[names.FAILOVER_EPOCH] = each.epoch
-                start = max(sent.start, each.start)
-                epoch = {names.FAILOVER_EPOCH: each.epoch}
-                tracer.record_span(trace, names.FAILOVER_WAIT, start, each.end, epoch, links=[each.trace])
-            self._record_root(trace, sent, end, attributes, error)
+            self._record_root(trace, sent, waited_until, end, attributes, error)
         if self._span_name != names.SEND:
             kind, own = SpanKind.SERVER, stage_span(trace, self._span_name)
             tracer.record_span(
@@ -295,3 +318,13 @@ class SendTrace:
         self.peer_waits.record(tx_hash, trace if self._span_name == names.SEND else stage_span(trace, self._span_name))
         if sent.forwarded is not None:
             tracer.record_span(trace, names.RECEIVE_AND_FORWARD, sent.start, sent.forwarded, {names.STAGE: names.LABEL})
+
+
+def _identify(tx_hash: bytes, sent: PendingSend) -> dict[str, Attribute]:
+    """Return the attributes of a send, and of its transaction as far as that was decoded."""
+    attributes = jsonrpc_attributes(names.SEND)
+    if tx_hash:
+        attributes[names.TX_HASH] = "0x" + tx_hash.hex()
+    if sent.submission is not None:
+        attributes[names.TX_SENDER] = "0x" + sent.submission.sender.hex()
+    return attributes

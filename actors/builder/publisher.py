@@ -82,7 +82,10 @@ class FlashblockPublisher:
         observe_with_gauge(self._metrics, "state_transition_merge_duration", time.perf_counter() - began)
         self._stream.publish(frame)
         self.published.append(frame)
-        self._live.build_trace.on_published(flashblock.payload_id, flashblock.number, action.index, hashes, time.time())
+        is_full = candidate.builder is not None and candidate.builder.packer.is_full
+        self._live.build_trace.on_published(
+            flashblock.payload_id, flashblock.number, action.index, hashes, time.time(), is_full=is_full
+        )
         self._record(candidate, action)
 
     def replay_to(self, peer: Peer) -> None:

@@ -20,6 +20,7 @@ from flashblocks.actors.cluster.plan import (
     ComponentPlan,
 )
 from flashblocks.actors.cluster.process_registry import Restarts
+from flashblocks.actors.component.chain_files import derive_run_id
 from flashblocks.execution.accounts import TEST_ACCOUNTS, FundedAccount
 from flashblocks.http_proxy import add_cluster_hosts
 from flashblocks.wire.keccak import keccak256
@@ -155,6 +156,7 @@ class Endpoints(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     block_time_s: int | float
     flashblock_time_ms: int
     genesis_hash: str | None
+    run_id: str = ""  # in hex; trace ids are derived from it
     data_dir: str
     log_dir: str
     genesis: str
@@ -273,6 +275,7 @@ def describe_endpoints(
         block_time_s=options.block_time_s,
         flashblock_time_ms=options.flashblock_time_ms,
         genesis_hash=chain.get("genesis_hash"),
+        run_id=derive_run_id(chain).hex(),
         data_dir=str(data_dir),
         log_dir=str(data_dir / LOG_DIRECTORY),
         genesis=str(data_dir / GENESIS_FILE),

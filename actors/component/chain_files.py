@@ -157,10 +157,16 @@ def read_live_chain(genesis_path: str, data_dir: str = "") -> ForkOrigin | None:
 def read_cluster_run_id(directory: Path) -> bytes:
     """Return the run id from the `chain.json` in a cluster's data directory; empty if it cannot be read."""
     try:
-        chain = read_json(directory / CHAIN_FILE)
-        return sha256(f"{chain['genesis_hash']} {chain.get('run', '')}".encode()).digest()[:RUN_ID_BYTES]
-    except (OSError, ValueError, KeyError, TypeError):
+        return derive_run_id(read_json(directory / CHAIN_FILE))
+    except (OSError, ValueError, TypeError):
         return b""
+
+
+def derive_run_id(chain: Mapping[str, Any]) -> bytes:
+    """Return the run id for the content of a `chain.json`; empty if that has no genesis hash."""
+    if "genesis_hash" not in chain:
+        return b""
+    return sha256(f"{chain['genesis_hash']} {chain.get('run', '')}".encode()).digest()[:RUN_ID_BYTES]
 
 
 def read_jwt_secret(path: str) -> Secret | None:

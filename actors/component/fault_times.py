@@ -29,6 +29,11 @@ def set_own_group(run_dir: Path, group: str) -> None:
     _Process.group = group
 
 
+def own_run_dir() -> Path | None:
+    """Return the run directory of this process's cluster, or None if it runs standalone."""
+    return _Process.run_dir
+
+
 def record_own_fault() -> None:
     """Record that this process is about to inject a fault into itself."""
     if _Process.run_dir is not None:

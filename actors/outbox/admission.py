@@ -19,6 +19,7 @@ from prometheus_client import CollectorRegistry, Counter
 from flashblocks.actors.component.chain_files import read_live_chain
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.component.trusted_proxies import trusted_proxies
+from flashblocks.actors.links.jsonrpc.arrival import request_arrival
 from flashblocks.actors.links.jsonrpc.caller import Caller
 from flashblocks.actors.links.jsonrpc.hedging import PeerGroup
 from flashblocks.actors.links.platform import Platform
@@ -47,8 +48,9 @@ from flashblocks.ingress.sync_gate import ReplyCallback, SyncGate
 from flashblocks.ingress.validation import AccountState, BlockParameters
 from flashblocks.tracing.context import forwarding_traceparent
 from flashblocks.tracing.logs import Logger
-from flashblocks.tracing.peer_waits import WAIT_S_MIN, PeerWait
+from flashblocks.tracing.peer_waits import PeerWait
 from flashblocks.tracing.transaction_spans import CALLER_RECORDS_ROOT, SendTrace
+from flashblocks.tracing.waits import WAIT_S_MIN
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, SERVER_ERROR, RpcError
 from flashblocks.wire.payload_id import is_earlier_era
 from flashblocks.wire.transactions import ForwardedTransaction
@@ -159,6 +161,8 @@ class AdmissionController:
         if forwarded.traced and forwarded.is_trace_requested:
             traceparent = forwarding_traceparent(transaction.hash, is_requested=True)
         request = _Request(transaction, started_at, traceparent, client_ip, reply, relayed_in_era)
+        if traceparent != CALLER_RECORDS_ROOT:
+            self._trace.on_submitted(transaction, request_arrival())
         self._report_base_fee()
         parameters = self._chain.block_parameters
         account = self._chain.cached_account(transaction.sender)

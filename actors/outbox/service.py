@@ -280,7 +280,7 @@ class OutboxService:
     def on_streamed(self, epoch: int, payload_id: bytes) -> None:
         """Let the traces notice a failover."""
         if (parameters := self._chain.block_parameters) is not None:
-            self._trace.on_flashblock(parameters.chain_id, epoch, payload_id, time.time())
+            self._trace.on_flashblock(parameters.chain_id, epoch, payload_id, time.time(), parameters.base_fee)
 
     def on_preconfirmed(self, context: str, number: int, index: int, hashes: Sequence[bytes]) -> None:
         """Mark the transactions of a flashblock as included, and update the backlog and the traces."""

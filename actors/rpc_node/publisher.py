@@ -32,6 +32,7 @@ class UpdatePublisher:
 
     def publish_flashblock(self, arrival: FlashblockEvent) -> None:
         """Announce an executed flashblock, if `snapshot` ends with it."""
+        snapshot = self.snapshot
         self._trace.on_applied(
             arrival.traceparent,
             arrival.digest,
@@ -41,8 +42,9 @@ class UpdatePublisher:
             arrival.transactions,
             time.time(),
             arrival.epoch,
+            0 if snapshot is None else snapshot.header.base_fee_per_gas,
+            () if snapshot is None else snapshot.transactions[snapshot.first_new_position :],
         )
-        snapshot = self.snapshot
         if snapshot is None or (snapshot.payload_id, snapshot.index) != (arrival.payload_id, arrival.index):
             return
         self.publish(FlashblockAppended(snapshot))

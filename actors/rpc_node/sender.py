@@ -13,6 +13,7 @@ from flashblocks.actors.execution.rpc.formatting import format_receipt
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.fork.endpoints import ForkFetchError
 from flashblocks.actors.fork.reader import ForkReader
+from flashblocks.actors.links.jsonrpc.arrival import request_arrival
 from flashblocks.actors.links.jsonrpc.caller import CALLER, EARLIER_CALLS
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
@@ -246,13 +247,15 @@ class RpcSender:
             now = time.time()
             self._trace.on_rejected(b"", now, now, CALLER.get().traceparent, BUSY_MESSAGE)
             raise RpcError(LIMIT_EXCEEDED, BUSY_MESSAGE)
+        arrival = request_arrival()
         await self._count_in_flight(self._pacer.wait())
         try:
             transaction = decode_with_sender(encoded)
             validate_not_for_live_chain(transaction, self._view.spec.chain_id, self._view.spec.live_chain)
         except InvalidTransaction as rejected:
-            self._trace.on_rejected_early(b"", time.time(), CALLER.get().traceparent, str(rejected))
+            self._trace.on_rejected(b"", arrival.at, time.time(), CALLER.get().traceparent, str(rejected))
             raise RpcError(SERVER_ERROR, str(rejected)) from None
+        self._trace.on_submitted(transaction, arrival)
         queued_s = self._now() - arrived_at
         if self._fork_reader is not None:
             await self._fetch_accounts(self._fork_reader, transaction)
@@ -370,7 +373,7 @@ class RpcSender:
                 return
             if self._now() > deadline:
                 text = f"The transaction was rejected due to a nonce gap: the next nonce is {expected}."
-                self._trace.on_rejected_early(transaction.hash, time.time(), CALLER.get().traceparent, text)
+                self._trace.on_rejected(transaction.hash, time.time(), time.time(), CALLER.get().traceparent, text)
                 raise RpcError(SYNC_NONCE_GAP, text, quantity(expected))
             await asyncio.sleep(GAP_POLL_S)
 

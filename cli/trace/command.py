@@ -358,8 +358,11 @@ def read_trace(directory: Path, subject: str) -> dict[str, Any] | None:
 
 def as_json(spans: Sequence[Any], link: str | None) -> dict[str, Any]:
     """Return the ``--json`` form of a trace. Times are in milliseconds from the start of the root span."""
-    from flashblocks.tracing import reader
+    from flashblocks.tracing import names, reader
+    from flashblocks.tracing.causes import find_waits, main_cause, wait_cause
 
+    cause = main_cause(spans)
+    waits = find_waits(spans)
     spans = reader.outline(spans)
     zero = spans[0].start
     return {
@@ -382,6 +385,18 @@ def as_json(spans: Sequence[Any], link: str | None) -> dict[str, Any]:
         "phases_ms": {name: _ms(seconds) for name, seconds in reader.phase_durations(spans).items()},
         "hops_ms": _hops_ms(spans),
         "between_ms": _ms(reader.uncovered_s(spans)),
+        "cause": cause,
+        "waits": [
+            {
+                "cause": wait_cause(wait),
+                "name": wait.name,
+                "start_ms": _ms(wait.start - zero),
+                "duration_ms": _ms(wait.seconds),
+                "outcome": wait.attributes.get(names.OUTCOME),
+                "trace_id": wait.links[0][0].zfill(32) if wait.links else None,
+            }
+            for wait in waits
+        ],
         "jaeger": link,
         "spans": [
             {
@@ -431,10 +446,11 @@ def _print_trace(spans: Sequence[Any], link: str | None, source_options: str) ->
 
 def render_trace(spans: Sequence[Any], link: str | None, width: int, source_options: str = "") -> list[Any]:
     """Return the Rich renderables that show a trace on a terminal *width* columns wide."""
+    from flashblocks.cli.trace.waits import describe_waits
     from flashblocks.tracing import names, reader
     from flashblocks.tracing.clock_skew import align, describe_offsets
 
-    peer_waits = [span for span in spans if span.stage == names.LABEL and names.PEER in span.attributes]
+    waits = list(describe_waits(spans, source_options))
     spans = reader.outline(spans)
     aligned = align(spans[0], spans)
     parts: list[Any] = [_title(spans), waterfall(reader.outline(aligned.spans), width)]
@@ -447,13 +463,7 @@ def render_trace(spans: Sequence[Any], link: str | None, width: int, source_opti
     elif phases:
         parts.append("  ".join(f"[dim]{name}[/] {_ms(seconds):.1f} ms" for name, seconds in phases.items()))
     parts += describe_offsets([aligned])
-    for wait in sorted(peer_waits, key=lambda span: span.start):
-        call = wait.name.removeprefix(f"{names.PEER_WAIT} ")
-        parts.append(f"{WAIT_LABEL}{_ms(wait.seconds):.0f} ms for {call}: {wait.attributes[names.OUTCOME]}")
-    for wait in (span for span in spans if span.stage == names.FAILOVER_WAIT):
-        took = f"{wait.seconds:.0f} s" if wait.seconds >= 10 else f"{wait.seconds:.2g} s"
-        command = f"flashblocks trace {wait.links[0][0].zfill(32)}{source_options}"
-        parts.append(f"{WAIT_LABEL}{took} for the failover to epoch {wait.attributes[names.FAILOVER_EPOCH]}: {command}")
+    parts += waits
     stages = {span.stage for span in spans}
     if names.STILL_LEADING in stages:
         parts.append('"still leading" is the time before the fault, when the old leader still worked')
@@ -484,6 +494,8 @@ def _title(spans: Sequence[Any]) -> str:
         lines = [f"[bold]{format_pause(1000 * root.seconds)}[/], {PAUSE_MEANING}", describe(*about, names.OUTCOME)]
     else:
         lines = [f"[bold]{escape(root.name)}[/]  {_ms(root.seconds):.1f} ms  {describe(*about, names.OUTCOME)}"]
+    if names.TX_SENDER in root.attributes:
+        lines.append(describe(names.TX_SENDER))
     if names.CAUSE in root.attributes:
         lines.append(describe(names.CAUSE, names.PREVIOUS_LEADER, names.NEW_LEADER))
     reason = escape(root.attributes.get(names.REASON, ""))

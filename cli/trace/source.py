@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from flashblocks.actors.cluster.endpoints import read_endpoints
+from flashblocks.actors.cluster.endpoints import Endpoints, read_endpoints
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.jaeger import STANDARD_JAEGER
 from flashblocks.actors.cluster.run_directory import (
@@ -36,7 +36,7 @@ class TraceFiles:
     """Looks up traces in the OTLP JSON files under a directory."""
 
     def __init__(self, directory: Path) -> None:
-        set_run_name(read_cluster_run_id(directory))
+        set_run_name(_read_run_id(directory))
         self.directory = directory
         self.url = _own_jaeger(directory)
 
@@ -190,15 +190,27 @@ def _jaeger_source(name: str | None, directory: Path | None, url: str) -> Jaeger
         name = next(iter(running), None)
     if directory is None and name in running:
         directory = Path(_read_state(running[name]).data_dir)
-    set_run_name(b"" if directory is None else read_cluster_run_id(directory))
+    set_run_name(b"" if directory is None else _read_run_id(directory))
     return Jaeger(url or (directory and _own_jaeger(directory)) or STANDARD_JAEGER, None if run_name() else name)
 
 
 def _own_jaeger(directory: Path) -> str | None:
     """Return the URL of the Jaeger that runs with the cluster of this data directory, or None."""
-    deployed = find_deployed_cluster(directory)
-    endpoints = read_endpoints(directory / ENDPOINTS_FILE if deployed is None else deployed.endpoints)
+    endpoints = _read_own_endpoints(directory)
     return None if endpoints is None else endpoints.jaeger
+
+
+def _read_run_id(directory: Path) -> bytes:
+    """Return the run id of the cluster of this data directory, which is empty on a head without components."""
+    if run_id := read_cluster_run_id(directory):
+        return run_id
+    endpoints = _read_own_endpoints(directory)
+    return b"" if endpoints is None else bytes.fromhex(endpoints.run_id)
+
+
+def _read_own_endpoints(directory: Path) -> Endpoints | None:
+    deployed = find_deployed_cluster(directory)
+    return read_endpoints(directory / ENDPOINTS_FILE if deployed is None else deployed.endpoints)
 
 
 def _read_state(cluster: RunDirectory) -> RunState:

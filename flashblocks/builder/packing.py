@@ -71,6 +71,7 @@ class TransactionPacker:
     _fees: list[int] = field(default_factory=list)  # priority fee of each included transaction
     _sizes: list[int] = field(default_factory=list)  # flashblock size in bytes after each included transaction
     _rolled_back: set[bytes] = field(default_factory=set)  # executed and undone; not retried in this flashblock
+    _is_out_of_time: bool = False
 
     def rollback_to(self, count: int) -> None:
         """Roll back all but the first ``count`` included transactions. The caller must then replace ``best``."""
@@ -94,17 +95,24 @@ class TransactionPacker:
         """Whether the flashblock consists of an oversized transaction."""
         return bool(self.included) and not self._fits(0)
 
+    @property
+    def is_full(self) -> bool:
+        """Whether a transaction was left out for lack of room or time."""
+        return self._is_out_of_time or any(self.counts[limit.value] for limit in ExceededLimit)
+
     def run(self, out_of_time: Callable[[], bool], *, allow_long_running: bool = False) -> bool:
         """Append transactions until none is left (return True) or ``out_of_time()`` is true (return False).
 
         ``out_of_time`` is checked before each transaction. With ``allow_long_running``, transactions that need more
         than a flashblock interval are executed too.
         """
+        self._is_out_of_time = False
         while not out_of_time():
             ranked = self.best.pop_best()
             if ranked is None:
                 return True
             self._consider(ranked, allow_long_running)
+        self._is_out_of_time = True
         return False
 
     def _consider(self, ranked: RankedTransaction, allow_long_running: bool) -> None:

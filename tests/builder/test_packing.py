@@ -94,11 +94,13 @@ def test_transaction_over_budget_is_skipped_with_its_descendants_and_fits_later(
     first = pack(executor, [big, child, other], index=1, gas=1000, shares=2)
     assert first.included == [other]
     assert first.counts["block_gas_limit_exceeded_total"] == 1
+    assert first.is_full
     second = TransactionPacker(
         2, flashblock_budget(BlockLimits(gas_limit=1000), 2, 2), first.usage, RankedQueue([big, child]), executor
     )
     assert second.run(NEVER)
     assert second.included == [big, child]
+    assert not second.is_full
 
 
 def test_used_gas_counts_not_the_limit() -> None:
@@ -123,6 +125,7 @@ def test_stops_when_out_of_time_and_can_resume() -> None:
     )
     answers = iter((False, False, True))
     assert not packer.run(lambda: next(answers))
+    assert packer.is_full
     assert len(packer.included) == 2
     assert packer.run(NEVER)
     assert len(packer.included) == 5

@@ -74,4 +74,4 @@ def test_waiting_transaction_is_counted_once(harness, sends, until, waiting):
 
 def test_transaction_that_never_ends_gets_an_error_without_further_traffic(harness, sends):
     sends.report_waiting(101.0 + WAITING_S_MAX)
-    assert [span.error for span in harness.spans()] == [names.TRANSACTION_LOST]
+    assert [span.error for span in harness.spans() if not span.parent_id] == [names.TRANSACTION_LOST]

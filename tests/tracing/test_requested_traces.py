@@ -15,9 +15,10 @@ from flashblocks.tracing.context import (
     transaction_root,
 )
 from flashblocks.tracing.reader import read_files
+from flashblocks.tracing.sampling import KEPT_AT_ONCE_MAX
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import create_tracer
-from flashblocks.tracing.transaction_spans import ERRORS_PER_S_MAX, SendTrace
+from flashblocks.tracing.transaction_spans import SendTrace
 from tests.tracing.tracer_harness import TracerHarness, hex_id
 
 PAYLOAD = b"\3" * 8
@@ -101,20 +102,12 @@ def test_requests_are_followed_within_the_bound_in_a_stream_without_trace_contex
 def test_a_rejected_send_is_found_among_many_rejections():
     harness = TracerHarness()
     sends = SendTrace(harness.stages, names.SEND)
-    for header in [""] * 100 + [SAMPLED] * 100:
+    for header in [""] * 2 * KEPT_AT_ONCE_MAX + [SAMPLED] * 2 * KEPT_AT_ONCE_MAX:
         sends.on_rejected(LAST, 1.0, 1.1, header, "nonce too low")
     spans = harness.spans()
     tagged = {span.trace_id for span in roots(spans) if span.attributes.get(names.CALLER_TRACE_ID) == APP}
-    assert len(tagged) == ERRORS_PER_S_MAX
+    assert len(tagged) == KEPT_AT_ONCE_MAX
     assert {span.links[0][0] for span in spans if span.trace_id == APP} == tagged
-
-
-@pytest.mark.parametrize(("header", "ratio", "count"), [(SAMPLED, 0.1, 1), ("", 1.0, 0), (SAMPLED, 0.0, 0)])
-def test_a_send_that_is_never_forwarded_is_traced_only_on_request(header, ratio, count):
-    harness = TracerHarness(ratio)
-    SendTrace(harness.stages, names.SEND).on_rejected_early(b"", 1.0, header, "invalid signature")
-    found = [(span.error, span.attributes[names.CALLER_TRACE_ID]) for span in roots(harness.spans())]
-    assert found == [("invalid signature", APP)] * count
 
 
 def test_a_client_that_names_one_of_our_traces_does_not_hide_it(tmp_path):

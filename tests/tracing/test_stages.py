@@ -22,9 +22,10 @@ from flashblocks.tracing.context import (
 )
 from flashblocks.tracing.reader import orphan_spans, outline, root_span, select_trace
 from flashblocks.tracing.rpc_node_spans import PendingTrace
+from flashblocks.tracing.sampling import KEPT_AT_ONCE_MAX
 from flashblocks.tracing.stages import METRIC, StageRecorder
 from flashblocks.tracing.tracer import Tracer, noop_tracer
-from flashblocks.tracing.transaction_spans import ERRORS_PER_S_MAX, WAITING_S_MAX, SendTrace
+from flashblocks.tracing.transaction_spans import WAITING_S_MAX, SendTrace
 from tests.tracing.tracer_harness import MemoryExporter, TracerHarness, hex_id
 
 PAYLOAD = b"\3" * 8
@@ -93,9 +94,9 @@ def test_builder_traces_sample_slow_and_post_failover_transactions():
     foreign = b"\xfe" * 32
     text = builder.on_built(PAYLOAD, 7, 1, 5.1, 5.2, [*HASHES, foreign])
     chosen = parse_frame_context(text).transactions
-    assert chosen == (*HASHES[:SAMPLED_PER_FLASHBLOCK_MAX], slow)
+    assert chosen == (slow, *HASHES[:SAMPLED_PER_FLASHBLOCK_MAX])
     builder.on_takeover()
-    assert parse_frame_context(builder.on_built(PAYLOAD, 7, 1, 5.1, 5.2, HASHES)).transactions == tuple(HASHES)
+    assert parse_frame_context(builder.on_built(PAYLOAD, 7, 1, 5.1, 5.2, HASHES)).transactions == (slow, *HASHES[:-1])
     builder.on_published(PAYLOAD, 7, 1, HASHES, 5.3)
     spans = harness.spans()
     (include,) = [
@@ -151,7 +152,7 @@ def test_sampler_applies_only_to_ordinary_transactions():
     assert not context.build.sampled
     builder.on_takeover()
     context = parse_frame_context(builder.on_built(PAYLOAD, 7, 2, 5.1, 5.2, HASHES))
-    assert context.transactions == tuple(HASHES)
+    assert context.transactions == (slow, *HASHES[:-1])
     assert context.build.sampled
 
 
@@ -284,10 +285,10 @@ def test_every_part_of_send_to_preconfirmed_is_a_histogram():
 def test_rejections_are_separate_traces_and_rate_limited():
     harness = TracerHarness()
     node = SendTrace(harness.stages, names.SEND)
-    for _ in range(ERRORS_PER_S_MAX + 20):
+    for _ in range(KEPT_AT_ONCE_MAX + 20):
         node.on_rejected(HASHES[0], 1.0, 1.1, "", "nonce too low")
     spans = harness.spans()
-    assert len(spans) == ERRORS_PER_S_MAX
+    assert len(spans) == KEPT_AT_ONCE_MAX
     assert {span.error for span in spans} == {"nonce too low"}
     assert hex_id(transaction_root(HASHES[0])) not in {span.trace_id for span in spans}
 

@@ -127,8 +127,8 @@ def test_the_weights_of_traced_transactions_add_up_to_all_of_their_kind():
         sends.on_accepted(tx_hash, 1.0 if number < 20 else 2.9, 2.9, "")
     context = FrameContext(block_root(901, bytes(8)), tuple(hashes[-2:]))
     sends.on_included(context.text, 7, 1, hashes, 3.0, 3.0)
-    weights = [each.attributes[names.SAMPLE_WEIGHT] for each in harness.spans() if not each.parent_id]
-    assert sorted(weights) == [1.25] * 16 + [40.0] * 2
+    weights = [each.attributes.get(names.SAMPLE_WEIGHT, 1) for each in harness.spans() if not each.parent_id]
+    assert sorted(weights) == [1] * 20 + [40.0] * 2
 
 
 def test_what_the_figures_leave_out_is_stated():

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
@@ -50,6 +51,8 @@ class RequestState:
     queued: Callable[[], AbstractContextManager[None]] = nullcontext
     """Makes room for another message of the request's WebSocket."""
     waited_s: float = 0.0
+    transport: asyncio.Transport | None = None
+    read_at: float = field(default_factory=time.time)
 
     @contextmanager
     def waiting(self) -> Iterator[None]:

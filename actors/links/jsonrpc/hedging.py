@@ -20,9 +20,11 @@ from functools import partial
 from typing import Any, Generic, Self, TypeVar
 from urllib.parse import urlsplit
 
+from flashblocks.actors.component.peer_names import find_peer_name
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
-from flashblocks.tracing.peer_waits import WAIT_S_MIN, PeerWait
+from flashblocks.tracing.peer_waits import PeerWait
+from flashblocks.tracing.waits import WAIT_S_MIN
 from flashblocks.wire.hexadecimal import WireError
 
 T = TypeVar("T")
@@ -88,8 +90,8 @@ class PeerGroup:
         return self._peers[url]
 
     def name_of(self, url: str) -> str:
-        """Return a peer's kind and address, without any credentials in its URL."""
-        return f"{self.kind} {urlsplit(url).netloc.rpartition('@')[2] or url}"
+        """Return a peer's name in the cluster, or else its kind and address, without any credentials in its URL."""
+        return find_peer_name(url) or f"{self.kind} {urlsplit(url).netloc.rpartition('@')[2] or url}"
 
     def by_priority(self, urls: Iterable[str]) -> list[Peer]:
         """Return these peers in order, except that deprioritized ones follow the others, and silent ones are last."""

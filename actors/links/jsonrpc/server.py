@@ -565,8 +565,9 @@ class RpcServer(RpcDispatcher):
 
     async def _handle_post(self, raw: bytes, transport: asyncio.Transport | None, headers: Headers) -> PostResponse:
         share = ResponseShare(self._response_budget, transport)
+        state = RequestState(partial(is_client_gone, transport), transport=transport)
         try:
-            body = await self._handle_body(raw, None, RequestState(partial(is_client_gone, transport)), share) or b""
+            body = await self._handle_body(raw, None, state, share) or b""
             if is_gzip := self._should_compress(body, headers):
                 body = await compress(body)
                 if share.held_bytes:
@@ -694,6 +695,7 @@ class RpcServer(RpcDispatcher):
                     return  # the secret has been rotated since the upgrade
                 if message.type in (WSMsgType.TEXT, WSMsgType.BINARY):
                     state = RequestState(session.is_disconnected, websocket.arrived_at, queued=calls.queued)
+                    state.transport = session.transport
                     calls.start(self._handle_session_message(session, message.data, state))
                 await calls.wait_for_room()
         finally:

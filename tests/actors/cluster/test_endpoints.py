@@ -1,13 +1,19 @@
 """The documented structure of endpoints.json, for the default cluster."""
 
 import json
+import time
 from pathlib import Path
 from typing import Any
+
+import pytest
 
 from flashblocks.actors.cluster.endpoints import checksum_address, describe_endpoints
 from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
 from flashblocks.actors.cluster.ports import cluster_ports
 from flashblocks.actors.cluster.process_registry import Restarts
+from flashblocks.actors.component.chain_files import CHAIN_FILE, read_cluster_run_id
+from flashblocks.actors.links.jsonrpc.client import RpcClient
+from flashblocks.actors.links.jsonrpc.hedging import PeerGroup
 
 
 def default_endpoints() -> dict[str, Any]:
@@ -42,6 +48,20 @@ def test_default_endpoints_have_documented_keys() -> None:
     assert found["groups"][1]["actors"]["builder"]["restarts"] == 2
     assert found["genesis_hash"] == "0xaa"
     assert [proxy["name"] for proxy in found["proxies"]] == ["proxy-0", "proxy-1"]
+
+
+def test_run_id_is_that_of_the_data_directory(tmp_path: Path) -> None:
+    (tmp_path / CHAIN_FILE).write_text(json.dumps({"genesis_hash": "0xaa"}))
+    assert default_endpoints()["run_id"] == read_cluster_run_id(tmp_path).hex() != ""
+
+
+def test_peers_have_the_names_of_their_components(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("flashblocks.actors.component.fault_times._Process.run_dir", tmp_path)
+    pools = PeerGroup("pool", RpcClient, time.monotonic)
+    assert pools.name_of("http://127.0.0.1:8743") == "pool 127.0.0.1:8743"
+    (tmp_path / "endpoints.json").write_text(json.dumps(default_endpoints()))
+    found = [pools.name_of(f"http://127.0.0.1:{port}") for port in (8743, 8544, 8080, 1)]
+    assert found == ["sequencer-2/builder", "sequencer-0/fallback-el", "ingress-0", "pool 127.0.0.1:1"]
 
 
 def test_accounts_are_checksummed_development_accounts() -> None:

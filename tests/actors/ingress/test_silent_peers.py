@@ -529,7 +529,7 @@ async def peer_wait_spans(tracing: TracerHarness, edge: Edge, *traces: SendTrace
     await asyncio.sleep(SLOW_S)
     for trace in traces:
         trace.on_included("", 1, 1, [FIRST_HASH], edge.world.time(), edge.world.time())
-    return [each for each in tracing.spans() if each.name.startswith(names.PEER_WAIT)]
+    return [each for each in tracing.spans() if each.name.startswith(names.WAIT) and names.PEER in each.attributes]
 
 
 @on_virtual_clock

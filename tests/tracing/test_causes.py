@@ -1,0 +1,138 @@
+"""A delayed transaction's trace names the cause, and no other."""
+
+from typing import NamedTuple
+
+import pytest
+
+from flashblocks.cli.trace.command import as_json, render_trace
+from flashblocks.tracing import names
+from flashblocks.tracing.builder_spans import BuildTrace
+from flashblocks.tracing.context import transaction_root
+from flashblocks.tracing.delays import Arrival
+from flashblocks.tracing.peer_waits import PeerWait
+from flashblocks.tracing.reader import select_trace
+from flashblocks.tracing.transaction_spans import SendTrace
+from tests.tracing.tracer_harness import TracerHarness, hex_id
+
+SENDER = b"\xaa" * 20
+PAYLOAD = b"\3" * 8
+INTERVAL_S = 0.2
+
+
+class Transaction(NamedTuple):
+    nonce: int
+    sender: bytes = SENDER
+    max_fee_per_gas: int = 100
+
+    @property
+    def hash(self):
+        return self.sender + self.nonce.to_bytes(12, "big")
+
+
+class Node:
+    """An rpc-node's and a builder's traces, on a clock that each flashblock advances."""
+
+    def __init__(self):
+        self.harness = TracerHarness()
+        self.sends = SendTrace(self.harness.stages, names.SEND)
+        self.builder = BuildTrace(self.harness.stages, 901)
+        self.now = 100.0
+        self.stream()
+
+    def send(self, transaction, queued_s=0.0):
+        self.sends.on_submitted(transaction, Arrival(self.now - queued_s, self.now))
+        self.sends.on_accepted(transaction.hash, self.now, self.now, "")
+        self.builder.on_transaction_received(transaction.hash, self.now)
+
+    def stream(self, *transactions, count=1, base_fee=50, is_full=False):
+        hashes = [transaction.hash for transaction in transactions]
+        for _ in range(count):
+            self.now += INTERVAL_S
+            text = self.builder.on_built(PAYLOAD, 7, 1, self.now, self.now, hashes)
+            self.builder.on_published(PAYLOAD, 7, 1, hashes, self.now, is_full=is_full)
+            self.sends.on_flashblock(901, 4, PAYLOAD, self.now, base_fee, transactions)
+            self.sends.on_included(text, 7, 1, hashes, self.now, self.now)
+
+    def trace(self, transaction):
+        return select_trace(self.harness.spans(), hex_id(transaction_root(transaction.hash)))
+
+    def explain(self, transaction):
+        lines = (line for line in render_trace(self.trace(transaction), None, 80) if isinstance(line, str))
+        return [line for line in lines if line.startswith(("cause", "waited"))]
+
+
+@pytest.fixture
+def node():
+    return Node()
+
+
+def test_prompt_transactions_have_a_sender_and_no_cause(node):
+    node.send(Transaction(1))
+    node.send(Transaction(0))
+    node.stream(Transaction(0), Transaction(1))
+    assert node.explain(Transaction(1)) == []
+    assert node.trace(Transaction(1))[0].attributes[names.TX_SENDER] == "0x" + SENDER.hex()
+
+
+def test_trace_begins_when_the_request_reached_the_socket(node):
+    node.now += 3
+    node.send(Transaction(0), queued_s=0.5)
+    node.send(Transaction(0), queued_s=2.9)  # the original, whose client has timed out
+    node.stream(Transaction(0))
+    found = as_json(node.trace(Transaction(0)), None)
+    assert (found["duration_ms"], found["cause"]) == (3100, "socket queue")
+    assert node.explain(Transaction(0))[1] == "waited 2.9 s for 0 to read the request"
+
+
+def test_ended_nonce_gap_is_named_in_every_transaction_behind_it(node):
+    node.send(Transaction(1))
+    node.send(Transaction(2))
+    node.stream(count=15)
+    node.send(Transaction(0))
+    node.stream(Transaction(0), Transaction(1))
+    node.stream(Transaction(2))
+    named = ["cause: nonce gap", "waited 3.0 s for an earlier nonce: nonce 0 was missing"]
+    assert [node.explain(Transaction(nonce)) for nonce in range(3)] == [[], named, named]
+
+
+def test_nonce_gap_that_was_filled_through_another_node(node):
+    node.send(Transaction(1))
+    node.stream(count=15)
+    node.stream(Transaction(0), Transaction(1))
+    assert node.explain(Transaction(1))[0] == "cause: nonce gap"
+
+
+def test_fee_cap_below_the_base_fee(node):
+    node.stream(base_fee=120)
+    node.send(Transaction(0))
+    node.stream(count=9, base_fee=110)
+    node.stream(Transaction(0), base_fee=100)
+    waited = "waited 2.0 s for a lower base fee: its fee cap is 100 wei"
+    assert node.explain(Transaction(0)) == ["cause: low fee cap", waited]
+
+
+def test_backlog_of_one_sender_is_no_nonce_gap(node):
+    node.send(Transaction(0))
+    node.send(Transaction(1))
+    node.stream(count=10, is_full=True)
+    node.stream(Transaction(0), Transaction(1))
+    assert node.explain(Transaction(1)) == ["cause: full flashblocks", "waited 2.0 s for room in a flashblock"]
+
+
+@pytest.mark.parametrize("is_streamed", [True, False])
+def test_silent_stream_outranks_the_peer_that_waited_for_it_too(node, is_streamed):
+    node.send(Transaction(0))
+    node.sends.peer_waits.add(Transaction(0).hash, PeerWait("ingress-0", "send", node.now, node.now + 1.9, "ok"))
+    if is_streamed:
+        node.now += 2 - INTERVAL_S
+        node.stream(Transaction(0))
+    else:
+        node.sends.on_included("", 7, None, [Transaction(0).hash], node.now + 2, node.now + 2)
+    assert node.explain(Transaction(0))[:2] == ["cause: no flashblocks", "waited 2.0 s for the next flashblock"]
+
+
+def test_delay_without_a_known_wait_is_attributed_to_its_hop(node):
+    node.send(Transaction(0))
+    node.stream(count=10)
+    node.stream(Transaction(0))
+    assert node.explain(Transaction(0)) == ["cause: slow hop pool"]
