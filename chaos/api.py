@@ -14,8 +14,9 @@ from flashblocks.chaos.chain import Account, ActiveFault, Chain, Group
 from flashblocks.chaos.custom_drills import drill
 from flashblocks.chaos.drill_cluster import drill_cluster
 from flashblocks.chaos.reports.report import Report
+from flashblocks.chaos.schedules.schedule import Schedule
 
-__all__ = ["Account", "ActiveFault", "Chain", "ClusterError", "Group", "Report", "connect", "drill"]
+__all__ = ["Account", "ActiveFault", "Chain", "ClusterError", "Group", "Report", "Schedule", "connect", "drill"]
 
 
 def connect(name: str | None = None) -> AbstractContextManager[Chain]:

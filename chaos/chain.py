@@ -28,11 +28,22 @@ from flashblocks.chaos.checking.evaluation import INTERRUPTED
 from flashblocks.chaos.expectation import RecoveryBound, ServiceLimits, StreamExpectation
 from flashblocks.chaos.fault_lifecycle import FaultLifecycle, outlast_faults, stake_wait_s_max
 from flashblocks.chaos.faults import network
-from flashblocks.chaos.faults.process import ACTORS, HANG, KILL, Fault, LeadershipTransfer, SignalFault, Victim
+from flashblocks.chaos.faults.process import (
+    ACTORS,
+    HANG,
+    KILL,
+    Component,
+    Fault,
+    LeadershipTransfer,
+    SignalFault,
+    Victim,
+)
 from flashblocks.chaos.history import DrillAborted, DrillStarted, RecordingEnded, WindowClosed, WindowOpened
 from flashblocks.chaos.observers import ChainObserver
 from flashblocks.chaos.recorder import STAKE_INDEX_MIN, Recorder
 from flashblocks.chaos.reports.report import Report
+from flashblocks.chaos.schedules.player import Player, fit_to_cluster
+from flashblocks.chaos.schedules.schedule import Schedule
 from flashblocks.chaos.target import DrillError, DrillTarget, remote_hosts_skip_reason
 from flashblocks.chaos.turns import Handover, Turn
 from flashblocks.network_faults.rpc import RPC_FAULTS
@@ -48,7 +59,6 @@ POLL_S = 0.05
 TEST_METHOD_PREFIXES = ("evm_", "anvil_", "hardhat_", "flashblocks_restoreSnapshot")
 
 T = TypeVar("T")
-Component = Literal["conductor", "op-node", "rollup-boost", "builder", "fallback-el"]
 Expectation = StreamExpectation | Literal["goes on", "serves", "unnoticed", "halts"]
 
 
@@ -350,6 +360,25 @@ class Chain:
     def kill_leader(self) -> NewLeader:
         """SIGKILL the leader's conductor and return the new leader as `{group, epoch, active, took_ms}`."""
         return NewLeader(self._replace_leader(lambda leader: self.kill(leader.name, "conductor")))
+
+    def play(self, schedule: Schedule, say: Callable[[str], None] | None = None) -> Schedule:
+        """Inject a schedule's faults, and wait until they have ended. Return it with what each step has hit.
+
+        Each step is reported to `say`, by default on stderr.
+        """
+        self._begin_call(needs_turn=True)
+        say = say or partial(print, file=sys.stderr, flush=True)
+
+        def warn(text: str) -> None:
+            say(text)
+            self._notify(lambda observer: observer.on_warning(text))
+
+        for each in self._observers:
+            schedule = each.replace_schedule(schedule)
+        player = Player(self, fit_to_cluster(self, schedule, warn), say)
+        self._notify(lambda observer: observer.on_play(self, player))
+        player.play()
+        return player.record
 
     def inject(self, fault: Fault, seconds: float | None = None) -> ActiveFault:
         """Inject a fault and return once it is in effect. It is lifted after its `hold_s`, or `seconds` if earlier.

@@ -20,6 +20,13 @@ class ChainObserver:
     def on_injected(self, chain: Any, fault: Any) -> None:
         """Note that a fault, given as its `FaultLifecycle`, is in effect."""
 
+    def replace_schedule(self, schedule: Any) -> Any:
+        """Return the `Schedule` that a chain is to play in place of this one."""
+        return schedule
+
+    def on_play(self, chain: Any, player: Any) -> None:
+        """Note that a schedule, given as its `Player`, begins."""
+
     def on_actor(self, chain: Any) -> None:
         """Note that this process is connecting to the chain's Ray instance for an actor's handle."""
 
@@ -30,7 +37,7 @@ class ChainObserver:
         """Note that a `checked` block has ended."""
 
     def on_warning(self, text: str) -> None:
-        """Note that a fault was lifted before it could act."""
+        """Note that a fault was lifted before it could act, or was left out of a schedule."""
 
     def on_closing(self, chain: Any) -> None:
         """Note that a chain is about to be closed, after which its cluster and that cluster's files may be gone."""

@@ -1,6 +1,6 @@
 """Soak test: inject random faults into a cluster for many minutes and measure each process's resource growth.
 
-Kills, hangs and leadership transfers of leader and follower actors are drawn from a seed. The entire history is
+The faults are those of a random `Schedule`, of every kind that the cluster can have. The entire history is
 evaluated at once, which also catches damage that one fault causes and a later fault exposes. `flashblocks drill soak`
 uses the running cluster or starts a temporary one.
 """
@@ -16,22 +16,11 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.chaos.chain import Chain
+from flashblocks.chaos.chain import Chain, DrillDescription
 from flashblocks.chaos.checking.evaluation import DrillResult
 from flashblocks.chaos.checking.evidence import EXIT_STATUSES
 from flashblocks.chaos.drill_cluster import drill_cluster
-from flashblocks.chaos.drills.definition import Drill, FaultContext
-from flashblocks.chaos.faults.process import (
-    ACTORS,
-    HANG,
-    KILL,
-    TRANSFER,
-    WHOLE_GROUP,
-    Fault,
-    LeadershipTransfer,
-    SignalFault,
-    select_victims,
-)
+from flashblocks.chaos.faults.process import WHOLE_GROUP
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.reports.result_store import ResultStore
 from flashblocks.chaos.reports.summary import (
@@ -43,19 +32,18 @@ from flashblocks.chaos.reports.summary import (
     format_traces,
     print_result,
 )
-from flashblocks.chaos.runner import DrillOptions, DrillRunner
+from flashblocks.chaos.runner import DrillOptions
+from flashblocks.chaos.schedules.player import Player, fit_to_cluster
+from flashblocks.chaos.schedules.schedule import SCHEDULE_FILE, Schedule
 from flashblocks.chaos.soak_resources import ResourceGrowth, ResourceMonitor, growth_table
+from flashblocks.chaos.target import DrillError
 
 COUNT_DEFAULT: Final = 100
 TPS_DEFAULT: Final = 10.0
-HANG_S_MIN = 0.5
-HANG_S_MAX = 4.0
-LEADER_SHARE: Final = 0.6
-"""Probability that a fault targets the leader group rather than a follower."""
-KIND_WEIGHTS: Final = {KILL: 5, HANG: 3, TRANSFER: 2}
-GROUP_WEIGHT: Final = 1
-"""Weight of targeting a whole group, where each single actor has weight 1."""
-TITLE: Final = "inject random kills, hangs and leadership transfers for many minutes and report resource growth"
+DRAWN_PER_FAULT: Final = 20
+"""How many faults are drawn for each that is needed, because the cluster may not be able to have them all."""
+NAME: Final = "soak"
+TITLE: Final = "inject random, overlapping faults for many minutes and report resource growth"
 
 
 class SoakResult(msgspec.Struct, frozen=True):
@@ -68,41 +56,37 @@ class SoakResult(msgspec.Struct, frozen=True):
     growth: list[ResourceGrowth]
 
 
-def random_fault(context: FaultContext) -> Fault:
-    """Create a random fault using the context's seeded generator."""
-    random = context.random
-    (kind,) = random.choices(list(KIND_WEIGHTS), list(KIND_WEIGHTS.values()))
-    if kind == TRANSFER:
-        return LeadershipTransfer(context.target, context.leader)
-    group = context.leader if random.random() < LEADER_SHARE else context.random_followers(1)[0]
-    actor = random.choice((*ACTORS, *[WHOLE_GROUP] * GROUP_WEIGHT))
-    actors = ACTORS if actor == WHOLE_GROUP else (actor,)
-    return SignalFault(context.target, kind, select_victims([group], actors), random.uniform(HANG_S_MIN, HANG_S_MAX))
-
-
-SOAK: Final = Drill(
-    name="soak",
-    title="a sequence of random kills, hangs and leadership transfers",
-    row="chaos tests: ≥ 100 random faults in 20 minutes",
-    fault=random_fault,
-    slow=True,
-)
-
-
-def soak(chain: Chain, options: DrillOptions, print_progress: Callable[[str], None]) -> tuple[SoakResult, Report]:
-    """Run a soak test on a running cluster. Raises DrillError if a fault could not be completed."""
-    runner = DrillRunner(chain, SOAK, options, print_progress)
+def soak(chain: Chain, options: DrillOptions, print_progress: Callable[[str], None]) -> SoakResult:
+    """Run a soak test on a running cluster, and save its evidence unless it passes. Raises DrillError if it aborts."""
+    drawn = fit_to_cluster(chain, Schedule.random(options.seed, count=DRAWN_PER_FAULT * options.count), print_progress)
+    player = Player(chain, msgspec.structs.replace(drawn, steps=drawn.steps[: options.count]), print_progress)
+    check = chain.checked(options.tps, accounts=chain.accounts, drill=DrillDescription(NAME, TITLE, seed=options.seed))
     resources = ResourceMonitor(chain.target)
     started_at = time.monotonic()
-    with chain.loop.running(resources.watch()):
-        runner.run()
-    result = runner.report.result
+    try:
+        with chain.loop.running(resources.watch()), check:
+            player.play()
+    except DrillError:
+        _save_evidence(check.report, player.record, print_progress)
+        raise
+    if not check.report.passed:
+        _save_evidence(check.report, player.record, print_progress)
+    result = check.report.result
     counted: dict[str, int] = {}
     for run in result.runs:
         name = f"{run.fault} {run.actor if '+' not in run.actor else WHOLE_GROUP}"
         counted[name] = counted.get(name, 0) + 1
     minutes = round((time.monotonic() - started_at) / 60, 1)
-    return SoakResult(result, dict(sorted(counted.items())), minutes, resources.growth()), runner.report
+    return SoakResult(result, dict(sorted(counted.items())), minutes, resources.growth())
+
+
+def _save_evidence(report: Report, schedule: Schedule, print_progress: Callable[[str], None]) -> None:
+    store = ResultStore(Path(f"soak-{os.getpid()}").absolute())
+    print_progress(f"history: {store.save(NAME, report.history, report.result)}")
+    schedule.save(store.directory / SCHEDULE_FILE)
+    print_progress(f"schedule: {store.directory / SCHEDULE_FILE}")
+    for gap in store.save_cluster_files(report.data_dir, report.started_at):
+        print_progress(f"warning: {gap}")
 
 
 def format_soak_result(soak_result: SoakResult) -> str:
@@ -149,11 +133,6 @@ def run(options: argparse.Namespace, print_progress: Callable[[str], None]) -> i
     drill_options = DrillOptions(count=options.count, seed=options.seed, tps=options.tps)
     with drill_cluster(options.name, print_progress) as chain:
         chain.take_turn("flashblocks drill soak", print_progress)
-        soak_result, report = soak(chain, drill_options, print_progress)
-        if not report.passed:
-            store = ResultStore(Path(f"soak-{os.getpid()}").absolute())
-            print_progress(f"history: {store.save(SOAK.name, report.history, report.result)}")
-            for gap in store.save_cluster_files(report.data_dir, report.started_at):
-                print_progress(f"warning: {gap}")
+        soak_result = soak(chain, drill_options, print_progress)
     print_result(soak_result, format_soak_result(soak_result), as_json=options.json)
     return EXIT_STATUSES[soak_result.result.verdict]

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import signal
 from collections.abc import Iterable, Sequence
+from typing import Literal, get_args
 
 import msgspec
 
@@ -21,7 +22,8 @@ from flashblocks.chaos.faults.holds import Effects, Hold
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
 
-ACTORS = ("conductor", "op-node", "rollup-boost", "builder", "fallback-el")
+Component = Literal["conductor", "op-node", "rollup-boost", "builder", "fallback-el"]
+ACTORS: tuple[str, ...] = get_args(Component)
 WHOLE_GROUP = "group"
 HANG_S = 5.0
 RESTORED_S_MAX = 90.0

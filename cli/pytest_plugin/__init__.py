@@ -4,7 +4,7 @@ The fixture `flashblocks` is the running chain, started once per session. `flash
 after each test. The ini option `flashblocks_up` holds options for ``flashblocks up``, which add to `UP_DEFAULT`.
 With ``--flashblocks-cluster NAME``, the fixtures use that running cluster instead.
 `cleanup` undoes what tests and fixtures leave behind, and `evidence` reports on the tests that fail.
-`turns` keeps the tests from disturbing other users of a running cluster.
+`turns` keeps the tests from disturbing other users of a running cluster, and `schedules` replays and shrinks.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 import pytest
 
+from flashblocks.cli.pytest_plugin.evidence import REPLAY_OPTION, SHRINK_OPTION, EvidencePlugin
+
 if TYPE_CHECKING:
     from flashblocks.chaos.chain import Chain
 
@@ -33,11 +35,18 @@ _TURN_PLUGIN = "flashblocks-turns"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Register the ini option `flashblocks_up`, and the option that names a running cluster."""
-    parser.getgroup("flashblocks").addoption(
+    """Register the ini option `flashblocks_up`, the option that names a running cluster, and those for schedules."""
+    group = parser.getgroup("flashblocks")
+    group.addoption(
         _CLUSTER_OPTION,
         metavar="NAME",
         help="run the tests on this running cluster, and leave it running (default: start a temporary one)",
+    )
+    group.addoption(REPLAY_OPTION, metavar="FILE", help="make the test play this saved schedule in place of its own")
+    group.addoption(
+        SHRINK_OPTION,
+        metavar="FILE",
+        help="search for the fewest faults of this saved schedule that still fail the test, and save them",
     )
     parser.addini("flashblocks_up", f"options for `flashblocks up`, which add to the test chain's {UP_DEFAULT}")
 
@@ -45,7 +54,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     """Clean up after tests, and keep the evidence of those that fail."""
     from flashblocks.cli.pytest_plugin.cleanup import CleanupPlugin
-    from flashblocks.cli.pytest_plugin.evidence import EvidencePlugin
     from flashblocks.cli.pytest_plugin.turns import TurnPlugin
 
     cleanup = CleanupPlugin(config)
@@ -58,6 +66,11 @@ def pytest_configure(config: pytest.Config) -> None:
         patch = pytest.MonkeyPatch()
         patch.setenv(ATTACHED_VARIABLE, name)
         config.add_cleanup(patch.undo)
+    if (path := config.getoption(SHRINK_OPTION) or config.getoption(REPLAY_OPTION)) is not None:
+        from flashblocks.cli.pytest_plugin.schedules import ReplayPlugin, ShrinkPlugin
+
+        plugin = ShrinkPlugin if config.getoption(SHRINK_OPTION) else ReplayPlugin
+        config.pluginmanager.register(plugin(config, config.invocation_params.dir / path))
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:

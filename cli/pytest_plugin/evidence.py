@@ -9,6 +9,7 @@ A JUnit file gets each test's figures as properties, and a failed test's evidenc
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import shutil
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 
     from flashblocks.chaos.chain import Chain
     from flashblocks.chaos.reports.report import Report
+    from flashblocks.chaos.schedules.player import Player
 
 KEPT_TESTS_MAX = 20
 """How many failed tests of one process keep their files. pytest deletes those of all but its last three sessions."""
@@ -51,6 +53,8 @@ FIGURES = (
     "unavailable_s",
 )
 """The attributes of a result that become properties in a JUnit file."""
+REPLAY_OPTION = "--flashblocks-replay"
+SHRINK_OPTION = "--flashblocks-shrink"
 TUNNEL_HINT = "run these commands on this host; from your workstation, log in with: ray attach cluster.yaml -p {port}"
 
 
@@ -64,6 +68,7 @@ class _Test:
     chains: list[Chain] = field(default_factory=list)
     """Those that it has used, and whose files have not been copied yet."""
     reports: list[Report] = field(default_factory=list)
+    players: list[Player] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     copies: tempfile.TemporaryDirectory[str] | None = None
     """The clusters' logs and traces. A cluster may stop before the test is known to fail."""
@@ -109,6 +114,11 @@ class EvidencePlugin(ChainObserver):
         self.on_used(chain)
         self._test.reports.append(report)
 
+    def on_play(self, chain: Chain, player: Player) -> None:
+        """Attribute the schedule to the running test."""
+        self.on_used(chain)
+        self._test.players.append(player)
+
     def on_warning(self, text: str) -> None:
         """Attribute the warning to the running test."""
         self._test.warnings.append(text)
@@ -151,7 +161,7 @@ class EvidencePlugin(ChainObserver):
             if test.warnings:
                 setattr(report, WARNINGS, test.warnings)
             if has_evidence:
-                setattr(report, EVIDENCE, "\n".join([*map(repr, test.reports), *self._keep_files(item.name)]))
+                setattr(report, EVIDENCE, "\n".join([*map(repr, test.reports), *self._keep_files(item)]))
             self._forget_test()
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
@@ -232,13 +242,13 @@ class EvidencePlugin(ChainObserver):
         self._kept_tests += 1
         return directory
 
-    def _keep_files(self, test_name: str) -> list[str]:
+    def _keep_files(self, item: pytest.Item) -> list[str]:
         """Save the failed test's files, and return the lines that say where they are and how to open them."""
         if reason := self._reason_to_keep_nothing():
             return [f"no files were kept, because {reason}"]
         try:
             test = self._test
-            directory = test.directory or self._make_directory(test_name)
+            directory = test.directory or self._make_directory(item.name)
             for chain in {each.name: each for each in test.deployed}.values():
                 if all(each.name != chain.name for each in test.chains):
                     self._copy_files(chain, is_open=False)
@@ -250,6 +260,7 @@ class EvidencePlugin(ChainObserver):
                 *_save_reports(test.reports, directory),
                 *(f"warning: {gap}" for gap in dict.fromkeys(test.gaps)),
                 *_jaeger_commands(test, directory),
+                *_save_schedules(test.players, directory, item),
                 *([TUNNEL_HINT.format(port=test.tunnel_port)] if test.tunnel_port else []),
             ]
         except OSError as error:
@@ -285,6 +296,40 @@ def _save_reports(reports: list[Report], directory: Path) -> list[str]:
         (directory / REPORT_FILE).write_text(render_report(outcomes, {}, directory))
     kept = f"the logs, traces, history and {REPORT_FILE}" if outcomes else "the logs and traces"
     return [f"{kept} are in:", f"  {directory}"]
+
+
+def _save_schedules(players: list[Player], directory: Path, item: pytest.Item) -> list[str]:
+    from msgspec.structs import replace
+
+    from flashblocks.chaos.schedules.schedule import SCHEDULE_FILE
+
+    lines = []
+    for call, player in enumerate(players, 1):
+        path = directory / (SCHEDULE_FILE if len(players) == 1 else f"{call}-{SCHEDULE_FILE}")
+        replace(player.record, call=call).save(path)
+        lines += ["to replay the schedule:", f"  {rerun_command(item, REPLAY_OPTION, path)}"]
+        lines += ["to find the fewest faults that fail:", f"  {rerun_command(item, SHRINK_OPTION, path)}"]
+    return lines
+
+
+def rerun_command(item: pytest.Item, option: str, path: Path) -> str:
+    """Return the command that runs one test with a saved schedule, on the same kind of cluster.
+
+    A path after `=` is not mistaken for a test's, from which pytest would derive its root directory.
+    """
+    from flashblocks.actors.component.own_programs import own_program
+
+    config = item.config
+    test = f"{os.path.relpath(item.path, config.invocation_params.dir)}::{item.nodeid.partition('::')[2]}"
+    words = [test, f"{option}={path}"]
+    words += [f"--override-ini={setting}" for setting in config.option.override_ini or ()]
+    if (cluster := config.option.flashblocks_cluster) is not None:
+        words.append(f"--flashblocks-cluster={cluster}")
+    if config.option.markexpr:
+        words += ["-m", config.option.markexpr]
+    if hasattr(config, "workerinput"):
+        words.append("-n0")
+    return f"{own_program('pytest')} {shlex.join(words)}"
 
 
 def _jaeger_commands(test: _Test, directory: Path) -> list[str]:

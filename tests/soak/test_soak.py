@@ -1,4 +1,4 @@
-"""Soak test with random faults on a real cluster. It takes ten minutes; FLASHBLOCKS_SOAK_FAULTS sets the count."""
+"""Soak test with random faults on a real cluster. It takes five minutes; FLASHBLOCKS_SOAK_FAULTS sets the count."""
 
 import os
 from pathlib import Path
@@ -46,8 +46,9 @@ def test_random_faults_violate_no_guarantee_and_leak_no_resources(monkeypatch):
     monkeypatch.setenv("FLASHBLOCKS_RUN_ROOT", str(root))
     root.mkdir(mode=0o700)
     with drill_cluster(None, print) as chain:
-        soak_result, _ = soak(chain, DrillOptions(count=FAULTS, seed=SEED + 1, tps=10.0), print)
+        soak_result = soak(chain, DrillOptions(count=FAULTS, seed=SEED + 1, tps=10.0), print)
     print(format_soak_result(soak_result))
     assert soak_result.result.violations == [], "safety: the history violates a guarantee"
-    assert soak_result.result.kills == FAULTS
+    assert soak_result.result.verdict == "pass", soak_result.result.doubts
+    assert len(soak_result.result.faults) == FAULTS
     assert list(filter(is_leaking, soak_result.growth)) == []

@@ -115,7 +115,7 @@ SUITES = (
     ),
     Suite("newest", "release", CLUSTER, "test_newest_dependencies.py", code="pyproject.toml"),
     Suite("upstream", "release", CLUSTER, "upstream system/test_external_binaries.py"),
-    Suite("soak", "release", CLUSTER, "soak", code="chaos/soak.py chaos/soak_resources.py"),
+    Suite("soak", "release", CLUSTER, "soak", code="chaos/soak.py chaos/soak_resources.py chaos/schedules"),
     Suite("soak-simulator", "release", IN_PROCESS, "soak"),
 )
 BY_NAME = {each.name: each for each in SUITES}

@@ -1,0 +1,99 @@
+"""`Chain.play`, on a scripted cluster whose processes exist."""
+
+import psutil
+import pytest
+
+from flashblocks.actors.component import real_time as time
+from flashblocks.chaos.api import ClusterError, Schedule
+from flashblocks.chaos.schedules.steps import Hang, Kill, Partition, Transfer
+from tests.chaos.schedules.electing_cluster import electing_chain
+from tests.support.waiting import wait_until
+
+BRIEF_S = 0.01
+TRANSFER = Transfer(at=0, role="leader")
+
+
+@pytest.fixture
+def chain(tmp_path):
+    with electing_chain(tmp_path, groups=5) as chain:
+        yield chain
+
+
+def hang(role, at=0.0, seconds=BRIEF_S):
+    return Hang(at=at, role=role, seconds=seconds)
+
+
+def stopped(chain):
+    entries = chain.target.endpoints().components()
+    return {each.instance for each in entries if psutil.Process(each.process.pid).status() == psutil.STATUS_STOPPED}
+
+
+def hits(schedule):
+    return [step.hit.removeprefix("sequencer-") for step in schedule.steps]
+
+
+def test_replay_hits_the_same_roles_although_other_groups_lead(chain):
+    steps = TRANSFER, hang("leader"), hang("follower-1"), TRANSFER, hang("follower-2"), hang("proxy-3")
+    played = chain.play(Schedule(steps=steps))
+    assert hits(played) == ["0", "1", "0", "1", "0", "proxy-1"]
+    chain.target.leading = 3
+    chain.target.stride = 3
+    assert hits(chain.play(played)) == ["3", "1", "3", "1", "3", "proxy-1"]
+
+
+def test_faults_overlap_and_an_interrupt_lifts_them(chain):
+    chain.target.mute = ["sequencer-1"]
+
+    def interrupt_at_second_step(text):
+        if "follower-1 (sequencer-1)" in text:
+            wait_until(lambda: stopped(chain) == {"sequencer-0", "sequencer-1"})
+            raise KeyboardInterrupt
+
+    steps = hang("leader", seconds=600), hang("follower-1", seconds=600)
+    with pytest.raises(KeyboardInterrupt):
+        chain.play(Schedule(steps=steps), interrupt_at_second_step)
+    wait_until(lambda: not stopped(chain))
+
+
+def test_late_step_delays_the_one_that_was_to_follow_it_and_play_takes_its_seconds(chain, monkeypatch):
+    find = chain.target.wait_for_processes
+    delays_s = [0.1, 0]
+    times = []
+
+    async def find_late(*arguments):
+        time.sleep(delays_s.pop(0))
+        times.append(time.time())
+        return await find(*arguments)
+
+    monkeypatch.setattr(chain.target, "wait_for_processes", find_late)
+    started_at = time.time()
+    chain.play(Schedule(steps=(hang("leader", seconds=0.05), hang("follower-1", at=0.06)), seconds=0.25))
+    assert times[1] - times[0] >= 0.05
+    assert time.time() - started_at >= 0.25
+
+
+def test_refused_transfer_is_recorded_and_the_schedule_goes_on(chain, capsys):
+    chain.target.refuses_transfers = True
+    played = chain.play(Schedule(steps=(TRANSFER, hang("leader"))))
+    assert [step.skipped for step in played.steps] == ["no follower is healthy", ""]
+    assert "transfer leader (sequencer-0); skipped: no follower is healthy" in capsys.readouterr().err
+
+
+def test_impossible_kind_is_refused_before_any_fault_unless_it_came_by_default(tmp_path):
+    steps = hang("leader"), hang("follower-1"), Kill(at=0, role="rpc-0"), Partition(at=1, role="leader", seconds=1)
+    said = []
+    with electing_chain(tmp_path, groups=1) as chain:
+        with pytest.raises(ClusterError, match="partition is not possible: the cluster has only one group"):
+            chain.play(Schedule(steps=steps), said.append)
+        with pytest.raises(ClusterError, match="no fault would remain"):
+            chain.play(Schedule(steps=steps[1:], best_effort=True), said.append)
+        assert not chain.target.fault_reporter
+        played = chain.play(Schedule(steps=steps, best_effort=True), said.append)
+    assert (hits(played), played.best_effort) == (["0"], False)
+    assert said[:3] == [
+        "the schedule leaves out the faults of follower-N: the cluster has none",
+        "the schedule leaves out the faults of rpc-N: the cluster has none",
+        "the schedule leaves out partition: the cluster has only one group",
+    ]
+    assert Schedule.random(1, 60).best_effort
+    assert not Schedule.random(1, 60, faults="partition").best_effort
