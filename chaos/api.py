@@ -13,10 +13,11 @@ from flashblocks.actors.component.terminal import print_wrapped
 from flashblocks.chaos.chain import Account, ActiveFault, Chain, Group
 from flashblocks.chaos.custom_drills import drill
 from flashblocks.chaos.drill_cluster import drill_cluster
+from flashblocks.chaos.hosts import Host
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.schedules.schedule import Schedule
 
-__all__ = ["Account", "ActiveFault", "Chain", "ClusterError", "Group", "Report", "Schedule", "connect", "drill"]
+__all__ = ["Account", "ActiveFault", "Chain", "ClusterError", "Group", "Host", "Report", "Schedule", "connect", "drill"]
 
 
 def connect(name: str | None = None) -> AbstractContextManager[Chain]:

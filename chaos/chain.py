@@ -28,6 +28,8 @@ from flashblocks.chaos.checking.evaluation import INTERRUPTED
 from flashblocks.chaos.expectation import RecoveryBound, ServiceLimits, StreamExpectation
 from flashblocks.chaos.fault_lifecycle import FaultLifecycle, outlast_faults, stake_wait_s_max
 from flashblocks.chaos.faults import network
+from flashblocks.chaos.faults.custom import CustomFault
+from flashblocks.chaos.faults.power_off import PowerOff, powered_off
 from flashblocks.chaos.faults.process import (
     ACTORS,
     HANG,
@@ -39,12 +41,13 @@ from flashblocks.chaos.faults.process import (
     Victim,
 )
 from flashblocks.chaos.history import DrillAborted, DrillStarted, RecordingEnded, WindowClosed, WindowOpened
+from flashblocks.chaos.hosts import Host, describe_instances, find_instances, list_hosts
 from flashblocks.chaos.observers import ChainObserver
 from flashblocks.chaos.recorder import STAKE_INDEX_MIN, Recorder
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.schedules.player import Player, fit_to_cluster
 from flashblocks.chaos.schedules.schedule import Schedule
-from flashblocks.chaos.target import DrillError, DrillTarget, remote_hosts_skip_reason
+from flashblocks.chaos.target import DrillError, DrillTarget, HostDown, remote_hosts_skip_reason
 from flashblocks.chaos.turns import Handover, Turn
 from flashblocks.network_faults.rpc import RPC_FAULTS
 from flashblocks.network_faults.selection import RATE_DEFAULT, parse_selection
@@ -91,6 +94,12 @@ class Group:
     name: str
     _chain: Chain = field(compare=False, repr=False)
 
+    @property
+    def host(self) -> Host:
+        """The host that runs the group."""
+        name = self._chain._entry(self).name
+        return next(host for host in self._chain.hosts() if name in host.instances)
+
     def actor(self, component: Component) -> Any:
         """Return the Ray actor handle of one of the group's components. See `Chain.actor`."""
         return self._chain.actor(f"{self.name}/{_validate_component(component)}")
@@ -115,6 +124,8 @@ class NewLeader(dict[str, Any]):
 
 Targets = Group | str | Iterable[Group | str]
 """A group, a name as ``flashblocks status`` shows it, such as ``proxy-0``, or a list of those."""
+Places = Host | Group | str | Iterable[Host | Group | str]
+"""A host, a group, the name of one or of an edge component, ``edge`` for all of those, or a list."""
 
 
 class ActiveFault:
@@ -225,7 +236,7 @@ class Chain:
         if handover.is_unrecovered or (is_doubtful and not self.loop.run(self.target.is_healthy())):
             say(f"waiting for the cluster {self.name} to recover from its last user")
             try:
-                self.wait_until_healthy()
+                self.wait_for_survivors()
             except DrillError as error:
                 self._stays_unhealthy = True  # an operator may have degraded a group
                 say(f"continuing without a healthy cluster: {error}")
@@ -277,6 +288,10 @@ class Chain:
         """Return all sequencer groups."""
         return [Group(entry.name, self) for entry in self.target.groups()]
 
+    def hosts(self) -> list[Host]:
+        """Return the hosts that run components. On one machine, each group and the edge stand for a host."""
+        return list_hosts(self.target.endpoints())
+
     def leader(self, timeout_s: float | None = None, *, other_than: Group | str | None = None) -> Group:
         """Return the group that is sequencing, waiting for one if a failover is under way or it is `other_than`."""
         self._begin_call()
@@ -295,9 +310,10 @@ class Chain:
         return found
 
     def followers(self) -> list[Group]:
-        """Return all groups except the leader."""
+        """Return all groups except the leader, and except those whose host is down."""
         leader = self.leader()
-        return [group for group in self.groups() if group != leader]
+        down = self._find_unreachable()
+        return [group for group in self.groups() if group != leader and group.name not in down]
 
     def actor(self, name: str) -> Any:
         """Connect this process to the cluster's Ray, and return the handle of an actor such as ``sequencer-0/builder``.
@@ -310,6 +326,7 @@ class Chain:
             if others:
                 raise ValueError(f"a group has several actors; choose from {', '.join([name, *others])}")
         self._begin_call(disturbs=True)
+        self._reject_unreachable([name.partition("/")[0]])
         self._notify(lambda observer: observer.on_actor(self))
         try:
             handle = ray_access.get_actor(RunDirectory(self.name), name)
@@ -348,12 +365,48 @@ class Chain:
             raise DrillError("another partition is in effect; lift it first")
         return self.inject(network.NetworkPartition(self.target, inside, outside, hold_s=math.inf), seconds)
 
+    def power_off(self, *places: Places, seconds: float | None = None) -> ActiveFault:
+        """Silence every component at these places, for `seconds` or until the fault is lifted. They then restart.
+
+        On multiple hosts, this needs ``up --allow-faults``. Ray and other programs on a host keep running.
+        """
+        _validate_seconds(seconds)
+        if not (instances := self._instances(_flatten(places))):
+            raise ValueError("there is nothing to power off: the list is empty")
+        self._begin_call(needs_turn=True)
+        names = [name for instance in instances for name in self._actor_names(instance, ())]
+        self._wait(partial(self.target.wait_for_processes, names, HEALTHY_S_MAX))
+        return self.inject(PowerOff(self.target, instances, math.inf, seconds), seconds)
+
+    def fault(
+        self,
+        name: str,
+        *,
+        inject: Callable[[], object],
+        lift: Callable[[], object] | None = None,
+        target: Places = (),
+        seconds: float | None = None,
+    ) -> ActiveFault:
+        """Call `inject`, which causes a fault of your own infrastructure, and treat that fault like a built-in one.
+
+        `lift` is called once, when the fault ends, and also if `inject` fails. Both run on another thread.
+        """
+        if lift is None and seconds is not None:
+            raise ValueError("a fault with `seconds` needs a `lift` that ends it")
+        fault = CustomFault(self.target, name, self._instances(target), inject, lift)
+        try:
+            return self.inject(fault, seconds)
+        except BaseException:
+            self.loop.run(fault.lift())  # Ctrl-C does not wait for the cancelled injection
+            raise
+
     def transfer(self, to: Group | str | None = None) -> Group:
         """Transfer leadership to a group, by default one that the leader chooses, and return the new leader."""
         successor = None if to is None else self._entry(to).name
         self._begin_call(needs_turn=True)
         if self.leader().name == successor:
             return Group(successor, self)
+        self._reject_unreachable([successor] if successor else [])
         new = self._replace_leader(lambda leader: self.inject(LeadershipTransfer(self.target, leader, successor)))
         return Group(new["group"], self)
 
@@ -388,6 +441,8 @@ class Chain:
         _validate_seconds(seconds)
         self._begin_call(disturbs=True)
         self._notify(lambda observer: observer.on_used(self))
+        if not isinstance(fault, CustomFault):  # which may be what brings the host back
+            self._reject_unreachable({each.group for each in fault.victims})
 
         def warn(text: str) -> None:
             self._notify(lambda observer: observer.on_warning(text))
@@ -414,18 +469,31 @@ class Chain:
             self.loop.run(self.target.wait_until_healthy(timeout_s, self._faults_in_effect))
         self._on_recovered()
 
+    def wait_for_survivors(self, timeout_s: float = 0.0) -> None:
+        """Wait like `wait_until_healthy`, but not for a lost host, nor for what the test has allowed to be down."""
+        _reject_open_ended(self._passing_faults())
+        wait = partial(self.target.wait_until_healthy, timeout_s or HEALTHY_S_MAX, ignores_down=True)
+        self._wait(partial(wait, lambda: _describe_in_effect(self._passing_faults())))
+        if not self._faults_in_effect():
+            self._on_recovered()
+
+    def _passing_faults(self) -> list[FaultLifecycle]:
+        """Return the faults that must end before a verdict: all but those that keep down what may be down."""
+        return [each for each in self._faults if not each.may_stay(self._recorder, self.target.may_be_down)]
+
     def _wait(self, wait: Callable[[], Awaitable[T]]) -> T:
         """Run a wait whose limit the caller did not choose. It does not expire while a timed fault holds."""
         return self.loop.run(outlast_faults(wait, self._faults))
 
     def recover(self) -> None:
         """Lift the faults that have no end, let the others run their course, and wait until the cluster is healthy."""
-        for each in self._faults:
+        faults = self._passing_faults()
+        for each in faults:
             if each.is_open_ended():
                 self.loop.run(each.lift())
-        for each in self._faults:
+        for each in faults:
             self.loop.run(each.wait())
-        self.wait_until_healthy()
+        self.wait_for_survivors()
 
     def wait_until_steady(self) -> None:
         """Wait until every subscriber of the enclosing `checked` block has received several new flashblocks."""
@@ -460,6 +528,7 @@ class Chain:
         wait_ms_max: float | None = None,
         failed_share_max: float | None = None,
         unavailable_s_max: float | None = None,
+        may_be_down: Places = (),
         accounts: Sequence[Account] | None = None,
         drill: DrillDescription = CHECKED_BLOCK,
     ) -> Check:
@@ -468,7 +537,7 @@ class Chain:
         The block starts on a healthy cluster, at a moment when the load has a preconfirmation in an unsealed block.
         After it, faults with `seconds` run their course, the others are lifted, and recording continues until the
         cluster is healthy again, so a pause that outlasts the block counts in full.
-        An exception or Ctrl-C undoes the faults and stops the load at once.
+        An exception or Ctrl-C undoes the faults at once. After an exception, the nodes that respond are still checked.
 
         Violations are in the report. If the cluster does not recover or the load does not reach the stream, nothing
         can be checked, and the `with` statement raises ClusterError.
@@ -481,6 +550,8 @@ class Chain:
             wait_ms_max: The same for the longest of those waits.
             failed_share_max: The same for the share of the load's requests that fail, such as 0.01.
             unavailable_s_max: The same for the total time in which the load gets no preconfirmation.
+            may_be_down: What the block need not begin or end with. The same holds for a host that is lost, and for
+                the victims of a `power_off` that is already in effect.
             accounts: The senders of the load, which the block must not use; by default the second half of `accounts`.
             drill: What the report says about the drill that the block runs.
         """
@@ -491,6 +562,7 @@ class Chain:
         limits = ServiceLimits(wait_ms_p99_max, wait_ms_max, failed_share_max, unavailable_s_max)
         limits.validate(tps)
         self._begin_call(needs_turn=True)
+        excused = self._instances(may_be_down)
         senders = self.accounts[len(self.accounts) // 2 :] if accounts is None else accounts
         endpoints = self.target.endpoints()
         header = DrillStarted(
@@ -513,24 +585,38 @@ class Chain:
         )
         recorder = Recorder(self.target, header)
         report = Report(recorder.history, Path(endpoints.data_dir), is_multi_host=bool(endpoints.hosts))
-        return Check(report, self._check(recorder, report, senders))
+        return Check(report, self._check(recorder, report, senders, excused))
 
     @contextlib.contextmanager
-    def _check(self, recorder: Recorder, report: Report, senders: Sequence[Account]) -> Iterator[None]:
+    def _check(
+        self, recorder: Recorder, report: Report, senders: Sequence[Account], excused: Sequence[str]
+    ) -> Iterator[None]:
         if self._recorder is not None:
             raise RuntimeError("`checked` blocks cannot be nested")
+        down_before = powered_off(self.target)
+        allowed = {*excused, *down_before}
         try:
             with self.fault_scope():
+                self.target.may_be_down = allowed
                 self._start_recording(recorder, senders)
-                yield
+                self.target.may_be_down = ()  # the block's own waits make no exception
+                try:
+                    yield
+                finally:
+                    self.target.may_be_down = {*excused, *down_before & powered_off(self.target)}
                 self._finish_recording(recorder)
         except BaseException as error:
-            recorder.record(DrillAborted(time.time(), _abort_reason(error)))
+            recorder.record(DrillAborted(time.time(), reason := _abort_reason(error)))
+            if reason != INTERRUPTED and self._recorder is not None:
+                self.loop.run(recorder.finish_aborted())
             raise
         finally:
             self._recorder = None
+            self.target.may_be_down = ()
             self.loop.run(recorder.stop())
             report.conclude()
+            if lost := {name: host for name, host in report.result.down_hosts.items() if name not in allowed}:
+                self._notify(lambda observer: observer.on_warning(f"lost, and not checked: {describe_instances(lost)}"))
             self._notify(lambda observer: observer.on_report(self, report))
 
     def _start_recording(self, recorder: Recorder, senders: Sequence[Account]) -> None:
@@ -539,8 +625,7 @@ class Chain:
             self.leader(START_S_MAX)
             self.loop.run(self.target.wait_for_groups(HEALTHY_S_MAX))
         else:
-            _reject_open_ended(self._faults)
-            self._wait(partial(self.target.wait_until_healthy, START_S_MAX, self._faults_in_effect))
+            self.wait_for_survivors(START_S_MAX)
         self._recorder = recorder
         self._fault_numbers = itertools.count(1)
         self.loop.run(recorder.start([AccountEntry(*sender) for sender in senders]))
@@ -553,6 +638,7 @@ class Chain:
     def _finish_recording(self, recorder: Recorder) -> None:
         if not recorder.header.count:
             self.recover()
+        self.loop.run(recorder.note_down())
         recorder.record(RecordingEnded(time.time()))
         self.wait_until_steady()
         if not recorder.header.count:
@@ -596,11 +682,25 @@ class Chain:
 
     def _replace_leader(self, depose: Callable[[GroupEntry], ActiveFault]) -> dict[str, Any]:
         self._begin_call(needs_turn=True)
-        leader, status = self._wait(partial(self.target.wait_for_leader, LEADER_S_MAX))
+        others = self.target.without(self._find_unreachable())  # whose silence would count in `took_ms`
+        leader, status = self._wait(partial(others.wait_for_leader, LEADER_S_MAX))
         started = self.loop.time()
         started += depose(leader).waited_s
-        new = self._wait(lambda: self.target.wait_for_successor(leader, status, time.monotonic(), LEADER_S_MAX))
+        new = self._wait(lambda: others.wait_for_successor(leader, status, time.monotonic(), LEADER_S_MAX))
         return new | {"took_ms": (self.loop.time() - started) * 1000}
+
+    def _instances(self, places: Places) -> list[str]:
+        """Return the names of the groups and edge components at these places."""
+        names = (each if isinstance(each, str) else getattr(each, "name", each) for each in _flatten([places]))
+        return find_instances(self.target.endpoints(), names)
+
+    def _find_unreachable(self) -> set[str]:
+        return powered_off(self.target) | self.loop.run(self.target.find_lost(asks_agents=True))
+
+    def _reject_unreachable(self, instances: Collection[str]) -> None:
+        if off := powered_off(self.target).intersection(instances):
+            raise HostDown(f"{describe_instances(self.target.hosts_of(off))} is powered off; lift that fault first")
+        self.loop.run(self.target.reject_lost(instances))
 
     def _entry(self, group: Group | str) -> GroupEntry:
         """Return the group's current entry in endpoints.json."""
@@ -611,7 +711,7 @@ class Chain:
         return entries[name]
 
     def _faults_in_effect(self) -> list[str]:
-        return [f"a {each.fault.kind} is in effect" for each in self._faults if each.is_in_effect()]
+        return _describe_in_effect(self._faults)
 
     def abandon_faults(self, faults: Collection[FaultLifecycle]) -> None:
         """Undo those of these faults that remain. One that cannot be undone does not stop the others."""
@@ -625,6 +725,10 @@ class Chain:
 
         if "loop" in vars(self):
             self.loop.run(abandon())
+
+
+def _describe_in_effect(faults: Sequence[FaultLifecycle]) -> list[str]:
+    return [f"a {each.fault.kind} is in effect" for each in faults if each.is_in_effect()]
 
 
 def _abort_reason(error: BaseException) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TypeVar
@@ -44,7 +44,7 @@ class FaultLifecycle:
     ) -> None:
         self.fault = fault
         self.waited_s = 0.0
-        """How long the injection waited for a stake."""
+        """How long the injection waited for a stake, and for the conductors to name the leader."""
         self._faults = faults
         self._is_awaited = False
         self._lifted_at = math.inf
@@ -66,6 +66,7 @@ class FaultLifecycle:
 
         The leader is recorded only if the fault is `alone`, because asking a hung conductor would delay the injection.
         """
+        started_at = time.monotonic()
         try:
             if self._recorder is not None and alone:
                 await self._record_leader(after=False)
@@ -73,6 +74,7 @@ class FaultLifecycle:
             await self.fault.prepare()
             if self._recorder is not None:
                 await self._wait_for_stake(self._recorder)
+            self.waited_s = time.monotonic() - started_at
             injected_at = time.time()
             self._injections = fault_events(self.fault, self._number, injected_at)
             self._record(*self._injections)
@@ -87,10 +89,8 @@ class FaultLifecycle:
 
     async def _wait_for_stake(self, recorder: Recorder) -> None:
         groups = {each.group for each in self.fault.victims}
-        started_at = time.monotonic()
         await recorder.wait_before_fault(self.fault.kind, groups, stake_wait_s_max(self._faults))
         recorder.note_fault(self.fault.kind, groups)
-        self.waited_s = time.monotonic() - started_at
 
     def was_held_after(self, at: float) -> bool:
         """Return whether the caller, not a drill's observation, decides when the fault ends, and that is after `at`."""
@@ -107,6 +107,12 @@ class FaultLifecycle:
     def is_open_ended(self) -> bool:
         """Return whether the fault lasts until it is lifted explicitly."""
         return self.is_in_effect() and self.fault.hold_s == self._lift_time == math.inf
+
+    def may_stay(self, recorder: Recorder | None, may_be_down: Collection[str]) -> bool:
+        """Return whether the fault may outlast a run: it hits only what may be down, and is not due in that run."""
+        instances = {each.group for each in self.fault.victims}
+        is_due = self._recorder is not None and self._recorder is recorder and not self.is_open_ended()
+        return self.is_in_effect() and not is_due and bool(instances) and instances.issubset(may_be_down)
 
     def lift_at(self, at: float) -> None:
         """Lift the fault at this Unix time, unless it is due earlier."""
@@ -142,6 +148,7 @@ class FaultLifecycle:
             await asyncio.gather(self._lifting, self._following, return_exceptions=True)
         finally:
             self.fault.abandon()
+        await self.fault.wait_until_undone()
 
     async def _follow(self, injected_at: float, epoch_before: int) -> None:
         try:

@@ -319,6 +319,16 @@ class ProcessReplaced(msgspec.Struct, frozen=True, tag="replaced"):
     pid: int
 
 
+class InstancesDown(msgspec.Struct, frozen=True, tag="down"):
+    """The groups and edge components that the run goes on without, each with its host. It replaces the last such event.
+
+    They are on a lost host, or the test allows them to be down. A host is empty on one machine.
+    """
+
+    at: float
+    hosts: dict[str, str]
+
+
 class UpgradeActivated(msgspec.Struct, frozen=True, tag="upgraded"):
     """The network upgrade named by `rules` activated at block `number`."""
 
@@ -392,9 +402,15 @@ HistoryEvent = (
     | ObservationEnded
     | ActorRestored
     | ProcessReplaced
+    | InstancesDown
     | UpgradeActivated
     | ObservedBlock
 )
+
+
+def instance_of(source: str) -> str:
+    """Return the instance that a source such as ``proxy-0 text`` or ``sequencer-1/builder`` observes."""
+    return source.partition("/")[0].partition(" ")[0]
 
 
 def write(path: Path, events: Iterable[HistoryEvent]) -> None:

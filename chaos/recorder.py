@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from flashblocks.actors.cluster.endpoints import AccountEntry, Group
+from flashblocks.actors.cluster.endpoints import AccountEntry, Group, RpcUrls
 from flashblocks.actors.component import real_time as time
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.checking.evaluation import INCLUSION_DEADLINE_S, check_load_observed
@@ -30,6 +30,7 @@ from flashblocks.chaos.history import (
     EvidenceMissing,
     FlashblockSeen,
     HistoryEvent,
+    InstancesDown,
     ObservedBlock,
     ProcessReplaced,
     RecordingEnded,
@@ -38,6 +39,7 @@ from flashblocks.chaos.history import (
     TransactionIncluded,
     TransactionSent,
     TransactionSuperseded,
+    instance_of,
 )
 from flashblocks.chaos.observer_process import ObserverProcess, Plan, ScheduledLift
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -60,6 +62,8 @@ STAKE_INDEX_MIN = 2
 STAKE_LEAD_S = 1.0
 """How much of a block's time must remain, or else half of it, so that a fault that follows comes before the seal."""
 SETTLE_S_MAX = 60.0
+ABORTED_SETTLE_S_MAX = 15.0
+"""How long an aborted run waits for the seal of what it has seen. It allows for a failover or a restart."""
 POLL_S = 0.01
 BACKLOG_POLL_S = 0.5
 
@@ -151,6 +155,7 @@ class Recorder:
         self._observed: list[str] = []  # the conductors and rpc-nodes
         self._public_urls: dict[str, str] = {}  # by each rpc-node's own URL
         self._has_faulted_leader = False
+        self._down: set[str] = set()
 
     def record(self, *events: HistoryEvent) -> None:
         """Append to the history what the observers have seen until now, and then `events`. Any thread may call it.
@@ -185,7 +190,12 @@ class Recorder:
         assert self._observers is not None
         if self.header.tps and not accounts:
             raise DrillError("there is no funded account to send the load from; pass `accounts`, or set tps to 0")
+        await self.note_down()
         endpoints = msgspec.structs.replace(self._target.endpoints(), accounts=list(accounts))
+        if self.header.tps and endpoints.rpc_nodes and endpoints.rpc_nodes[0].name in self._down:
+            if (node := next((each for each in endpoints.rpc_nodes if each.name not in self._down), None)) is None:
+                raise DrillError("every rpc-node is down, so the load cannot be sent; set tps to 0")
+            endpoints = msgspec.structs.replace(endpoints, rpc=RpcUrls(node.http, node.ws))
         urls = [node.http for node in endpoints.rpc_nodes]
         self._public_urls = dict(zip(urls, await asyncio.gather(*map(find_public_url, urls)), strict=True))
         plan = Plan(endpoints, self._public_urls, float(self.header.tps))
@@ -196,6 +206,12 @@ class Recorder:
         if not self.header.count:
             self._background.append(asyncio.create_task(self._record_replaced_processes()))
             self._background.append(asyncio.create_task(self._record_failovers()))
+
+    async def note_down(self) -> None:
+        """Record which instances are down, and from now on wait for none of them."""
+        if (down := await self._target.find_down()) != self._down:
+            self._down = down
+            self.record(InstancesDown(time.time(), self._target.hosts_of(down)))
 
     async def stop(self) -> None:
         """Stop the load and the observers. One that is still making its first attempt is recorded as disconnected."""
@@ -210,13 +226,40 @@ class Recorder:
         self.record(*(ConnectionChanged(time.time(), each, False) for each in self._observed if each not in recorded))
 
     async def finish(self) -> None:
-        """Wait until everything streamed is sealed, stop, and record every node's chain."""
+        """Wait until everything streamed is sealed, stop, and record the chain of every node that is not down."""
         await wait_for_backlog(self.history)
         first, last = await self._wait_until_sealed()
         await self.stop()
         self._raise_background_error()
+        await self._read_chains(self._nodes(), first, last)
+
+    async def finish_aborted(self) -> None:
+        """Record the chains of the nodes that respond, so that an aborted run is checked as far as possible."""
+        if self._failure or not any(isinstance(event, FlashblockSeen) and event.edge for event in self.history):
+            return
+        if not any(isinstance(event, RecordingEnded) for event in self.history):
+            self.record(RecordingEnded(time.time()))
+        first, last = self._streamed_blocks()
+        with suppress(DrillError, TimeoutError):
+            async with asyncio.timeout(ABORTED_SETTLE_S_MAX):
+                await self.note_down()
+                await self.wait_until_steady()
+                first, last = self._streamed_blocks()
+                while min((await self._read_heads()).values(), default=last) < last:  # noqa: ASYNC110
+                    await asyncio.sleep(10 * POLL_S)
+        await self.stop()
+        with suppress(DrillError):  # the flashblocks then count as unchecked
+            heads = await self._read_heads()
+            last = min(last, max(heads.values(), default=-1))
+            # A node that is behind may still have a branch that a rewind has discarded.
+            nodes = [(source, url) for source, url in self._nodes() if heads.get(source, -1) >= last]
+            if unread := [source for source, url in self._nodes() if (source, url) not in nodes]:
+                self.record(EvidenceMissing(time.time(), f"the chain of {', '.join(unread)} was not read"))
+            await self._read_chains(nodes, first, last)
+
+    async def _read_chains(self, nodes: Sequence[tuple[str, str]], first: int, last: int) -> None:
         unread = {event.number for event in self.history if isinstance(event, FlashblockSeen) and event.receipts}
-        for source, url in self._nodes():
+        for source, url in nodes:
             blocks = await self._target.read_blocks(source, url, first, last)
             self.history.extend([await self._add_receipts(url, block, unread) for block in blocks])
         if unread := {number for number in unread if first <= number <= last}:
@@ -294,10 +337,12 @@ class Recorder:
         deadline = time.monotonic() + STEADY_S_MAX
         stream.update()
         stream.counts = dict.fromkeys(self._sources, 0)
+        if not (sources := [each for each in self._sources if instance_of(each) not in self._down]):
+            raise DrillError("every proxy is down, so the stream cannot be observed")
         while True:
             self._raise_background_error()
             stream.update()
-            if min(stream.counts.values()) >= STEADY_FLASHBLOCKS:
+            if min(stream.counts[each] for each in sources) >= STEADY_FLASHBLOCKS:
                 break
             if time.monotonic() > deadline:
                 raise DrillError(
@@ -371,24 +416,36 @@ class Recorder:
             if task.done():
                 task.result()
 
-    async def _wait_until_sealed(self) -> tuple[int, int]:
-        """Wait until every node has sealed the last streamed block, and return the range of blocks to read."""
+    def _streamed_blocks(self) -> tuple[int, int]:
+        """Return the first and the last block to read."""
         streamed = [event for event in self.history if isinstance(event, FlashblockSeen) and event.edge]
         numbers = [event.number for event in RewindIndex(self.history).by_discarding_rewind(streamed)[KEPT]]
         rebuilt = [event.number + 1 for event in self.history if isinstance(event, RewindAnnounced)]
-        first = min(numbers + rebuilt)
-        last = max(numbers)
+        return min(numbers + rebuilt), max(numbers, default=-1)
+
+    async def _read_heads(self) -> dict[str, int]:
+        """Return the head of each node that responds."""
+        nodes = dict(self._nodes())
+        heads = await asyncio.gather(*map(self._target.head, nodes.values()))
+        return {source: head for source, head in zip(nodes, heads, strict=True) if head is not None}
+
+    async def _wait_until_sealed(self) -> tuple[int, int]:
+        """Wait until every node has sealed the last streamed block, and return the range of blocks to read."""
+        first, last = self._streamed_blocks()
         deadline = time.monotonic() + SETTLE_S_MAX
         heads: dict[str, int | None] = {}
         while time.monotonic() < deadline:
-            heads = {source: await self._target.head(url) for source, url in self._nodes()}
-            if all(head is not None and head >= last for head in heads.values()):
+            found = await self._read_heads()
+            heads = {source: found.get(source) for source, _ in self._nodes()}
+            if heads and all(head is not None and head >= last for head in heads.values()):
                 return first, last
+            if None in heads.values():
+                await self.note_down()
             await asyncio.sleep(10 * POLL_S)
         raise DrillError(f"not every node has block {last} after {SETTLE_S_MAX:.0f} s; heads: {heads}")
 
     def _nodes(self) -> list[tuple[str, str]]:
-        endpoints = self._target.endpoints()
+        endpoints = self._target.without(self._down).endpoints()
         nodes = [
             (f"{group.name}/{actor}", group.actors[actor].rpc)
             for group in endpoints.groups

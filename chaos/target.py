@@ -3,19 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+import copy
+from collections.abc import Callable, Collection, Sequence
 from functools import cached_property
+from typing import Self
+
+import msgspec
 
 from flashblocks.actors.cluster.catch_up import CatchUpDeadline
 from flashblocks.actors.cluster.client import POLL_S, ClusterClient, ClusterError
-from flashblocks.actors.cluster.endpoints import ComponentEntry
+from flashblocks.actors.cluster.endpoints import ComponentEntry, Endpoints
 from flashblocks.actors.cluster.status import NO_STATUS
 from flashblocks.actors.component import real_time as time
+from flashblocks.actors.hosts.fault_requests import find_silent_agents
 from flashblocks.actors.hosts.remote_signals import is_remote_pid
 from flashblocks.actors.hosts.signalling import has_ended
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.fault_reporter import FaultReporter
 from flashblocks.chaos.history import ObservedBlock, parse_sealed_block
+from flashblocks.chaos.hosts import describe_instances
 
 CONCURRENT_BLOCK_READS = 8
 HEALTHY_S_MIN = 1.0
@@ -26,8 +32,16 @@ DrillError = ClusterError
 """A drill could not be run or completed, because of the cluster or of the drill's own options."""
 
 
+class HostDown(DrillError):
+    """A fault was aimed at a host that is lost or powered off."""
+
+
 class DrillTarget(ClusterClient):
     """Client of the cluster that a drill injects faults into."""
+
+    may_be_down: Collection[str] = ()
+    """The groups and edge components that no wait for recovery needs. `Chain.checked` sets it as it begins and ends."""
+    _omitted: Collection[str] = ()
 
     @cached_property
     def fault_reporter(self) -> FaultReporter:
@@ -41,19 +55,73 @@ class DrillTarget(ClusterClient):
         finally:
             await super().close()
 
+    def without(self, instances: Collection[str]) -> Self:
+        """Return a client with the same connections that does not ask these groups and edge components."""
+        view = copy.copy(self) if instances else self
+        view._omitted = {*self._omitted, *instances}
+        return view
+
+    def endpoints(self) -> Endpoints:
+        """Return the current contents of endpoints.json. Raises ClusterError if it cannot be read."""
+        found = super().endpoints()
+        lists = {key: getattr(found, key) for key in ("groups", "proxies", "rpc_nodes", "ingress")}
+        kept = {key: [each for each in entries if each.name not in self._omitted] for key, entries in lists.items()}
+        return msgspec.structs.replace(found, **kept)
+
+    def hosts_of(self, instances: Collection[str]) -> dict[str, str]:
+        """Return the host of each of these instances, which is empty on one machine."""
+        return {
+            each.instance: each.process.host for each in self.endpoints().components() if each.instance in instances
+        }
+
+    async def find_lost(self, among: Collection[str] | None = None, *, asks_agents: bool = False) -> set[str]:
+        """Return the instances on the hosts that the controller cannot reach, and on which no component responds.
+
+        The controller needs 5 s to notice. A caller that `asks_agents` learns of a silent host without it.
+        """
+        endpoints = self.endpoints()
+        hosts = [host for host in endpoints.hosts if among is None or not set(among).isdisjoint(host.instances)]
+        silent = {host.address for host in hosts if not host.alive}
+        if asks_agents:
+            silent |= await find_silent_agents(self.endpoints_path, [host.address for host in hosts if host.alive])
+        entries = [each for each in endpoints.components() if each.process.host in silent]
+        statuses = await self.statuses(entries)
+        silent -= {each.process.host for each in entries if statuses[each.actor_name] is not None}
+        return {each.instance for each in entries if each.process.host in silent}
+
+    async def find_down(self) -> set[str]:
+        """Return the instances on lost hosts, and those of `may_be_down` that do not respond or are not in sync."""
+        entries = [each for each in self.endpoints().components() if each.instance in self.may_be_down]
+        down, statuses = await asyncio.gather(self.find_lost(), self.statuses(entries))
+        down |= {each.instance for each in entries if statuses[each.actor_name] is None}
+        others = self.without(down)
+        named = [group for group in others.groups() if group.name in self.may_be_down]
+        return down | {group.name for group in named if not await others.is_in_sync(group)}
+
+    async def reject_lost(self, instances: Collection[str]) -> None:
+        """Raise HostDown if one of these instances is on a lost host."""
+        if lost := await self.find_lost(instances, asks_agents=True):
+            names = describe_instances(self.hosts_of(lost))
+            raise HostDown(f"cannot reach {names}: the host is down; choose another target, as from `followers()`")
+
     def rpc_url(self) -> str:
         """Return the URL of the first rpc-node. Raises DrillError if there is none."""
         if (rpc := self.endpoints().rpc) is None:
             raise DrillError("the cluster has no rpc-node; start it with --rpc-nodes 1")
         return rpc.http
 
-    async def wait_for_actor(self, group: str, actor: str, old_pid: int, timeout_s: float) -> int:
+    async def wait_for_actor(
+        self, group: str, actor: str, old_pid: int, timeout_s: float, *, may_be_lost: bool = True
+    ) -> int:
         """Wait until an actor runs under a pid other than `old_pid` and its group is in sync. Return the new pid.
 
-        For an edge component, `group` is the instance, such as ``proxy-0``, which only has to respond.
+        For an edge component, `group` is the instance, such as ``proxy-0``, which only has to respond. Return 0 if
+        the instance `may_be_down`, or if its host is lost.
         """
         deadline = CatchUpDeadline(self, timeout_s)
         while not await deadline.has_expired():
+            if group in self.may_be_down or (may_be_lost and await self.find_lost([group])):
+                return 0
             (entry,) = self._components([f"{group}/{actor}"])
             if entry.process.pid not in (0, old_pid) and await self._has_recovered(entry):
                 return entry.process.pid
@@ -78,6 +146,7 @@ class DrillTarget(ClusterClient):
             missing = [each.actor_name for each in found if has_ended(each.process.pid)]
             if not missing:
                 return found
+            await self.reject_lost({each.instance for each in found})
             if time.monotonic() > deadline:
                 raise DrillError(f"{missing[0]} is not running after {timeout_s:.0f} s")
             await asyncio.sleep(POLL_S)
@@ -90,13 +159,19 @@ class DrillTarget(ClusterClient):
                 raise DrillError(f"{', '.join(behind)}: not in sync after {timeout_s:.0f} s; see `flashblocks status`")
             await asyncio.sleep(POLL_S)
 
-    async def wait_until_healthy(self, timeout_s: float, other_problems: Callable[[], list[str]] = list) -> None:
-        """Wait until there has been no problem for `HEALTHY_S_MIN`. Raises DrillError as `wait_for_groups` does."""
+    async def wait_until_healthy(
+        self, timeout_s: float, other_problems: Callable[[], list[str]] = list, *, ignores_down: bool = False
+    ) -> None:
+        """Wait until there has been no problem for `HEALTHY_S_MIN`. Raises DrillError as `wait_for_groups` does.
+
+        With `ignores_down`, the instances of `find_down` are no problem.
+        """
         healthy_since = time.monotonic()
         deadline = CatchUpDeadline(self, timeout_s)
         while True:
             asked_at = time.monotonic()
-            if problems := other_problems() or await self._problems():
+            down = await self.find_down() if ignores_down else ()
+            if problems := other_problems() or await self.without(down)._problems():
                 healthy_since = time.monotonic()
                 if await deadline.has_expired():
                     raise DrillError(

@@ -60,6 +60,7 @@ class HostFaultType(NamedTuple):
 
 HOST_FAULTS: dict[str, HostFaultType] = {
     "hang": HostFaultType("flashblocks.chaos.faults.process:hang_components"),
+    "down": HostFaultType("flashblocks.chaos.faults.power_off:keep_instances_down"),
 }
 TARGET_CLASS = "flashblocks.chaos.target:DrillTarget"
 

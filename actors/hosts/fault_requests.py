@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import socket
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -13,7 +14,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.cluster.errors import ClusterError
-from flashblocks.actors.cluster.fault_holder import ask_holder
+from flashblocks.actors.cluster.fault_holder import ask_at, ask_holder
 from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.cluster.plan import JWT_FILE
 from flashblocks.actors.cluster.requests import Request, serve_requests
@@ -25,6 +26,7 @@ from flashblocks.wire.jwt import has_valid_token
 
 RENEWAL_PERIOD_S = 2.0
 LIFT_S_MAX = 5.0
+AGENT_SILENT_S_MAX = 2.0
 NOT_ALLOWED = "the hosts do not accept this fault; start the cluster with `flashblocks up --allow-faults`"
 
 
@@ -44,6 +46,17 @@ def handle_fault_request(host: HostPaths, fault_id: int, step: str, arguments: d
                 "run the test on the machine that started the cluster"
             )
     return asyncio.run(ask_holder(host.run_dir / ENDPOINTS_FILE, fault_id, step, arguments))
+
+
+async def find_silent_agents(endpoints: Path, hosts: Sequence[str]) -> set[str]:
+    """Return the hosts whose agents do not respond, not even with an error, to the renewal of an unknown fault."""
+
+    async def is_silent(host: str) -> bool:
+        renewal = ask_at(forwarder_socket(endpoints), host, "renew", {"fault_id": 0, "arguments": {}}, LIFT_S_MAX)
+        (result,) = await asyncio.gather(asyncio.wait_for(renewal, AGENT_SILENT_S_MAX), return_exceptions=True)
+        return isinstance(result, TimeoutError)
+
+    return set(itertools.compress(hosts, await asyncio.gather(*map(is_silent, hosts))))
 
 
 class FaultForwarder:

@@ -98,10 +98,7 @@ class RemoteHosts:
     ) -> None:
         self._stopped.set()
         self._mirror.join()
-        assert self._helper.stdin is not None and self._helper.stdout is not None
-        self._helper.stdin.close()
-        self._helper.stdout.close()
-        self._helper.wait()
+        self._helper.communicate()  # it still writes Ray's messages, such as that of a lost host
         self._removal.run()
 
     def signal(self, encoded_pid: int, number: signal.Signals) -> None:

@@ -22,6 +22,7 @@ from flashblocks.chaos.checking.checker import (
     CheckReport,
     check,
 )
+from flashblocks.chaos.checking.down_instances import find_down_instances, never_connected
 from flashblocks.chaos.checking.evidence import Verdict, verdict_of
 from flashblocks.chaos.checking.failover_causes import check_failovers, measured_failovers, other_failovers
 from flashblocks.chaos.checking.fault_durations import (
@@ -46,7 +47,6 @@ from flashblocks.chaos.checking.waits import SERVED_WAIT_MS_MAX, describe_poor_s
 from flashblocks.chaos.expectation import MAY_PAUSE, RecoveryBound, StreamExpectation
 from flashblocks.chaos.history import (
     ActorRestored,
-    ConnectionChanged,
     DrillAborted,
     DrillStarted,
     EvidenceMissing,
@@ -67,6 +67,7 @@ from flashblocks.chaos.history import (
     TransactionSuperseded,
     WindowClosed,
     WindowOpened,
+    instance_of,
 )
 
 UNAFFECTED_SILENCE_S_MAX = 2.0
@@ -176,7 +177,13 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     silent_block: TracedBlock | None = None
     """The block that was being built during the longest silence."""
     unobserved: list[str] = []
-    """The streams and nodes to which the checker never connected. They are a doubt."""
+    """The streams and nodes to which the checker never connected. They are a doubt, unless they were down."""
+    down: list[str] = []
+    """The groups and edge components that were down at the end, so that their chains and streams were not checked."""
+    down_hosts: dict[str, str] = {}
+    """The host of each of them, which is empty on one machine."""
+    other_outages: list[str] = []
+    """The hosts, or on one machine the instances, of `down` that no fault in `faults` explains. `kills` counts them."""
     unread_receipts: int = 0
     """The preconfirmations whose streamed receipt was not compared, because the node did not serve the sealed one."""
 
@@ -188,7 +195,7 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def fault_count(self) -> int:
         """The number of faults. Unlike `kills`, it includes those whose observation was cut short."""
-        return max(self.kills, len(self.faults) + len(self.other_restarts))
+        return max(self.kills, len(self.faults) + len(self.other_restarts) + len(self.other_outages))
 
 
 class Silence(NamedTuple):
@@ -229,7 +236,8 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         violations += _check_unnoticed(history, runs, window, started)
     elif expect is StreamExpectation.HALTS:
         violations += _check_halted(history, runs, window, is_aborted=is_aborted)
-    violations += _check_nothing_forgotten(history, report)
+    if not is_aborted:  # an aborted run does not wait for the backlog of an outage
+        violations += _check_nothing_forgotten(history, report)
     doubts = list(report.doubts)
     has_begun = started is None or any(isinstance(event, FaultInjected | WindowOpened) for event in history)
     for reason in (event.reason for event in history if isinstance(event, DrillAborted)):
@@ -247,12 +255,14 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         violations.append(f"{OUTAGE}: no flashblock for {gap_ms_max:.0f} ms, at most {started.gap_ms_max:g} allowed")
     restarts = _other_restarts(history)
     stakes = find_stakes(history, report.outcomes)
-    unobserved = _never_connected(history)
+    down = find_down_instances(history)
+    outages = list(dict.fromkeys(host or instance for instance, host in down.by_other_means.items()))
+    unobserved = never_connected(history)
     doubts += check_fault_durations(history)
-    if unobserved:
-        doubts.append(f"the checker never connected to {', '.join(unobserved)}; {UNOBSERVED_ADVICE}")
+    if unexplained := [source for source in unobserved if instance_of(source) not in down.at_any_time]:
+        doubts.append(f"the checker never connected to {', '.join(unexplained)}; {UNOBSERVED_ADVICE}")
     if started is not None and not is_aborted:
-        doubts += check_stake(history, started, stakes, restarts)
+        doubts += check_stake(history, started, stakes, [*restarts, *down.by_other_means])
     interval_ms = (started.interval_ms if started is not None else None) or _median_interval_ms(history)
     service = measure_service(history, interval_ms)
     waits = service.waits
@@ -263,7 +273,7 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
     return DrillResult(
         drill=started.drill if started is not None else "",
         verdict=verdict_of(violations, doubts),
-        kills=len(runs) + len(restarts),
+        kills=len(runs) + len(restarts) + len(outages),
         lost=report.count(LOST_FLASHBLOCK, LOST_TRANSACTION),
         duplicates=report.count(DUPLICATE),
         gaps=report.count(GAP),
@@ -298,14 +308,12 @@ def evaluate(history: Sequence[HistoryEvent]) -> DrillResult:
         slowest_transaction=trace_transaction(waits[-1], started) if waits else None,
         silent_block=None if silence is None else trace_block(history, *silence, started),
         unobserved=unobserved,
+        down=list(down.at_end),
+        down_hosts=down.at_end,
+        other_outages=outages,
         unread_receipts=report.tally.unread_receipts,
         **_counts(history, report),
     )
-
-
-def _never_connected(history: Sequence[HistoryEvent]) -> list[str]:
-    changes = [event for event in history if isinstance(event, ConnectionChanged)]
-    return sorted({each.source for each in changes} - {each.source for each in changes if each.up})
 
 
 def _silence_since_first_fault(history: Sequence[HistoryEvent]) -> Silence | None:

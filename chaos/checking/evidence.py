@@ -11,9 +11,11 @@ from flashblocks.chaos.history import (
     EvidenceMissing,
     FlashblockSeen,
     HistoryEvent,
+    InstancesDown,
     PendingRead,
     RecordingEnded,
     RewindAnnounced,
+    instance_of,
 )
 
 Verdict = Literal["pass", "fail", "inconclusive"]
@@ -47,6 +49,7 @@ class Evidence:
         self.silent: set[str] = set()
         """The subscribers that have received nothing new since the run ended."""
         self._newest: dict[str, tuple[int, int]] = {}  # by subscriber
+        self._down: set[str] = set()
         self._reasons: list[str] = []
         self._reason_for_unread = "no node served their sealed blocks"
 
@@ -61,6 +64,8 @@ class Evidence:
         elif isinstance(event, RecordingEnded):
             self.last_block = max((number for number, _ in self._newest.values()), default=-1)
             self.silent = set(self._newest)
+        elif isinstance(event, InstancesDown):
+            self._down = set(event.hosts)
         elif isinstance(event, EvidenceMissing):
             self._reasons.append(event.reason)
         elif isinstance(event, DrillAborted):
@@ -72,10 +77,11 @@ class Evidence:
 
     def doubts(self, tally: Tally, *, needs_transactions: bool) -> list[str]:
         """Return every reason for which the run cannot pass. A check of the stream alone needs no transactions."""
+        observed = {source for source in self._newest if instance_of(source) not in self._down}
         texts = self._reasons + [
             f"{source} had nothing new after flashblock {'/'.join(map(str, self._newest[source]))}: "
             "the chain has halted, or the subscription is dead"
-            for source in sorted(self.silent)
+            for source in sorted(self.silent & (observed or self.silent))
         ]
         if tally.unchecked_flashblocks:
             texts.append(

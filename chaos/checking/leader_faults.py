@@ -147,6 +147,7 @@ def check_stake(
         return []
     is_injected = any(each.kind in IMMEDIATE_KINDS for each in faults)
     restarted = {name.partition("/")[0] for name in other_restarts}
+    restarted |= {event.group for event in history if isinstance(event, FaultInjected) and not event.actor}
     if not is_injected and restarted.isdisjoint(_deposed_groups(history)):
         return []
     return [STAKE_DISCARDED if _rewind_epochs(history) and any(each.unsealed for each in faults) else NOTHING_AT_STAKE]

@@ -10,6 +10,7 @@ from flashblocks.raft.leader_loss import CONDUCTOR
 
 HANG = "hang"
 KILL = "kill"
+DOWN = "down"
 
 
 def quorum_losses(history: Sequence[HistoryEvent]) -> list[tuple[float, float]]:
@@ -30,7 +31,7 @@ def quorum_losses(history: Sequence[HistoryEvent]) -> list[tuple[float, float]]:
             held.pop(event.run, None)
         else:
             continue
-        hung = {group for kind, groups in held.values() if kind == HANG for group in groups}
+        hung = {group for kind, groups in held.values() if kind in (HANG, DOWN) for group in groups}
         cut_off = {group for kind, groups in held.values() if kind == PARTITION for group in groups}
         largest_side = max(len(cut_off - hung), len(block.groups - cut_off - hung))
         is_lost = bool(block.groups) and 2 * largest_side <= len(block.groups)

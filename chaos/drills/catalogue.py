@@ -42,6 +42,7 @@ from flashblocks.chaos.faults.file_damage import (
 from flashblocks.chaos.faults.full_disk import FullDisk
 from flashblocks.chaos.faults.operator_actions import StandaloneOverride
 from flashblocks.chaos.faults.parameters import clock_jump, slow_disk
+from flashblocks.chaos.faults.power_off import lose_groups
 from flashblocks.chaos.faults.process import (
     ACTORS,
     HANG,
@@ -74,10 +75,12 @@ def _signal_follower(kind: str, actor: str) -> Callable[[FaultContext], Fault]:
     return lambda context: SignalFault(context.target, kind, select_victims(context.random_followers(1), actors))
 
 
-def _keep_down(leader: bool, others: int, actors: Sequence[str], hold_s: float) -> Callable[[FaultContext], Fault]:
+def _keep_down(followers: int, actor: str, hold_s: float) -> Callable[[FaultContext], Fault]:
     def fault(context: FaultContext) -> Fault:
-        affected = [context.leader] * leader + context.random_followers(others)
-        return KeepDown(context.target, select_victims(affected, actors), hold_s)
+        groups = [context.leader, *context.random_followers(followers)]
+        if actor == WHOLE_GROUP:
+            return lose_groups(context.target, [group.name for group in groups], hold_s)
+        return KeepDown(context.target, select_victims(groups, [actor]), hold_s)
 
     return fault
 
@@ -156,7 +159,7 @@ def _quorum_drills() -> list[Drill]:
             name="two-groups-dead",
             title=f"keep two of five groups, including the leader, down for {DEAD_S:.0f} s",
             row="two of five groups down",
-            fault=_keep_down(True, 1, ACTORS, DEAD_S),
+            fault=_keep_down(1, WHOLE_GROUP, DEAD_S),
             groups_min=5,
         ),
         Drill(
@@ -172,7 +175,7 @@ def _quorum_drills() -> list[Drill]:
             name="three-groups-dead",
             title=f"keep three of five groups, including the leader, down for {HALT_S:.0f} s, then restart them",
             row="three of five groups down, then restarted",
-            fault=_keep_down(True, 2, ACTORS, HALT_S),
+            fault=_keep_down(2, WHOLE_GROUP, HALT_S),
             expect=StreamExpectation.HALTS,
             groups_min=5,
         ),
@@ -180,7 +183,7 @@ def _quorum_drills() -> list[Drill]:
             name="three-conductors-dead",
             title=f"keep three of five conductors down for {HALT_S:.0f} s, then restart them",
             row="op-conductor: a majority of conductors down",
-            fault=_keep_down(True, 2, ["conductor"], HALT_S),
+            fault=_keep_down(2, "conductor", HALT_S),
             expect=StreamExpectation.HALTS,
             groups_min=5,
         ),
@@ -342,7 +345,7 @@ def _host_drills() -> list[Drill]:
 
     def behind(context: FaultContext) -> Fault:
         hold_s = BEHIND_BLOCKS * context.target.endpoints().block_time_s
-        return KeepDown(context.target, select_victims(context.random_followers(1), ACTORS), hold_s)
+        return lose_groups(context.target, [context.random_followers(1)[0].name], hold_s)
 
     clocks = [
         Drill(

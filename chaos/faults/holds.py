@@ -30,8 +30,7 @@ class Hold(Undo):
 
     def __init__(self, target: DrillTarget, kind: str) -> None:
         super().__init__()
-        directory = target.endpoints_path.absolute().with_name(f"holds-{kind}")
-        self._path = directory / f"{identify_process(os.getpid())}-{secrets.token_hex(4)}.json"
+        self._path = _directory(target, kind) / f"{identify_process(os.getpid())}-{secrets.token_hex(4)}.json"
 
     @contextmanager
     def take(self, effects: Effects, restore: Callable[..., None], *arguments: Any) -> Iterator[Effects]:
@@ -44,6 +43,18 @@ class Hold(Undo):
         with _lock(self._path.parent):
             write_file(self._path, json.dumps(effects).encode(), durable=False)
             yield _sum_holds(self._path.parent)
+
+
+def read_effects(target: DrillTarget, kind: str) -> Effects:
+    """Return the sum of all holds of a kind."""
+    if not (directory := _directory(target, kind)).exists():
+        return {}
+    with _lock(directory):
+        return _sum_holds(directory)
+
+
+def _directory(target: DrillTarget, kind: str) -> Path:
+    return target.endpoints_path.absolute().with_name(f"holds-{kind}")
 
 
 @contextmanager

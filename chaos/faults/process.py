@@ -17,7 +17,7 @@ from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.component import real_time as time
 from flashblocks.actors.component.processes import identify_process
-from flashblocks.actors.hosts.signalling import connected_cluster, has_ended, send_signal, signal_survivors
+from flashblocks.actors.hosts.signalling import arm_signal, connected_cluster, has_ended, send_signal, signal_survivors
 from flashblocks.chaos.faults.holds import Effects, Hold
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -83,6 +83,9 @@ class Fault:
 
         An effect outside this process needs an `Undo`, because a process that is killed does not get here.
         """
+
+    async def wait_until_undone(self) -> None:
+        """Wait for what `abandon` could only start."""
 
 
 def fault_events(fault: Fault, run: int, at: float) -> list[HistoryEvent]:
@@ -188,22 +191,32 @@ class KillAtFlashblock(SignalFault):
 
 
 class KeepDown(Fault):
-    """Simulate a machine outage: kill the victims and SIGSTOP each replacement that Ray starts, for `hold_s`."""
+    """Keep processes down for `hold_s`. Each replacement that Ray starts is stopped, and killed at the end.
+
+    The victims are killed at once, which closes their connections. If the fault `is_silent`, they are treated like
+    their replacements instead, so that their peers hear nothing, as after a power loss.
+    """
 
     kind = DOWN
 
-    def __init__(self, target: DrillTarget, affected: list[Victim], hold_s: float) -> None:
+    def __init__(self, target: DrillTarget, affected: list[Victim], hold_s: float, *, is_silent: bool = False) -> None:
         self.victims = affected
         self.hold_s = hold_s
         self._target = target
-        self._held_pids = {victim: victim.pid for victim in affected}
+        self._is_silent = is_silent
+        self._stopped_pids: dict[Victim, int] = {}
         self._hold_task: asyncio.Task[None] | None = None
         self._suspension = Suspension(target)
+        self._kill = Undo()  # unlike the suspension's, it does not wait for the end of a hang
 
     async def inject(self) -> None:
-        """Kill the victims, and from then on suspend each process that Ray starts in their place."""
-        for victim in self.victims:
-            send_signal(victim.pid, signal.SIGKILL)
+        """Kill or stop the victims, and from then on stop each process that Ray starts in their place."""
+        if self._is_silent:
+            arm_signal(self._kill, (victim.pid for victim in self.victims), signal.SIGKILL)
+            self._stop_new_processes()
+        else:
+            for victim in self.victims:
+                send_signal(victim.pid, signal.SIGKILL)
         self._hold_task = asyncio.create_task(self._stop_replacements())
 
     async def lift(self) -> None:
@@ -215,7 +228,8 @@ class KeepDown(Fault):
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until every victim has restarted and its group is in sync."""
-        old = {victim: pid if has_ended(pid) else victim.pid for victim, pid in self._held_pids.items()}
+        old = {victim: victim.pid for victim in self.victims}
+        old |= {victim: pid for victim, pid in self._stopped_pids.items() if has_ended(pid)}
         return await wait_until_restored(self._target, old, run)
 
     def abandon(self) -> None:
@@ -223,23 +237,28 @@ class KeepDown(Fault):
         self._release()
 
     def _release(self) -> None:
-        """Kill the stopped replacements, so that Ray starts new ones that are left to run."""
+        """Kill the stopped processes, so that Ray starts new ones that are left to run."""
         if self._hold_task is not None:
             self._hold_task.cancel()
             self._hold_task = None
+        self._kill.run()
         self._suspension.run()
 
     async def _stop_replacements(self) -> None:
         while True:
-            groups = {group.name: group for group in self._target.groups()}
-            for victim, held in self._held_pids.items():
-                pid = int(groups[victim.group].actors[victim.actor].pid or 0)
-                if pid not in (0, held):
-                    self._held_pids[victim] = pid
-                    replacements = [each for old, each in self._held_pids.items() if each != old.pid]
-                    with contextlib.suppress(DrillError):  # the next replacement is stopped in turn
-                        self._suspension.stop([pid, *replacements], then=signal.SIGKILL)
+            self._stop_new_processes()
             await asyncio.sleep(HOLD_POLL_S)
+
+    def _stop_new_processes(self) -> None:
+        pids = {(each.instance, each.component): each.process.pid for each in self._target.endpoints().components()}
+        current = {victim: pids.get((victim.group, victim.actor), 0) for victim in self.victims}
+        running = {victim: pid for victim, pid in current.items() if pid and not has_ended(pid)}
+        if not running.items() <= self._stopped_pids.items():
+            # A host that the controller cannot reach has no pids for a while, but its processes remain stopped.
+            unlisted = [pid for victim, pid in self._stopped_pids.items() if not current[victim] and not has_ended(pid)]
+            with contextlib.suppress(DrillError):  # one has just exited, so the next call stops the others
+                self._suspension.stop([*running.values(), *unlisted], then=signal.SIGKILL)
+                self._stopped_pids |= running
 
 
 class LeadershipTransfer(Fault):

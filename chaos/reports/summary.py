@@ -15,6 +15,7 @@ from flashblocks.chaos.drills.definition import DrillEntry
 from flashblocks.chaos.expectation import RecoveryBound
 from flashblocks.chaos.faults.process import ACTORS
 from flashblocks.chaos.history import FailoverTraced
+from flashblocks.chaos.hosts import describe_instances
 from flashblocks.chaos.reports.result_store import pretty_json
 from flashblocks.tracing.pause import PAUSE, PAUSE_MEANING, explain_pause, format_silence, is_delay
 
@@ -126,8 +127,10 @@ def _format_violations(result: DrillResult) -> list[str]:
 
 
 def format_experience(result: DrillResult) -> list[str]:
-    """Return the lines on the stake, the longest silence, the service levels, and unread receipts."""
+    """Return the lines on what was down, the stake, the longest silence, the service levels, and unread receipts."""
     lines = _format_stakes(result)
+    if result.down:
+        lines.insert(0, f"down at the end, so not observed: {describe_instances(result.down_hosts)}")
     if (silence_ms := result.longest_silence_ms) is not None:
         meaning = " between two flashblocks" if is_delay(silence_ms, result.interval_ms) else ""
         lines.append(format_silence(silence_ms, result.interval_ms) + meaning)
@@ -250,6 +253,8 @@ def _details(result: DrillResult, bound: RecoveryBound | None) -> list[str]:
         lines += [f"fault {each.run}: {each}" for each in result.faults]
     if result.other_restarts:
         lines.append(f"restarted by other means, such as ray.kill or a crash: {', '.join(result.other_restarts)}")
+    if result.other_outages:
+        lines.append(f"taken down by other means: {', '.join(result.other_outages)}")
     if result.other_failovers:
         lines.append(f"failovers with another cause: {'; '.join(result.other_failovers)}")
     lines += format_pauses(result)

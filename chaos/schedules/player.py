@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from flashblocks.actors.component import real_time as time
 from flashblocks.chaos.schedules.schedule import Schedule
 from flashblocks.chaos.schedules.steps import FOLLOWER, LEADER, AnyStep, Transfer
-from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.chaos.target import DrillError, DrillTarget, HostDown
 
 LEADER_S_MAX: Final = 1.0
 """How long a step waits for a failover. After that, the group that led last counts as the leader."""
@@ -121,7 +121,8 @@ class Player:
         try:
             return step.inject(self._chain, victim)
         except DrillError as error:
-            if not isinstance(step, Transfer):  # a leader refuses while other faults leave it no healthy successor
+            # A leader refuses a transfer while other faults leave it no healthy successor.
+            if not isinstance(step, Transfer) and not isinstance(error, HostDown):
                 raise
             self._steps[index] = replace(step, hit=victim, skipped=str(error))
             return None

@@ -128,7 +128,7 @@ def _attach(config: pytest.Config, name: str) -> Iterator[Chain]:
             with turns.timeout_paused():
                 cleanup.wait_for_recovery(chain)
         if chain in turns.unrecovered:
-            chain.wait_until_healthy()
+            chain.wait_for_survivors()
 
 
 def _start_chain(config: pytest.Config) -> Iterator[Chain]:

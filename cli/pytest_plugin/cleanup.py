@@ -75,7 +75,7 @@ class CleanupPlugin(ChainObserver):
         # A test that has an actor's handle may have called `ray.kill`.
         if (chain.name in self._disturbed or self._is_connected) and not self._held(chain):
             self._disturbed.discard(chain.name)
-            chain.wait_until_healthy()
+            chain.wait_for_survivors()
 
     @pytest.hookimpl(hookwrapper=True)  # pytest 7 may come with a pluggy that lacks `wrapper`
     def pytest_fixture_setup(self, request: pytest.FixtureRequest) -> Generator[None, Result[Any], None]:

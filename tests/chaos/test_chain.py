@@ -203,10 +203,10 @@ def test_exception_undoes_faults_and_stops_the_load(chain, error):
     assert not report.passed
 
 
-def test_report_of_a_failed_assertion_counts_its_preconfirmations_as_unchecked(chain):
-    with pytest.raises(AssertionError), chain.checked(expect="halts") as report:
-        raise AssertionError("my invariant")
-    assert report.violations == ["given up: AssertionError('my invariant')"]
+def test_report_after_ctrl_c_counts_its_preconfirmations_as_unchecked(chain):
+    with pytest.raises(KeyboardInterrupt), chain.checked(expect="halts") as report:
+        raise KeyboardInterrupt
+    assert report.result.verdict == "inconclusive"
     assert report.result.unchecked == report.result.preconfirmations > 0
     assert "the run ended before their sealed blocks were read" in repr(report)
     assert "nothing was tested" not in repr(report)

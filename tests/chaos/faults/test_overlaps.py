@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -12,6 +13,7 @@ import psutil
 import pytest
 
 from flashblocks.actors.component.processes import is_alive, is_killed
+from flashblocks.chaos.api import ClusterError
 from flashblocks.chaos.faults.process import ACTORS, KeepDown, select_victims
 from tests.chaos.scripted_cluster import scripted_chain
 from tests.support.waiting import wait_until
@@ -178,3 +180,42 @@ def test_hang_and_outage_do_not_end_each_other(chain, start):
         assert is_stopped(successor)
     outage.wait()
     assert not is_stopped(successor) and not is_killed(successor)
+
+
+@pytest.mark.extended
+def test_group_that_is_powered_off_is_silent_takes_no_other_fault_and_restarts(chain, pids, start):
+    with chain.power_off(chain.groups()[1].host):
+        wait_until(lambda: stopped(pids) == set(ACTORS))
+        assert GROUP not in [group.name for group in chain.followers()]
+        for aim in (chain.kill, chain.hang, chain.power_off, chain.transfer):
+            with pytest.raises(ClusterError, match=f"{GROUP} is powered off"):
+                aim(GROUP)
+        assert not any(map(is_killed, pids.values()))
+        os.kill(pids["builder"], signal.SIGKILL)
+        successor = start("builder")
+        wait_until(lambda: is_stopped(successor))
+    assert all(map(is_killed, [*pids.values(), successor]))
+    assert GROUP in [group.name for group in chain.followers()]
+
+
+@pytest.mark.release
+def test_hang_neither_ends_a_power_off_nor_keeps_it_from_restarting(chain, pids):
+    hang = chain.hang(GROUP, "builder")
+    with chain.hang(GROUP, "op-node"):
+        with chain.power_off(GROUP):
+            hang.lift()
+            wait_until(lambda: stopped(pids) == set(ACTORS))
+        assert all(map(is_killed, pids.values()))
+
+
+@pytest.mark.extended
+def test_checked_begins_and_ends_while_a_group_is_powered_off(chain, pids, monkeypatch):
+    async def component_status(entry):
+        return None
+
+    monkeypatch.setattr(chain.target, "component_status", component_status)
+    with chain.power_off(GROUP):
+        with chain.checked() as report:
+            pass
+        assert stopped(pids) == set(ACTORS)
+    assert report.passed and report.result.down == [GROUP], report

@@ -116,7 +116,7 @@ def flashblocks(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         with scripted_chain(path, patch, OBSERVERS) as chain, scripted_chain(path, patch, OBSERVERS) as same:
             chain.call = call
-            chain.wait_until_healthy = lambda: pytest.fail("waits although a fixture holds a fault")
+            chain.wait_for_survivors = lambda: pytest.fail("waits although a fixture holds a fault")
             same.inject(NotedFault())
             yield chain
 
@@ -146,7 +146,7 @@ def flashblocks(tmp_path_factory):
     path = write_endpoints(tmp_path_factory.mktemp("chain") / "endpoints.json")
     with pytest.MonkeyPatch.context() as patch, scripted_chain(path, patch, OBSERVERS) as chain:
         chain.call = lambda method, *_: method == "evm_snapshot"
-        chain.wait_until_healthy = stay_unhealthy
+        chain.wait_for_survivors = stay_unhealthy
         yield chain
 
 
