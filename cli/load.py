@@ -92,13 +92,14 @@ def run(options: argparse.Namespace) -> int:
 
 def _print_hops(name: str | None, since: float) -> None:
     """Print the hops of the cluster's transactions since a Unix time. A failure does not change the load's verdict."""
+    from flashblocks.cli.times import Period
     from flashblocks.cli.trace.source import open_source
     from flashblocks.cli.trace.summary import format_transactions, read_summary
     from flashblocks.tracing.names import SEND
 
     try:
         with open_source(name) as source:
-            summary = read_summary(source, time.time() - since, is_running=True, kinds=(SEND,))
+            summary = read_summary(source, Period(since, time.time()), is_running=True, kinds=(SEND,))
     except CommandError as error:
         print_notice(f"the traces were not summarized: {error}")
     else:
@@ -120,17 +121,19 @@ def _rate_and_duration(options: argparse.Namespace) -> tuple[float, float]:
 
 
 def _print_report(report: dict[str, Any], *, has_stream: bool) -> None:
+    from flashblocks.chaos.checking.service_levels import P99_SAMPLES_MIN
+
     preconfirmed = f"preconfirmed {report['preconfirmed']}, " if has_stream else ""
     print_line(
         f"sent {report['sent']} of {report['due']} scheduled (target {report['tps_wanted']:g}/s)\n"
         f"{preconfirmed}sealed {report['sealed']} ({report['tps_sealed']:g}/s), {report['mgas_per_s_sealed']:g} Mgas/s"
     )
-    for key, label in (
-        ("accepted_ms", "scheduled → accepted"),
-        ("preconfirmed_ms", "scheduled → preconfirmed"),
-        ("sealed_ms", "scheduled → sealed"),
+    for key, count, label in (
+        ("accepted_ms", report["sent"], "scheduled → accepted"),
+        ("preconfirmed_ms", report["preconfirmed"], "scheduled → preconfirmed"),
+        ("sealed_ms", report["sealed"], "scheduled → sealed"),
     ):
-        values = report[key]
+        values = {name: value for name, value in report[key].items() if name != "p99" or count >= P99_SAMPLES_MIN}
         if values:
             print_line(f"  {label:<26}" + "  ".join(f"{name} {value:6.0f}" for name, value in values.items()) + " ms")
     for key, label in (

@@ -6,7 +6,6 @@ EVENTS = "events"
 # Attributes
 GROUP = "service.instance.id"
 NAMESPACE = "service.namespace"
-RELEASE = "service.version"
 TX_HASH = "tx.hash"
 TX_SENDER = "tx.sender"
 PAYLOAD_ID = "payload.id"

@@ -69,12 +69,12 @@ class StageSummary(msgspec.Struct, frozen=True):
 
 
 def read_files(directory: Path, needle: str = "", pattern: str = TRACE_FILES) -> list[Span]:
-    """Read the spans of all batches under `directory` that contain `needle`.
+    """Read the spans of all batches under `directory`, or in that file, that contain `needle`.
 
     Duplicates and corrupt lines are skipped.
     """
     found: dict[tuple[str, str, str], Span] = {}
-    for path in sorted(directory.glob(pattern)):
+    for path in [directory] if directory.is_file() else sorted(directory.glob(pattern)):
         try:
             content = path.read_bytes()
         except OSError:
@@ -116,7 +116,7 @@ def spans_from_otlp(batch: Mapping[str, Any]) -> Iterator[Span]:
                     error=(status.get("message") or str(attributes.get(names.OUTCOME, "error"))) if failed else None,
                     links=tuple((link["traceId"], link["spanId"]) for link in span.get("links", [])),
                     cluster=str(resource_attributes.get(names.CLUSTER, "")),
-                    release=str(resource_attributes.get(names.RELEASE, "")),
+                    release=str(resource_attributes.get("service.version", "")),
                 )
 
 
@@ -150,7 +150,7 @@ def spans_to_otlp(spans: Iterable[Span]) -> dict[str, Any]:
 
 
 def _process_tags(span: Span) -> dict[str, str]:
-    optional = {names.CLUSTER: span.cluster, names.RELEASE: span.release}
+    optional = {names.CLUSTER: span.cluster, "service.version": span.release}
     return {names.GROUP: span.instance} | {name: value for name, value in optional.items() if value}
 
 
@@ -207,7 +207,7 @@ def spans_from_jaeger(response: Mapping[str, Any]) -> Iterator[Span]:
                 error=str(tags.get("otel.status_description") or tags.get(names.OUTCOME, "error")) if failed else None,
                 links=tuple((each["traceID"], each["spanID"]) for each in references if each["refType"] != "CHILD_OF"),
                 cluster=str(resource_attributes.get(names.CLUSTER, "")),
-                release=str(resource_attributes.get(names.RELEASE, "")),
+                release=str(resource_attributes.get("service.version", "")),
             )
 
 

@@ -43,6 +43,11 @@ class Row(msgspec.Struct, frozen=True):
     count: int
     p50_ms: float
     p99_ms: float
+    p10_ms: float | None = None
+    p90_ms: float | None = None
+    max_ms: float | None = None
+    samples: int | None = None
+    """How many of the traces are independent. The transactions of one flashblock share most hops, and count as one."""
 
 
 class Slowest(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,6 +80,8 @@ class Section(msgspec.Struct, frozen=True, kw_only=True):
     hops: list[Row] = []
     total: Row | None = None
     slowest: Slowest | None = None
+    typical_trace_id: str | None = None
+    """The trace whose hops are nearest to their p50."""
     waiting: int = 0
     """How many transactions had waited for more than a second at the end, and are therefore not counted above."""
     longest_wait_ms: float = 0.0
@@ -90,6 +97,10 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     blocks: Section
     failovers: Section
     notes: list[str]
+    releases: list[str] = []
+    """The releases of the processes that recorded the traces."""
+    data_dir: str | None = None
+    """The directory that was read, if one had all the spans."""
 
 
 class _Trace(NamedTuple):
@@ -98,6 +109,12 @@ class _Trace(NamedTuple):
     weight: float
     missing_stages: frozenset[str]
     aligned: Aligned
+
+
+class _Sample(NamedTuple):
+    seconds: float
+    weight: float
+    trace: _Trace
 
 
 def summarize(window: Window, kinds: Collection[str] = tuple(STAGES)) -> Summary:
@@ -145,13 +162,15 @@ def summarize(window: Window, kinds: Collection[str] = tuple(STAGES)) -> Summary
             f"No time of a fault is known for {unknown} of {failovers.count} failovers, so their detect may include "
             "time in which the old leader still worked."
         )
+    counted = [trace for own in traces.values() for trace in own]
     return Summary(
-        since=window.since,
+        since=window.since or min((trace.root.start for trace in counted), default=window.until),
         until=window.until,
         transactions=transactions,
         blocks=blocks,
         failovers=failovers,
         notes=notes,
+        releases=sorted({span.release for trace in counted for span in trace.aligned.spans} - {""}),
     )
 
 
@@ -249,18 +268,19 @@ def _section(traces: Sequence[_Trace], estimated_count: int) -> Section:
     if not traces:
         return Section()
     rows = [
-        _row(hop, values)
+        _row(hop, samples)
         for hop in (RECEIVE, *map(hop_name, STAGES[traces[0].root.name]))
-        if (values := [(trace.hops[hop], trace.weight) for trace in traces if hop in trace.hops])
+        if (samples := _sample_hop(hop, [trace for trace in traces if hop in trace.hops], traces))
     ]
-    rows.append(_row(REST, [(trace.hops[REST], trace.weight) for trace in _prefer_complete(traces)]))
+    rows.append(_row(REST, _sample_hop(REST, _prefer_complete(traces), traces)))
     return Section(
         count=len(traces),
         estimated_count=estimated_count,
         incomplete=sum(bool(trace.missing_stages) for trace in traces),
         hops=rows,
-        total=_row("total", [(trace.root.seconds, trace.weight) for trace in traces]),
+        total=_row("total", [_Sample(trace.root.seconds, trace.weight, trace) for trace in traces]),
         slowest=_find_slowest(traces, rows) if len(traces) > 1 else None,
+        typical_trace_id=_find_typical(traces, rows),
     )
 
 
@@ -269,9 +289,49 @@ def _prefer_complete(traces: Sequence[_Trace]) -> Sequence[_Trace]:
     return [trace for trace in traces if not trace.missing_stages] or traces
 
 
-def _row(hop: str, values: list[tuple[float, float]]) -> Row:
-    values.sort()
-    return Row(hop, len(values), _ms(_percentile(values, 0.5)), _ms(_percentile(values, 0.99)))
+def _sample_hop(hop: str, measured: Sequence[_Trace], traces: Sequence[_Trace]) -> list[_Sample]:
+    """Return a hop's duration in the `measured` ones of all `traces`.
+
+    A slow transaction's root is kept more often than its hops. So that this does not hide the slow ones, a measured
+    transaction also stands for the unmeasured ones of its kind.
+    """
+
+    def is_slow(trace: _Trace) -> bool:
+        return trace.root.name == names.SEND and trace.root.seconds > SLOW_S
+
+    def weigh(some: Sequence[_Trace], slow: bool) -> float:
+        return math.fsum(trace.weight for trace in some if is_slow(trace) == slow)
+
+    scales = {slow: weigh(traces, slow) / weigh(measured, slow) for slow in set(map(is_slow, measured))}
+    return [_Sample(trace.hops[hop], trace.weight * scales[is_slow(trace)], trace) for trace in measured]
+
+
+def _row(hop: str, samples: Sequence[_Sample]) -> Row:
+    values = sorted((sample.seconds, sample.weight) for sample in samples)
+    return Row(
+        hop,
+        len(values),
+        p50_ms=_ms(_percentile(values, 0.5)),
+        p99_ms=_ms(_percentile(values, 0.99)),
+        p10_ms=_ms(_percentile(values, 0.1)),
+        p90_ms=_ms(_percentile(values, 0.9)),
+        max_ms=_ms(values[-1][0]),
+        samples=len({_independent_part(sample.trace.root) for sample in samples}),
+    )
+
+
+def _independent_part(root: Span) -> object:
+    """Return what identifies a transaction's flashblock, or any other trace itself."""
+    if root.name == names.SEND and names.BLOCK_NUMBER in root.attributes:
+        return root.attributes[names.BLOCK_NUMBER], root.attributes.get(names.FLASHBLOCK_INDEX)
+    return root.trace_id
+
+
+def _find_typical(traces: Sequence[_Trace], rows: Sequence[Row]) -> str:
+    def distance(trace: _Trace) -> float:
+        return sum(abs(1000 * trace.hops.get(row.hop, 0.0) - row.p50_ms) / (1 + row.p50_ms) for row in rows)
+
+    return min(_prefer_complete(traces), key=distance).root.trace_id
 
 
 def _percentile(values: Sequence[tuple[float, float]], share: float) -> float:

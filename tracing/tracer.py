@@ -246,7 +246,7 @@ def _resource(component: str, group: str, namespace: str) -> Resource:
     if run_name():
         attributes[names.RUN] = run_name().hex()
     resource = Resource.create(attributes | ({names.NAMESPACE: namespace} if namespace else {}))
-    return Resource({names.RELEASE: package_version()}).merge(resource)  # OTEL_RESOURCE_ATTRIBUTES may name another
+    return Resource({"service.version": package_version()}).merge(resource)  # OTEL_RESOURCE_ATTRIBUTES may name another
 
 
 def create_tracer(

@@ -26,6 +26,7 @@ One such batch proves nothing, because some spans, such as a block's root, are r
 LEAD_S = 3.0
 """How long before a window its traces usually begin. The spans of that time are read at once."""
 END_TIME = re.compile(rb'"endTimeUnixNano": ?"?(\d{1,20})')
+START_TIME = re.compile(rb'"startTimeUnixNano": ?"?(\d{1,20})')
 HOP_STAGES = frozenset(stage for stages in STAGES.values() for stage in stages)
 KEPT_ATTRIBUTES = (names.CLOCK_OFFSET_MS, names.CLOCK_SPREAD_MS)
 
@@ -62,13 +63,17 @@ def _read_from(earliest: float, directory: Path, since: float, until: float) -> 
             old_batches = old_batches + 1 if ended < earliest - LATE_S else 0
             if old_batches == OLD_BATCHES_MAX:
                 break
-            if ended >= earliest:
+            if ended >= earliest and not (ended > until + LATE_S and _began_after(line, until + LATE_S)):
                 window.spans += roots_and_hops(parse_line(line))
         if _has_lost_files(paths):
             whole_since = max(whole_since, ended)
     if whole_since > since:
         window.notes.append(f"Only the last {max(0, until - whole_since):.0f} s are whole; older files were deleted.")
     return window
+
+
+def _began_after(line: bytes, at: float) -> bool:
+    return min(map(int, START_TIME.findall(line)), default=0) / 1e9 > at
 
 
 def read_batches(directory: Path, since: float, until: float = math.inf) -> Iterator[tuple[Path, list[bytes]]]:

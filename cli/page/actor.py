@@ -310,11 +310,13 @@ class Page:
 
 
 def _read_hops(data_dir: Path) -> Any:
+    from flashblocks.chaos.checking.service_levels import P99_SAMPLES_MIN
     from flashblocks.tracing.summary import summarize
     from flashblocks.tracing.window import read_window
 
     until = time.time() - EXPORT_S
-    return msgspec.to_builtins(summarize(read_window(data_dir, until - HOPS_WINDOW_S, until)).transactions)
+    section = summarize(read_window(data_dir, until - HOPS_WINDOW_S, until)).transactions
+    return msgspec.to_builtins(section) | {"p99_samples_min": P99_SAMPLES_MIN}
 
 
 def _read_failovers(data_dir: Path) -> list[dict[str, Any]]:

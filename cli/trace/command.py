@@ -20,7 +20,7 @@ from flashblocks.actors.component.urls import url_argument
 from flashblocks.actors.hosts.start import find_clusters
 from flashblocks.cli.discovery import add_name_option, find_cluster, is_url
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
-from flashblocks.cli.times import duration_argument
+from flashblocks.cli.times import PERIOD_EXAMPLES, duration_argument, parse_period
 from flashblocks.cli.trace.last_failover import wait_for_last_failover
 from flashblocks.tracing.cluster_variables import EXPORT_S
 from flashblocks.tracing.pause import PAUSE_MEANING, format_pause
@@ -32,8 +32,10 @@ if TYPE_CHECKING:
 
 LAST_FAILOVER = "last-failover"
 SUMMARY = "summary"
+COMPARE = "compare"
+KINDS = ("transactions", "blocks", "failovers")
 TRACE_ID_BYTES = 16
-SUBJECTS = f"a transaction hash, a block number or hash, a trace id, {LAST_FAILOVER}, or {SUMMARY}"
+SUBJECTS = f"a transaction hash, a block number or hash, a trace id, {LAST_FAILOVER}, {SUMMARY}, or {COMPARE}"
 LAST_S = 60.0
 POLL_S = 0.2
 EXPORT_S_MAX = 5.0
@@ -52,17 +54,32 @@ MULTI_HOST_HINT = "each host keeps only its own spans; without --data-dir, all h
 OTHER_MACHINE_HINT = "run the command where it was printed, such as on the head after: ray attach cluster.yaml -p 16686"
 
 
-def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
+def configure(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
     """Add the options of ``flashblocks trace`` to *parser*."""
     parser.description = (
         f"Show where the time of a transaction, block or failover was spent. '{SUMMARY}' prints each hop's count, p50 "
-        "and p99 in recent traces, the hop in which the slowest 1 % spend their extra time, and an example."
+        "and p99 in recent traces, the hop in which the slowest 1 % spend their extra time, and an example. "
+        f"'{COMPARE}' exits with 1 if a hop got worse, and with 2 if it has too few samples or cannot read them."
     )
+    is_comparison = COMPARE in arguments  # argparse would leave optional arguments empty if an option precedes them
     parser.add_argument(
         "what",
-        nargs="?",  # `--open` or `--jaeger` may have taken it
-        metavar=f"TXHASH|BLOCK|{LAST_FAILOVER}|{SUMMARY}",
+        nargs=None if is_comparison else "?",  # `--open` or `--jaeger` may have taken it
+        metavar=f"TXHASH|BLOCK|{LAST_FAILOVER}|{SUMMARY}|{COMPARE}",
         help=f"what to show: {SUBJECTS}",
+    )
+    parser.add_argument(
+        "runs",
+        nargs="+" if is_comparison else "*",
+        metavar="RUN|PERIOD",
+        help=f"for {SUMMARY}, a period such as {PERIOD_EXAMPLES}; for {COMPARE}, BEFORE and AFTER, each a period, a "
+        "saved summary or a directory with trace files (default: the last seconds; see --last)",
+    )
+    parser.add_argument(
+        "--of",
+        choices=KINDS,
+        default=argparse.SUPPRESS,
+        help=f"the traces to {COMPARE} (default: {KINDS[0]})",
     )
     parser.add_argument(
         "--last",
@@ -70,7 +87,7 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         default=argparse.SUPPRESS,
         metavar="DURATION",
         help=f"summarize the traces of this period, such as 10s or 5m, before now or before the cluster stopped "
-        f"(default: {LAST_S:g}s)",
+        f"(default: {LAST_S:g}s, or all of a directory to {COMPARE})",
     )
     add_name_option(parser)
     parser.add_argument(
@@ -101,9 +118,11 @@ def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
         metavar="FILE",
         type=Path,
         help="also write the trace to this file as OTLP JSON, which Jaeger's UI can open; the extra key 'data' "
-        "is for Jaeger 1.x (default: do not save)",
+        f"is for Jaeger 1.x. A {SUMMARY} is written with its examples, for {COMPARE} (default: do not save)",
     )
-    parser.add_argument("--json", action="store_true", help="print the full trace or the summary as JSON")
+    parser.add_argument(
+        "--json", action="store_true", help="print the full trace, the summary or the comparison as JSON"
+    )
 
 
 def _parse_jaeger_url(text: str) -> str:
@@ -119,12 +138,9 @@ def run(options: argparse.Namespace) -> int:
 
     if options.what is None:
         _take_subject_from_option(options)
-    if options.what == SUMMARY and options.open is not None:
-        raise CommandError(f"--open shows one trace, so it does not apply to {SUMMARY}", status=2)
-    if options.what == SUMMARY and options.save is not None:
-        raise CommandError(f"--save writes one trace, so it does not apply to {SUMMARY}; use --json", status=2)
-    if options.what != SUMMARY and "last" in options:
-        raise CommandError(f"--last applies only to: flashblocks trace {SUMMARY}", status=2)
+    _check_options(options)
+    if options.what == COMPARE:
+        return _compare(options)
     names_no_source = options.name is None and options.data_dir is None and options.jaeger is None
     trace_id = parse_hex(options.what, [TRACE_ID_BYTES])
     if names_no_source and trace_id and (cached := open_cached_trace(trace_id.hex())):
@@ -132,8 +148,35 @@ def run(options: argparse.Namespace) -> int:
         return 0
     with open_source(options.name, options.data_dir, options.jaeger) as source:
         show = _show_summary if options.what == SUMMARY else _show_trace
-        show(source, _running_cluster(options), options)
+        show(source, _running_cluster(options.name, options.data_dir), options)
     return 0
+
+
+def _check_options(options: argparse.Namespace) -> None:
+    """Raise CommandError for an argument that does not apply to the subject."""
+    if options.what in (SUMMARY, COMPARE) and options.open is not None:
+        raise CommandError(f"--open shows one trace, so it does not apply to {options.what}", status=2)
+    if options.what == COMPARE and options.save is not None:
+        raise CommandError(f"--save does not apply to {COMPARE}; use --json", status=2)
+    if options.what not in (SUMMARY, COMPARE) and "last" in options:
+        raise CommandError(f"--last applies only to {SUMMARY} and {COMPARE}", status=2)
+    if options.what != COMPARE and "of" in options:
+        raise CommandError(f"--of applies only to {COMPARE}", status=2)
+    if surplus := options.runs[{SUMMARY: int("last" not in options), COMPARE: 2}.get(options.what, 0) :]:
+        raise CommandError(f"unexpected arguments: {' '.join(surplus)}; put a period with spaces in quotes", status=2)
+
+
+def _compare(options: argparse.Namespace) -> int:
+    from flashblocks.cli.trace.compare import SideReader, show_comparison
+
+    kind = getattr(options, "of", KINDS[0])
+    sides = SideReader(options, kind, lambda data_dir: _running_cluster(options.name, data_dir) is not None)
+    try:
+        before, *others = map(sides.read, options.runs)
+        after = others[0] if others else sides.read_latest(getattr(options, "last", LAST_S), before.summary)
+        return show_comparison(before, after, kind, as_json=options.json)
+    except CommandError as error:
+        raise CommandError(str(error), status=2) from None  # 1 means that a hop got worse
 
 
 def _is_subject(text: str) -> bool:
@@ -152,9 +195,20 @@ def _take_subject_from_option(options: argparse.Namespace) -> None:
 
 
 def _show_summary(source: Source, cluster: RunDirectory | None, options: argparse.Namespace) -> None:
-    from flashblocks.cli.trace.summary import format_summary, read_summary
+    from flashblocks.cli.trace.saved_summary import save_summary
+    from flashblocks.cli.trace.summary import format_summary, last_period, read_summary
 
-    summary = read_summary(source, getattr(options, "last", LAST_S), is_running=cluster is not None)
+    is_running = cluster is not None
+    if options.runs:
+        try:
+            period = parse_period(options.runs[0], time.time())
+        except ValueError as error:
+            raise CommandError(str(error), status=2) from None
+    else:
+        period = last_period(source, getattr(options, "last", LAST_S), is_running=is_running)
+    summary = read_summary(source, period, is_running=is_running)
+    if options.save is not None:
+        save_summary(options.save, summary, source)
     if options.json:
         print_json(msgspec.to_builtins(summary))
     else:
@@ -210,15 +264,15 @@ def _refuse_if_waiting(cluster: RunDirectory, tx_hash: str) -> None:
         time.sleep(POLL_S)
 
 
-def _running_cluster(options: argparse.Namespace) -> RunDirectory | None:
+def _running_cluster(name: str | None, data_dir: Path | None) -> RunDirectory | None:
     """Return the selected cluster if it is running, and so may still be recording the trace."""
     running = find_clusters()
-    if options.data_dir is not None:
+    if data_dir is not None:
         states = ((cluster, cluster.read_state()) for cluster in running.values())
-        wanted = options.data_dir.resolve()
+        wanted = data_dir.resolve()
         return next((cluster for cluster, state in states if state and Path(state.data_dir).resolve() == wanted), None)
-    if options.name is not None:
-        return running.get(options.name)
+    if name is not None:
+        return running.get(name)
     return find_cluster(None) if running else None
 
 

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import shlex
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 
 import msgspec
 
 from flashblocks.actors.component.terminal import wrap
+from flashblocks.chaos.checking.service_levels import P99_SAMPLES_MIN
 from flashblocks.cli.output import CommandError
-from flashblocks.cli.trace.source import Source, TraceFiles
+from flashblocks.cli.times import Period, format_time
+from flashblocks.cli.trace.source import HostFiles, Source, TraceFiles
 from flashblocks.tracing.cluster_variables import EXPORT_S
 from flashblocks.tracing.hops import STAGES
 from flashblocks.tracing.pause import PAUSE, format_pause
@@ -20,25 +22,34 @@ from flashblocks.wire.urls import redact_secrets
 
 WIDTH = 80
 HOP_CELLS = 22
-BAR_CELLS = 26
+BAR_CELLS = 18
 FAILOVERS_SHOWN_MAX = 5
-EMPTY_HINT = "Try a longer --last, or check that tracing is on."
+EMPTY_HINT = "Try a longer period, or check that tracing is on."
 
 
-def read_summary(source: Source, last_s: float, *, is_running: bool, kinds: Collection[str] = tuple(STAGES)) -> Summary:
-    """Summarize the last seconds: before now, or before the newest span in a stopped cluster's files.
+def last_period(source: Source, last_s: float, *, is_running: bool) -> Period:
+    """Return the last seconds: before now, or before the newest span in a stopped cluster's files.
 
     Raises:
-        CommandError: If a stopped cluster has no trace files, or Jaeger fails.
+        CommandError: If a stopped cluster has no trace files.
     """
-    until: float | None = time.time()
-    if is_running:
-        time.sleep(EXPORT_S)
-    elif isinstance(source, TraceFiles):
-        until = last_span_time(source.directory)
+    until = last_span_time(source.directory) if isinstance(source, TraceFiles) and not is_running else time.time()
     if until is None:
         raise CommandError(f"no traces {source.location}")
-    summary = summarize(source.read_window(max(0.0, until - last_s), until), kinds)
+    return Period(max(0.0, until - last_s), until)
+
+
+def read_summary(
+    source: Source, period: Period, *, is_running: bool, kinds: Collection[str] = tuple(STAGES)
+) -> Summary:
+    """Summarize a period, after a running cluster has exported its spans. Raises CommandError if Jaeger fails."""
+    since, until = period
+    if is_running:
+        until = max(since, min(until, time.time()))
+        time.sleep(min(EXPORT_S, max(0.0, until + EXPORT_S - time.time())))
+    summary = summarize(source.read_window(since, until), kinds)
+    if isinstance(source, TraceFiles) and not isinstance(source, HostFiles):
+        summary = msgspec.structs.replace(summary, data_dir=str(source.directory.resolve()))
     if summary.transactions.count or summary.transactions.waiting or summary.blocks.count or summary.failovers.count:
         return summary
     empty = f"This window has no finished traces {source.location}. {EMPTY_HINT}"
@@ -48,12 +59,13 @@ def read_summary(source: Source, last_s: float, *, is_running: bool, kinds: Coll
 def format_summary(summary: Summary, **source_options: object) -> list[str]:
     """Return the lines of the table. The commands for the examples repeat the *source_options* that are not None."""
     trace_options = format_options(**source_options)
-    until = time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(summary.until))
-    lines = [f"Traces of the {round(summary.until - summary.since, 1):g} s before {until}"]
+    length = f"{round(summary.until - summary.since, 1):g} s"
+    lines = [f"Traces of the {length} before {format_time(summary.until)}{describe_releases(summary)}"]
     sections = {"transactions": summary.transactions, "blocks": summary.blocks, "failovers": summary.failovers}
     for kind, section in sections.items():
         lines += ["", *_format_section(kind, section, trace_options)]
-    return [*lines, *[""] * bool(summary.notes), *_format_notes(summary)]
+    notes = _format_notes(summary)
+    return [*lines, *[""] * bool(notes), *notes]
 
 
 def format_transactions(summary: Summary, **source_options: object) -> list[str]:
@@ -71,8 +83,30 @@ def format_options(**options: object) -> str:
     )
 
 
+def describe_releases(summary: Summary) -> str:
+    """Return the releases that recorded the traces as the end of a line, or nothing if they are unknown."""
+    return f", release {' and '.join(summary.releases)}" if summary.releases else ""
+
+
+def printable_p99_ms(row: Row) -> float | None:
+    """Return a row's p99, or None if it has too few traces for one."""
+    return row.p99_ms if row.count >= P99_SAMPLES_MIN else None
+
+
+def format_p99(row: Row) -> str:
+    """Return a row's p99 for a table, or a dash."""
+    return "–" if printable_p99_ms(row) is None else f"{row.p99_ms:.1f}"
+
+
+def explain_missing_p99(sections: Iterable[Section]) -> list[str]:
+    """Return a note if a table of these sections has a dash in place of a p99."""
+    is_missing = any(printable_p99_ms(row) is None for section in sections for row in section.hops)
+    return [f"A p99 needs {P99_SAMPLES_MIN} traces."] if is_missing else []
+
+
 def _format_notes(summary: Summary) -> list[str]:
-    return [line for note in summary.notes for line in wrap(note, WIDTH).splitlines()]
+    notes = [*summary.notes, *explain_missing_p99((summary.transactions, summary.blocks, summary.failovers))]
+    return [line for note in notes for line in wrap(note, WIDTH).splitlines()]
 
 
 def _format_section(kind: str, section: Section, trace_options: str) -> list[str]:
@@ -80,7 +114,7 @@ def _format_section(kind: str, section: Section, trace_options: str) -> list[str
     waiting = [f"  Still waiting: {section.waiting:,}, the oldest for {longest_s:.1f} s."] if section.waiting else []
     if section.total is None:
         return [f"{kind}: none {'ended' if waiting else 'traced'}", *waiting]
-    lines = [f"{kind:<{HOP_CELLS}}{'count':>8}{'p50 ms':>10}{'p99 ms':>10}"]
+    lines = [f"{kind:<{HOP_CELLS}}{'count':>8}{'p50 ms':>10}{'p99 ms':>10}{'max ms':>10}"]
     hops = [_format_row(row, row.p50_ms / (section.total.p50_ms or 1)) for row in section.hops]
     if kind == "failovers":
         lines += [_format_row(msgspec.structs.replace(section.total, hop=PAUSE), 0), *hops]
@@ -106,4 +140,5 @@ def _format_waits(section: Section) -> Iterator[str]:
 
 def _format_row(row: Row, share: float) -> str:
     bar = "█" * round(min(1.0, share) * BAR_CELLS)
-    return f"  {row.hop:<{HOP_CELLS - 2}}{row.count:>8,}{row.p50_ms:>10.1f}{row.p99_ms:>10.1f}  {bar}".rstrip()
+    figures = f"{row.count:>8,}{row.p50_ms:>10.1f}{format_p99(row):>10}{row.max_ms:>10.1f}"
+    return f"  {row.hop:<{HOP_CELLS - 2}}{figures}  {bar}".rstrip()

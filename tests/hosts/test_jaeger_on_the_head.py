@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -118,3 +119,34 @@ def test_jaeger_from_up_to_down(site: Deployment) -> None:
     wait_until(lambda: not jaeger_pids(head), wait_s_max=WAIT_S_MAX)
     assert run_files(head) == []
     assert not head.file(DATA_DIRECTORY).exists()
+
+
+def test_the_traces_of_all_hosts_outlive_a_restart_and_are_compared_on_the_head(site: Deployment) -> None:
+    head = site.machines[HEAD]
+
+    def run_json(*words: str) -> dict:
+        done = head.run("flashblocks", *words, "--json", check=False)
+        assert done.stdout, done.stderr
+        return json.loads(done.stdout)
+
+    def start_and_send_load() -> str:
+        site.up("--jaeger", PROGRAM)
+        since = time.time()
+        run_json("load", "--tps", "20", "--duration", "10")
+        return f"{since}..{time.time()}"
+
+    earlier = start_and_send_load()
+    summary = run_json("trace", "summary", earlier)
+    site.down()
+    later = start_and_send_load()
+    assert run_json("trace", "summary", earlier)["transactions"] == summary["transactions"]
+
+    found = run_json("trace", "compare", earlier, later)
+    assert [hop["hop"] for hop in found["hops"] if hop["before"] and hop["after"]] == [
+        *("receive", "admit", "pool", "include", "judge", "commit", "fan-out", "preconfirm", "rest", "total")
+    ]
+    example = run_json(*found["before"]["example"]["command"].split()[1:])
+    tx_hash = example["spans"][0]["attributes"][names.TX_HASH]
+    assert run_json("trace", tx_hash)["spans"] == example["spans"]
+    wait_until(lambda: len(in_jaeger(head, tx_hash).get("spans", ())) == len(example["spans"]), wait_s_max=WAIT_S_MAX)
+    site.down()

@@ -30,6 +30,7 @@ from flashblocks.actors.external.actor import ProgramSpec
 from flashblocks.actors.external.jaeger_failovers import STORE_S, FailoverKeeper, KeeperSpec
 from flashblocks.actors.hosts.collector_relay import CollectorRelay
 from flashblocks.actors.hosts.jaeger import StartOutcome, keep_running, read_trace_changes
+from flashblocks.actors.hosts.jaeger_history import read_trace_history
 from flashblocks.cli.main import main
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.trace.command import _link
@@ -48,7 +49,7 @@ from tests.support.ports import free_ports
 from tests.support.waiting import until, wait_until
 from tests.system.browser import CHROMIUM, browser
 from tests.tracing.jaeger import get_json
-from tests.tracing.tracer_harness import hex_id, record_failover, write_failover
+from tests.tracing.tracer_harness import hex_id, record_failover, record_send, write_failover
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(240)]
 
@@ -183,7 +184,7 @@ async def test_nested_hops_keep_their_names_at_1280_px(spec):
 
 
 @pytest.mark.parametrize("program", [JAEGER, JAEGER_V1])
-async def test_the_heads_jaeger_is_restarted_and_gets_the_hosts_failovers_again(program, tmp_path, monkeypatch):
+async def test_the_heads_jaeger_is_restarted_and_gets_the_hosts_traces_again(program, tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(INSTALLED_JAEGER.parent), prepend=os.pathsep)
     if shutil.which(program) is None:
         pytest.skip(f"no {program} on the PATH")
@@ -191,28 +192,33 @@ async def test_the_heads_jaeger_is_restarted_and_gets_the_hosts_failovers_again(
     run_dir = tmp_path / "runs" / "x"
     spec = jaeger_program(*find_jaeger(program), ports, run_dir, run_dir / "log", BLOCK_SPANS)
     trace_id = write_failover(tmp_path / "host", 2, time.time())
+    record_send(tmp_path / "host" / "rpc-0", bytes(32), time.time() - 60)
     jaeger = Jaeger(spec["failover_keeper"]["query_url"])
     others = set(descendants(os.getpid()))
 
     def poll_agents(_, arguments_for):
         return {"host": read_trace_changes(HostPaths(tmp_path / "host", run_dir), **arguments_for("host"))}
 
-    def pid_with_the_failover():
+    def poll_history(_, arguments_for):
+        return {"host": read_trace_history(HostPaths(tmp_path / "host", run_dir), **arguments_for("host"))}
+
+    def pid_with_the_traces():
         with suppress(CommandError):
-            if jaeger.by_id(trace_id):
+            if jaeger.by_id(trace_id) and jaeger.find_send_span(f"0x{bytes(32).hex()}"):
                 return next(iter(set(descendants(os.getpid())) - others), None)
         return None
 
     relay = CollectorRelay(HEAD_ADDRESS, ports.otlp, StaticAgents({}))
+    agents = SimpleNamespace(hosts=lambda: ["host"], poll=poll_history)
     running = asyncio.create_task(
-        keep_running(run_dir, msgspec.convert(spec, ProgramSpec), poll_agents, StartOutcome(), relay, None)
+        keep_running(run_dir, msgspec.convert(spec, ProgramSpec), poll_agents, StartOutcome(), relay, agents)
     )
     try:
-        first = await until(pid_with_the_failover)
+        first = await until(pid_with_the_traces)
         assert [can_listen(host, ports.otlp) for host in ("127.0.0.1", HEAD_ADDRESS)] == [False, False]
         assert [can_listen(host, ports.ui) for host in ("127.0.0.1", HEAD_ADDRESS)] == [False, True]
         os.kill(first, signal.SIGKILL)
-        await until(lambda: pid_with_the_failover() not in (None, first))
+        await until(lambda: pid_with_the_traces() not in (None, first))
     finally:
         running.cancel()
         await asyncio.wait([running])

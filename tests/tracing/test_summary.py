@@ -52,6 +52,10 @@ def transaction(trace_id, changes=None, **root):
     return [span(names.SEND, 10.0, at + 0.005, trace_id, is_root=True, **root), *spans]
 
 
+def figures(row):
+    return row.count, row.p50_ms, row.p99_ms
+
+
 def summary_of(*traces):
     return summarize(Window(0.0, 60.0, [each for trace in traces for each in trace]))
 
@@ -90,8 +94,8 @@ def test_the_slowest_are_blamed_on_their_extra_time_and_not_on_the_longest_hop()
     assert [row.hop for row in section.hops] == [
         *("receive", "admit", "pool", "include", "judge", "commit", "fan-out", "preconfirm", "rest")
     ]
-    assert section.hops[5] == Row("commit", 200, 1.0, 21.0)
-    assert section.total == Row("total", 200, 130.0, 150.0)
+    assert section.hops[5] == Row("commit", 200, 1.0, 21.0, p10_ms=1.0, p90_ms=1.0, max_ms=61.0, samples=200)
+    assert figures(section.total) == (200, 130.0, 150.0)
     assert section.slowest == Slowest(count=2, hop="commit", extra_ms=50.0, trace_id="slow 61", trace_ms=190.0)
     assert summary.notes == []
 
@@ -115,8 +119,15 @@ def test_a_followers_wrong_clock_is_named_for_blocks():
 def test_oversampled_slow_transactions_do_not_skew_the_percentiles():
     usual = transaction("usual", attributes={names.SAMPLE_WEIGHT: 398.0})
     summary = summary_of(usual, *(transaction(name, {names.POOL: 2000}) for name in "ab"))
-    assert summary.transactions.total == Row("total", 3, 130.0, 130.0)
+    assert figures(summary.transactions.total) == (3, 130.0, 130.0)
     assert summary.notes == ["Only 3 of about 400 transactions are traced."]
+
+
+def test_slow_transactions_of_which_only_the_root_was_kept_still_count_in_each_hop():
+    usual = [transaction(f"usual {number}") for number in range(4)]
+    whole, *others = (transaction(f"slow {number}", {names.POOL: 2000}) for number in range(6))
+    section = summary_of(*usual, whole, *(spans[:1] for spans in others)).transactions
+    assert {row.hop: row.p50_ms for row in section.hops}["pool"] == 2000
 
 
 def test_the_weights_of_traced_transactions_add_up_to_all_of_their_kind():
@@ -137,7 +148,7 @@ def test_what_the_figures_leave_out_is_stated():
         transaction("whole"), without_builder, transaction("rejected", error="nonce too low"), transaction("lost")[1:]
     )
     rows = {row.hop: row for row in summary.transactions.hops}
-    assert (rows["admit"].count, rows["pool"].count, rows["rest"]) == (2, 1, Row("rest", 1, 5.0, 5.0))
+    assert (rows["admit"].count, rows["pool"].count, figures(rows["rest"])) == (2, 1, (1, 5.0, 5.0))
     assert summary.notes == [
         "Spans are missing in 1 of 2 traces of transactions: the time of those hops is unknown.",
         "Rejected or dropped transactions are left out: 1 are traced.",
@@ -208,11 +219,18 @@ def test_a_window_has_the_traces_that_ended_in_it_and_survives_corrupt_lines(tmp
     assert "deleted" not in "".join(summary.notes)
 
 
+def test_an_earlier_period_is_read_without_the_traces_long_after_it(tmp_path):
+    tracer = Tracer("rpc-node", "rpc-0", FileExporter(tmp_path / "traces" / "a.jsonl"))
+    write_transactions(tracer, (100, 200, 300))
+    tracer.close()
+    assert [each.start for each in read_window(tmp_path, 90, 110).spans] == [100]
+
+
 def test_load_rotates_transactions_away_but_not_a_failover(tmp_path, tracer):
     record_failover(FailoverTrace(StageRecorder(tracer), 901, "sequencer-1"), 4, 50.0)
     write_transactions(tracer, range(100, 200))
     assert last_span_time(tmp_path) == 199.5
     summary = summarize(read_window(tmp_path, 0.0, 200.0))
-    assert summary.failovers.total == Row("total", 1, 500.0, 500.0)
+    assert figures(summary.failovers.total) == (1, 500.0, 500.0)
     assert summary.transactions.count < 100
     assert "older files were deleted" in summary.notes[0]

@@ -18,7 +18,8 @@ export function Hops({ connection, now, hasLoad }) {
   }
   const { hops, total, slowest, incomplete } = section;
   const colour = (row) => `background:${COLOURS[row.hop]}`;
-  const figures = (row) => `p50 ${row.p50_ms.toFixed(1)} ms, p99 ${row.p99_ms.toFixed(1)} ms`;
+  const tail = (row) => row.count < section.p99_samples_min ? `longest ${row.max_ms.toFixed(1)}` : `p99 ${row.p99_ms.toFixed(1)}`;
+  const figures = (row) => `p50 ${row.p50_ms.toFixed(1)} ms, ${tail(row)} ms`;
   return html`<section class="card hops"><div class="row"><h2>Where a transaction's time goes</h2>
     <p class="soft small">${plural(section.count, 'trace')} in 10 s: ${figures(total)}</p></div>
     <div class="bar" aria-hidden="true">${hops.map((row) => html`<i key=${row.hop} title=${`${row.hop}: ${figures(row)}`} style=${`flex-grow:${row.p50_ms};${colour(row)}`}></i>`)}</div>

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 import time
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
@@ -260,6 +261,7 @@ async def test_accepted_transactions_that_are_never_seen_are_explained(
     _print_report(msgspec.to_builtins(report), has_stream=True)
     printed = capsys.readouterr().out
     assert "accepted but never seen: 4" in printed
+    assert re.search(r"accepted +p50 +\d+  p90 +\d+  max ", printed), "four samples have no p99"
     assert all(tx_hash in printed for tx_hash, nonce in node.nonces.items() if nonce != 3)
 
 

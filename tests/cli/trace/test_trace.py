@@ -318,7 +318,7 @@ def test_summary_of_a_stopped_cluster_ends_at_its_last_span(data_dir, capsys):
     assert main(["trace", "summary", "--data-dir", str(data_dir), "--last", "2s"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert "transactions: none traced" in lines
-    assert ["detect", "1", "200.0", "200.0", "█" * 10] in [line.split() for line in lines]
+    assert ["detect", "1", "200.0", "–", "200.0", "█" * 7] in [line.split() for line in lines]
     assert max(map(len, lines)) <= 80
 
 
@@ -338,7 +338,7 @@ def test_the_summarys_example_is_a_command_that_shows_the_slow_trace(data_dir, c
 
 @pytest.mark.parametrize(
     ("words", "status", "text"),
-    [(["summary"], 1, "no traces in"), (["summary", "--save", "x"], 2, "--json"), (["7", "--last", "5"], 2, "only")],
+    [(["summary"], 1, "no traces in"), (["summary", "noon"], 2, "14:03"), (["7", "--last", "5"], 2, "only")],
 )
 def test_summary_errors(tmp_path, capsys, words, status, text):
     assert main(["trace", *words, "--data-dir", str(tmp_path)]) == status
