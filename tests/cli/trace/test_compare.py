@@ -23,7 +23,9 @@ START = 1_700_000_000
 USUAL_MS = {"admit": 1, "pool": 0, "include": 15, "judge": 2, "commit": 3, "fan-out": 0.3, "preconfirm": 2}
 
 
-def generate_run(seed, *, start=START, flashblocks=50, each=2, noise=1.0, extra_ms=None, share=1.0, release="1.0"):
+def generate_run(
+    seed, *, start=START, flashblocks=50, each=2, noise=1.0, extra_ms=None, share=1.0, release="1.0", pool_ms=(0, 200)
+):
     """Return the spans of *each* transactions per flashblock. *extra_ms*, by hop, delays a *share* of them."""
     draw = random.Random(seed)
     spans = []
@@ -35,7 +37,7 @@ def generate_run(seed, *, start=START, flashblocks=50, each=2, noise=1.0, extra_
             common = {"trace_id": trace_id, "service": "rpc-node", "instance": "rpc-0", "release": release}
             at = sent = start + 0.2 * index
             for number, stage in enumerate(STAGES[names.SEND], 2):
-                end = at + (took_ms[hop_name(stage)] + draw.uniform(0, 200) * (stage == names.POOL)) / 1000
+                end = at + (took_ms[hop_name(stage)] + draw.uniform(*pool_ms) * (stage == names.POOL)) / 1000
                 ids = {"span_id": f"{number:016x}", "parent_id": f"{1:016x}"}
                 spans.append(Span(**common, **ids, name=stage, start=at, end=end, attributes={}))
                 at = end
@@ -97,6 +99,16 @@ def test_equal_runs_are_equal_although_one_machine_is_busy(seed):
     runs = generate_run(seed), generate_run(100 + seed, noise=6.0)
     before, after = (summarize(Window(0.0, 2.0 * START, spans)).transactions for spans in runs)
     assert overall_verdict(compare_hops(before, after)) == NO_CHANGE
+
+
+@pytest.mark.parametrize(
+    ("before_ms", "after_ms", "worse"),
+    [((5, 6), (190, 191), []), ((0, 200), (0, 400), ["pool"]), ((0, 400), (0, 400), [])],
+    ids=["sent in step with the flashblocks", "half as many flashblocks", "equally few"],
+)
+def test_the_pool_is_worse_only_beyond_the_wait_for_the_next_flashblock(trace, tmp_path, before_ms, after_ms, worse):
+    runs = write_run(tmp_path / "a", 1, pool_ms=before_ms), write_run(tmp_path / "b", 2, pool_ms=after_ms)
+    assert trace("compare", *runs, "--json")[1]["worse"] == worse
 
 
 def test_a_long_delay_of_a_fifth_of_the_transactions_is_found_with_a_slow_example(trace, tmp_path):
