@@ -29,6 +29,7 @@ from flashblocks.chaos.expectation import RecoveryBound, ServiceLimits, StreamEx
 from flashblocks.chaos.fault_lifecycle import FaultLifecycle, outlast_faults, stake_wait_s_max
 from flashblocks.chaos.faults import network
 from flashblocks.chaos.faults.custom import CustomFault
+from flashblocks.chaos.faults.on_hosts import DelegatedFault, can_delegate
 from flashblocks.chaos.faults.power_off import PowerOff, powered_off
 from flashblocks.chaos.faults.process import (
     ACTORS,
@@ -47,7 +48,7 @@ from flashblocks.chaos.recorder import STAKE_INDEX_MIN, Recorder
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.schedules.player import Player, fit_to_cluster
 from flashblocks.chaos.schedules.schedule import Schedule
-from flashblocks.chaos.target import DrillError, DrillTarget, HostDown, remote_hosts_skip_reason
+from flashblocks.chaos.target import DrillError, DrillTarget, HostDown
 from flashblocks.chaos.turns import Handover, Turn
 from flashblocks.network_faults.rpc import RPC_FAULTS
 from flashblocks.network_faults.selection import RATE_DEFAULT, parse_selection
@@ -62,6 +63,7 @@ POLL_S = 0.05
 TEST_METHOD_PREFIXES = ("evm_", "anvil_", "hardhat_", "flashblocks_restoreSnapshot")
 
 T = TypeVar("T")
+Direction = Literal["both", "in", "out"]
 Expectation = StreamExpectation | Literal["goes on", "serves", "unnoticed", "halts"]
 
 
@@ -348,22 +350,49 @@ class Chain:
         """SIGSTOP what `kill` would kill, for `seconds` or until the fault is lifted."""
         return self._signal(HANG, group, components, seconds)
 
-    def partition(self, *groups: Targets, seconds: float | None = None) -> ActiveFault:
-        """Drop all traffic between these groups and the others, for `seconds` or until the fault is lifted.
+    def partition(
+        self, *ends: Places, from_: Places | None = None, direction: Direction = "both", seconds: float | None = None
+    ) -> ActiveFault:
+        """Cut these ends off from `from_`, by default the other groups, for `seconds` or until the fault is lifted.
 
-        This needs root and nftables, and a cluster on this machine.
+        With the `direction` "in" or "out", only the packets that they receive or send are dropped.
         """
+        if (kind := network.KINDS_BY_DIRECTION.get(direction)) is None:
+            raise ValueError(f"no direction {direction!r}; choose from {', '.join(network.KINDS_BY_DIRECTION)}")
+        sides = self._sides(ends, from_, seconds)
+        return self.inject(network.NetworkPartition(self.target, *sides, kind, math.inf, seconds), seconds)
+
+    def slow(
+        self,
+        *ends: Places,
+        to: Places | None = None,
+        delay_ms: float = 0,
+        loss: float = 0.0,
+        mbit: float | None = None,
+        seconds: float | None = None,
+    ) -> ActiveFault:
+        """Slow the links between these ends and `to`, by default the other groups, for `seconds` or until lifted.
+
+        In each direction, packets arrive `delay_ms` late, the share `loss` is dropped, and a host sends at most `mbit`.
+        """
+        impairment = network.parse_impairment(delay_ms, loss, mbit)
+        sides = self._sides(ends, to, seconds)
+        return self.inject(network.SlowLink(self.target, *sides, impairment, math.inf, seconds), seconds)
+
+    def _sides(
+        self, ends: Sequence[Places], others: Places | None, seconds: float | None
+    ) -> tuple[list[str], list[str]]:
+        _validate_seconds(seconds)
         self._begin_call(needs_turn=True)
-        inside = [self._entry(group) for group in _flatten(groups)]
-        names = {entry.name for entry in inside}
-        outside = [entry for entry in self.target.groups() if entry.name not in names]
+        inside = self._instances(_flatten(ends))
+        outside = self._instances(
+            [each for each in self.groups() if each.name not in inside] if others is None else others
+        )
         if not inside or not outside:
-            raise ValueError("a partition needs at least one group on each side")
-        if reason := remote_hosts_skip_reason(self.target) or network.partition_skip_reason(self.target):
-            raise DrillError(reason)
-        if any(isinstance(each.fault, network.NetworkPartition) and each.is_in_effect() for each in self._faults):
-            raise DrillError("another partition is in effect; lift it first")
-        return self.inject(network.NetworkPartition(self.target, inside, outside, hold_s=math.inf), seconds)
+            raise ValueError("a link needs at least one group or edge component on each side")
+        if shared := [name for name in inside if name in outside]:
+            raise ValueError(f"{', '.join(shared)} cannot be on both sides")
+        return inside, outside
 
     def power_off(self, *places: Places, seconds: float | None = None) -> ActiveFault:
         """Silence every component at these places, for `seconds` or until the fault is lifted. They then restart.
@@ -662,7 +691,10 @@ class Chain:
         self._begin_call(needs_turn=True)  # first, because another's turn may replace the processes
         entries = self._wait(partial(self.target.wait_for_processes, list(names), HEALTHY_S_MAX))
         victims = [Victim(each.instance, each.component, each.process.pid) for each in entries]
-        return self.inject(SignalFault(self.target, kind, victims, math.inf), seconds)
+        fault: Fault = SignalFault(self.target, kind, victims, math.inf)
+        if kind == HANG and can_delegate(self.target):  # it then also ends if this machine is lost
+            fault = DelegatedFault(self.target, fault, HANG, seconds)
+        return self.inject(fault, seconds)
 
     def _actor_names(self, target: Group | str, components: Sequence[str]) -> list[str]:
         """Return the names of a group's `components`, by default all, or of the one actor that `target` names."""

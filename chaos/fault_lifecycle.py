@@ -88,7 +88,7 @@ class FaultLifecycle:
         self._following = asyncio.create_task(self._follow(injected_at, epoch_before))
 
     async def _wait_for_stake(self, recorder: Recorder) -> None:
-        groups = {each.group for each in self.fault.victims}
+        groups = {each.group for each in self.fault.victims}.union(self.fault.peers)
         await recorder.wait_before_fault(self.fault.kind, groups, stake_wait_s_max(self._faults))
         recorder.note_fault(self.fault.kind, groups)
 

@@ -8,6 +8,7 @@ from collections import defaultdict
 from typing import Any
 
 from flashblocks.actors.component import real_time as time
+from flashblocks.chaos.checking.fault_durations import describe_peers
 from flashblocks.chaos.faults.process import ACTORS, Fault
 from flashblocks.chaos.target import DrillTarget
 from flashblocks.tracing.fault_spans import ABANDONED, FAILED, OK, TEXT_CHARACTERS_MAX, FaultRecord
@@ -72,4 +73,4 @@ def _describe_target(fault: Fault) -> str:
     for instance, actors in by_instance.items():
         is_whole = actors.keys() >= set(ACTORS) or actors.keys().isdisjoint(ACTORS)
         names += [instance] if is_whole else [f"{instance}/{actor}" for actor in actors]
-    return ", ".join(names) or WHOLE_CLUSTER
+    return ", ".join(names) + describe_peers(fault.kind, fault.peers) or WHOLE_CLUSTER

@@ -283,6 +283,8 @@ class FaultInjected(msgspec.Struct, frozen=True, tag="fault"):
     actor: str
     group: str
     pid: int
+    peers: tuple[str, ...] = ()
+    """The other end of a link fault, unless that is all other groups."""
 
 
 class FaultLifted(msgspec.Struct, frozen=True, tag="lifted"):

@@ -19,7 +19,6 @@ import asyncio
 import math
 import os
 import pkgutil
-import shutil
 import signal
 import socket
 import subprocess
@@ -32,6 +31,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.net_admin import search_path, with_net_admin
 from flashblocks.actors.cluster.requests import Handler, Request, RequestClient, dispatch, find_handler, serve_requests
 from flashblocks.actors.component.processes import is_running
 from flashblocks.actors.component.start_directory import ROOT, own_python, with_absolute_paths
@@ -42,9 +42,6 @@ LIFT_GRACE_S = 1.0
 """Lets the injector lift a timed fault itself, and so record when it ended."""
 PREPARE_S_MAX = 30.0
 POLL_S = 0.05
-NET_ADMIN_PROGRAM = "flashblocks-net-admin"
-"""A copy of setpriv with the file capability NET_ADMIN, which an administrator may install for the cluster's user."""
-SYSTEM_PATH = "/usr/local/sbin:/usr/sbin:/sbin"  # Debian gives it only to root
 
 
 class HostFaultType(NamedTuple):
@@ -56,11 +53,15 @@ class HostFaultType(NamedTuple):
     Its `prepare` must refuse whatever the host cannot do. The fault must spare Ray and the agent, which renew it.
     """
     needs_net_admin: bool = False
+    takes_path: bool = False
+    """Whether it takes the path of ``endpoints.json`` instead, which saves 0.3 s of imports."""
 
 
 HOST_FAULTS: dict[str, HostFaultType] = {
     "hang": HostFaultType("flashblocks.chaos.faults.process:hang_components"),
     "down": HostFaultType("flashblocks.chaos.faults.power_off:keep_instances_down"),
+    "link": HostFaultType("flashblocks.chaos.faults.link_rules:LinkRules", needs_net_admin=True, takes_path=True),
+    "drill": HostFaultType("flashblocks.chaos.drills.catalogue:create_own_part"),
 }
 TARGET_CLASS = "flashblocks.chaos.target:DrillTarget"
 
@@ -125,16 +126,14 @@ async def ask_holder(endpoints: Path, fault_id: int, step: str, arguments: dict[
 
 
 def _start_holder(fault: HostFaultType, endpoints: Path, path: Path, owner: str) -> None:
-    environment = with_absolute_paths(os.environ)
-    environment["PATH"] = f"{environment.get('PATH', os.defpath)}:{SYSTEM_PATH}"
     command = [own_python(), "-P", "-m", __name__, str(endpoints), str(path)]
-    if fault.needs_net_admin and (program := shutil.which(NET_ADMIN_PROGRAM, path=environment["PATH"])):
-        command = [program, "--inh-caps=+net_admin", "--ambient-caps=+net_admin", *command]
+    if fault.needs_net_admin:
+        command = with_net_admin(*command)
     with listen_at(path) as listener:
         subprocess.run(
             ["/bin/sh", "-c", '"$@" &', "flashblocks-fault", *command, str(listener.fileno()), owner],
             cwd=ROOT,
-            env=environment,
+            env=with_absolute_paths({**os.environ, "PATH": search_path()}),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
@@ -193,8 +192,9 @@ class FaultHolder:
         return await dispatch(steps, request.name, request.arguments)
 
     async def _prepare(self, name: str, arguments: dict[str, Any]) -> None:
-        target = pkgutil.resolve_name(TARGET_CLASS)(self._endpoints)
-        self._fault = pkgutil.resolve_name(HOST_FAULTS[name].factory)(target, **arguments)
+        fault = HOST_FAULTS[name]
+        target = self._endpoints if fault.takes_path else pkgutil.resolve_name(TARGET_CLASS)(self._endpoints)
+        self._fault = pkgutil.resolve_name(fault.factory)(target, **arguments)
         await self._fault.prepare()
 
     async def _inject(self, seconds: float | None) -> None:

@@ -145,6 +145,7 @@ class ComponentActor:
         load_variables(self._pid_file.parent.parent)
         skip_unneeded_imports()
         from flashblocks.actors.cluster.spec_file import read_cluster_hosts
+        from flashblocks.actors.component.fault_points import adopt_host_directory
         from flashblocks.actors.component.fault_times import set_own_group
         from flashblocks.actors.component.process import create_runner, set_up_process
         from flashblocks.http_proxy import add_cluster_hosts
@@ -153,6 +154,7 @@ class ComponentActor:
 
         add_cluster_hosts(read_cluster_hosts(self._pid_file.parent.parent))
         share_budget_with_cluster(Path(self._log_dir).parent)
+        adopt_host_directory(self._pid_file.parent.parent)
         set_own_group(self._pid_file.parent.parent, self._pid_file.stem)
         values = {"log_level": self._log_level, **self._settings}
         log = set_up_process(self._component_name, values, Path(self._log_dir), stderr=False)

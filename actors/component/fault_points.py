@@ -1,8 +1,8 @@
 """In-process fault injection for drills: crash or block at a point of a commit, shift the clock, or slow the disk.
 
 Faults are enabled only if the cluster was started with FLASHBLOCKS_FAULT_POINTS=DIRECTORY in its environment, as a
-drill's own cluster is. Otherwise a fault point costs one comparison. A drill controls a process through files in
-DIRECTORY:
+drill's own cluster is, or on hosts with ``--allow-faults``. Otherwise a fault point costs one comparison. A drill
+controls a process through files in DIRECTORY:
 
 - ``<pid>.<point>`` arms a fault point, and is removed when the point fires.
 - ``<pid>.block-loop`` blocks the event loop at the next fault point. The process renames the file to
@@ -27,6 +27,7 @@ from flashblocks.actors.component.fault_times import record_own_fault
 
 P = ParamSpec("P")
 FAULT_POINTS_VARIABLE = "FLASHBLOCKS_FAULT_POINTS"
+HOST_DIRECTORY = "fault-points"  # in the run directory of a host that allows faults
 BLOCK_LOOP = "block-loop"
 LOOP_BLOCKED = "loop-blocked"
 CLOCK = "clock"
@@ -57,6 +58,13 @@ the builder, committed to the Raft log, and not yet inserted.
 """
 
 _directory = os.environ.get(FAULT_POINTS_VARIABLE, "")
+
+
+def adopt_host_directory(run_dir: Path) -> None:
+    """Enable the fault points of a component that is starting, if its host allows faults."""
+    global _directory  # noqa: PLW0603 – every fault point reads it
+    if (run_dir / HOST_DIRECTORY).is_dir():
+        _directory = str(run_dir / HOST_DIRECTORY)
 
 
 def has_fault_points() -> bool:

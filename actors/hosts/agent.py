@@ -38,6 +38,7 @@ from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE, describe_needed_restore
 from flashblocks.actors.cluster.storage.failed_start import SavedOptions
 from flashblocks.actors.cluster.storage.stored_secrets import SECRET_NAMES, read_secrets, without_secrets, write_secrets
+from flashblocks.actors.component import fault_points
 from flashblocks.actors.component.address_updates import SETTINGS_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.component.processes import is_alive
@@ -138,6 +139,8 @@ class HostAgent:
         """Write the spec after the files derived from it, so that the controller repeats a delivery that failed."""
         spec = msgspec.json.decode(content, type=ClusterSpec)
         write_file(self._data_dir / SIZE_FILE, encode_size(spec.options, spec.placement, spec.command_at), private=True)
+        if spec.options.allow_faults:
+            (self._run_dir / fault_points.HOST_DIRECTORY).mkdir(exist_ok=True)
         if spec.otel_variables:
             write_file(self._run_dir / VARIABLES_FILE, msgspec.json.encode(spec.otel_variables), private=True)
         if spec.options.size_revision or spec.version > 1:

@@ -1,4 +1,4 @@
-"""The nftables tables of network partitions. Each is named after the pid of the process that injected it."""
+"""The nftables tables of link faults. Each is named after the pid of the process that holds it."""
 
 from __future__ import annotations
 
@@ -12,26 +12,31 @@ from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.component.processes import is_alive
 
 TABLE = "flashblocks_drill"
-NFT_S_MAX = 10.0
+PROGRAM_S_MAX = 10.0
 
 _table_numbers = itertools.count(1)
 
 
 def new_table_name() -> str:
-    """Return a name that no other partition has. One process may partition several clusters at once."""
+    """Return a name that no other fault has."""
     return f"{TABLE}_{os.getpid()}_{next(_table_numbers)}"
 
 
 def run_nft(commands: str) -> str:
     """Run an nft script and return its output. Raises ClusterError with nft's message on failure."""
+    return run_program("nft", "-f", "-", stdin=commands)
+
+
+def run_program(*words: str, stdin: str = "") -> str:
+    """Run nft, tc or ip, and return its output. Raises ClusterError with its message on failure."""
     try:
-        done = subprocess.run(
-            ["nft", "-f", "-"], input=commands, capture_output=True, text=True, timeout=NFT_S_MAX, check=False
-        )
+        done = subprocess.run(words, input=stdin, capture_output=True, text=True, timeout=PROGRAM_S_MAX, check=False)
+    except FileNotFoundError:
+        raise ClusterError(f"{words[0]} is not installed (apt-get install nftables iproute2)") from None
     except (OSError, subprocess.TimeoutExpired) as error:
-        raise ClusterError(f"nft: {error}") from None
+        raise ClusterError(f"{words[0]}: {error}") from None
     if done.returncode != 0:
-        raise ClusterError(f"nft: {done.stderr.strip()}")
+        raise ClusterError(f"{words[0]}: {done.stderr.strip()}")
     return done.stdout
 
 

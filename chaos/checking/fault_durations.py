@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS
+from flashblocks.chaos.checking.leader_faults import DEAF, PARTITION
 from flashblocks.chaos.history import FaultInjected, FaultLifted, HistoryEvent
 
 EFFECTIVE_MS_MIN = 300.0
@@ -69,4 +70,9 @@ def describe_fault(victims: Sequence[FaultInjected]) -> str:
         group if set(own) == set(GROUP_COMPONENTS) else "/".join(filter(None, (group, "+".join(own))))
         for group, own in actors.items()
     )
-    return f"{victims[0].kind} {', '.join(names)}".rstrip()
+    return f"{victims[0].kind} {', '.join(names)}{describe_peers(victims[0].kind, victims[0].peers)}".rstrip()
+
+
+def describe_peers(kind: str, peers: Sequence[str]) -> str:
+    """Return what follows the victims of a link fault, such as `` from edge``."""
+    return f" {'from' if kind in (PARTITION, DEAF) else 'to'} {', '.join(peers)}" if peers else ""

@@ -26,8 +26,11 @@ from flashblocks.chaos.history import (
 from flashblocks.raft.leader_loss import CONDUCTOR, Cause
 
 PARTITION = "partition"
+DEAF = "deaf"
+CUTS = (PARTITION, DEAF, "mute")
+SLOW_LINK = "slow link"
 TRANSFER = "transfer"
-IMMEDIATE_KINDS = ("kill", "hang", "down", PARTITION, "deaf", "mute", TRANSFER)
+IMMEDIATE_KINDS = ("kill", "hang", "down", *CUTS, TRANSFER)
 """The faults that act when they are injected. The others wait for a moment of their own, which may be a seal."""
 SELF_TIMED_DRILLS = ("kill-at-*", "dev-methods")
 """The built-in drills that choose the moment of such a fault themselves."""
@@ -78,9 +81,11 @@ class OpenBlock:
             case ConnectionChanged() if event.source.endswith(f"/{CONDUCTOR}"):
                 self.groups.add(event.source.partition("/")[0])
 
-    def is_leader_hit(self, kind: str, groups: set[str]) -> bool:
+    def is_leader_hit(self, kind: str, groups: set[str], peers: Sequence[str] = ()) -> bool:
         """Return whether a fault of these groups hits the leader. A partition may name the other side."""
-        return self.leader in groups or (kind == PARTITION and 2 * len(groups) >= len(self.groups))
+        if peers or self.leader in groups:
+            return self.leader in (*groups, *peers)
+        return kind in CUTS and 2 * len(groups & self.groups) >= len(self.groups)
 
     def _open(self, number: int) -> None:
         self.number = number
@@ -107,9 +112,13 @@ def find_leader_faults(history: Sequence[HistoryEvent]) -> list[LeaderFault]:
             continue
         victims = [event for event in events if isinstance(event, FaultInjected)]
         kind = victims[0].kind
-        if block.is_leader_hit(kind, {each.group for each in victims if each.group}):
+        groups = {each.group for each in victims if each.group}
+        peers = victims[0].peers
+        if block.is_leader_hit(kind, groups, peers):
             own = {each.actor for each in victims if each.group == block.leader}
             stops_conductor = kind == PARTITION or (kind != TRANSFER and not own.isdisjoint({CONDUCTOR, ""}))
+            if kind.startswith(SLOW_LINK) or (peers and any(map(block.groups.isdisjoint, (groups, peers)))):
+                stops_conductor = False  # Raft's links are not cut
             faults.append(LeaderFault(kind, block.epoch, len(block.unsealed), stops_conductor))
     return faults
 

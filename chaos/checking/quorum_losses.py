@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from flashblocks.chaos.checking.leader_faults import PARTITION, OpenBlock
+from flashblocks.chaos.checking.leader_faults import CUTS, OpenBlock
 from flashblocks.chaos.history import FaultInjected, FaultLifted, HistoryEvent, ProcessReplaced
 from flashblocks.raft.leader_loss import CONDUCTOR
 
@@ -14,9 +14,10 @@ DOWN = "down"
 
 
 def quorum_losses(history: Sequence[HistoryEvent]) -> list[tuple[float, float]]:
-    """Return the start and the end of each period in which hangs and a partition left no side with a majority."""
+    """Return the start and the end of each period in which faults left no group that could reach a majority."""
     block = OpenBlock()
     held: dict[int, tuple[str, set[str]]] = {}  # the kind and the groups of each fault in effect
+    peers = {event.run: set(event.peers) for event in history if isinstance(event, FaultInjected)}
     periods = []
     since = None
     for event in history:
@@ -25,15 +26,16 @@ def quorum_losses(history: Sequence[HistoryEvent]) -> list[tuple[float, float]]:
             for kind, groups in held.values():
                 if kind == HANG:  # which does not hold the next process
                     groups.discard(killed)
-        elif isinstance(event, FaultInjected) and (event.actor == CONDUCTOR or event.kind == PARTITION):
+        elif isinstance(event, FaultInjected) and (event.actor == CONDUCTOR or event.kind in CUTS):
             held.setdefault(event.run, (event.kind, set()))[1].add(event.group)
         elif isinstance(event, FaultLifted):
             held.pop(event.run, None)
         else:
             continue
         hung = {group for kind, groups in held.values() if kind in (HANG, DOWN) for group in groups}
-        cut_off = {group for kind, groups in held.values() if kind == PARTITION for group in groups}
-        largest_side = max(len(cut_off - hung), len(block.groups - cut_off - hung))
+        up = block.groups - hung
+        cuts = [(groups, peers[run] or block.groups - groups) for run, (kind, groups) in held.items() if kind in CUTS]
+        largest_side = max((len(up - _cut_off_from(group, cuts)) for group in up), default=0)
         is_lost = bool(block.groups) and 2 * largest_side <= len(block.groups)
         if is_lost and since is None:
             since = event.at
@@ -41,6 +43,11 @@ def quorum_losses(history: Sequence[HistoryEvent]) -> list[tuple[float, float]]:
             periods.append((since, event.at))
             since = None
     return periods
+
+
+def _cut_off_from(group: str, cuts: Sequence[tuple[set[str], set[str]]]) -> set[str]:
+    """Return the groups that `group` cannot reach. A commit needs both directions, so a cut of one is enough."""
+    return {other for cut in cuts for near, far in (cut, cut[::-1]) if group in near for other in far}
 
 
 def _group_of_killed_conductor(event: FaultInjected | ProcessReplaced) -> str:

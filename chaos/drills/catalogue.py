@@ -10,12 +10,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
+from flashblocks.actors.cluster.placement import EDGE
 from flashblocks.actors.component import fault_points
 from flashblocks.chaos.drills.backup import backup_drills
 from flashblocks.chaos.drills.commands import rollout_drills
 from flashblocks.chaos.drills.definition import Drill, FaultContext
 from flashblocks.chaos.drills.dev_methods import dev_methods_drill
 from flashblocks.chaos.drills.incidents import incident_drills
+from flashblocks.chaos.drills.on_hosts import create_seeded, on_victims_hosts
 from flashblocks.chaos.drills.rotation import rotation_drills
 from flashblocks.chaos.drills.scale import scale_drills
 from flashblocks.chaos.drills.state_sync import sync_drills
@@ -57,12 +59,18 @@ from flashblocks.chaos.faults.process import (
     select_victims,
 )
 from flashblocks.chaos.faults.upgrade_day import single_flashblock_skip_reason
-from flashblocks.chaos.target import DrillError, remote_hosts_skip_reason
+from flashblocks.chaos.hosts import find_instances
+from flashblocks.chaos.target import DrillError, DrillTarget, remote_hosts_skip_reason
 
 HALT_S = 8.0
 BEHIND_BLOCKS = 200
 SLOW_SYNC_S = 0.1
 DEAD_S = 10.0
+ON_VICTIMS_HOSTS = (
+    *("hang-*", "two-sick-leaders", "blocked-event-loop", "dies-*", "*clock-*", "slow-disk-*", "builder-diverges"),
+    *("*-journal", "torn-chain", "altered-chain", "*-database", "reset-follower"),
+)
+"""The drills that `on_victims_hosts` applies to."""
 
 
 def _signal_leader(kind: str, actor: str) -> Callable[[FaultContext], Fault]:
@@ -207,30 +215,25 @@ def _quorum_drills() -> list[Drill]:
 def _network_drills() -> list[Drill]:
     """Return the network drills: two-way partitions, full isolation and one-way packet loss."""
 
-    def minority(context: FaultContext) -> Fault:
-        with_leader = [context.leader, *context.random_followers(1)]
-        names = {group.name for group in with_leader}
-        others = [group for group in context.followers if group.name not in names]
-        return network.NetworkPartition(context.target, with_leader, others)
+    def cut_off(leader: bool, others: int, kind: str = network.BOTH) -> Callable[[FaultContext], Fault]:
+        def fault(context: FaultContext) -> Fault:
+            inside = [context.leader] * leader + context.random_followers(others)
+            return network.NetworkPartition(context.target, [group.name for group in inside], kind=kind)
 
-    def followers_cut(context: FaultContext) -> Fault:
-        two = context.random_followers(2)
-        names = {group.name for group in two}
-        return network.NetworkPartition(
-            context.target, two, [group for group in context.all_groups() if group.name not in names]
-        )
+        return fault
 
-    def isolate_leader(direction: str) -> Callable[[FaultContext], Fault]:
-        return lambda context: network.NetworkPartition(context.target, [context.leader], context.followers, direction)
+    def cut_edge(context: FaultContext) -> Fault:
+        edge = find_instances(context.target.endpoints(), [EDGE])
+        return network.NetworkPartition(context.target, [context.leader.name], edge)
 
-    needs = (remote_hosts_skip_reason, network.partition_skip_reason)
+    needs = (network.partition_skip_reason,)
     duration = f"for {HANG_S:.0f} s"
     return [
         Drill(
             name="partition-leader",
             title=f"partition the leader and one follower from the other three groups {duration}",
             row="bounds: 2-3 partition with the leader in the minority",
-            fault=minority,
+            fault=cut_off(True, 1),
             bound=BOUND_SLOW,
             groups_min=5,
             preconditions=needs,
@@ -239,7 +242,7 @@ def _network_drills() -> list[Drill]:
             name="leader-alone",
             title=f"isolate the leader from all other groups {duration}",
             row="bounds: partition",
-            fault=isolate_leader(network.BOTH),
+            fault=cut_off(True, 0),
             bound=BOUND_SLOW,
             preconditions=needs,
         ),
@@ -247,7 +250,7 @@ def _network_drills() -> list[Drill]:
             name="leader-deaf",
             title=f"drop all traffic from the other groups to the leader {duration}",
             row="bounds: leader's inbound traffic dropped",
-            fault=isolate_leader(network.INTO),
+            fault=cut_off(True, 0, network.INTO),
             bound=BOUND_SLOW,
             preconditions=needs,
         ),
@@ -255,7 +258,7 @@ def _network_drills() -> list[Drill]:
             name="leader-mute",
             title=f"drop all traffic from the leader to the other groups {duration}",
             row="bounds: leader's outbound traffic dropped",
-            fault=isolate_leader(network.OUT_OF),
+            fault=cut_off(True, 0, network.OUT_OF),
             bound=BOUND_SLOW,
             preconditions=needs,
         ),
@@ -263,7 +266,7 @@ def _network_drills() -> list[Drill]:
             name="partition-edge",
             title=f"cut the leader off from the proxies, rpc-nodes and ingresses {duration}, while Raft is intact",
             row="the leader commits, but users cannot reach it",
-            fault=lambda context: network.EdgePartition(context.target, context.leader),
+            fault=cut_edge,
             bound=BOUND_NOT_SERVING,
             preconditions=needs,
         ),
@@ -271,7 +274,7 @@ def _network_drills() -> list[Drill]:
             name="partition-followers",
             title=f"partition two followers from the other three groups {duration}",
             row="partition with the leader in the majority",
-            fault=followers_cut,
+            fault=cut_off(False, 2),
             expect=StreamExpectation.UNAFFECTED,
             groups_min=5,
             preconditions=needs,
@@ -280,7 +283,7 @@ def _network_drills() -> list[Drill]:
             name="everybody-alone",
             title=f"isolate every group from all others for {HALT_S:.0f} s",
             row="op-conductor: total partition",
-            fault=lambda context: network.FullIsolation(context.target, context.all_groups(), HALT_S),
+            fault=lambda context: network.FullIsolation(context.target, HALT_S),
             expect=StreamExpectation.HALTS,
             preconditions=needs,
         ),
@@ -471,9 +474,20 @@ DRILLS_BY_TOPIC: dict[str, Sequence[Drill]] = {
     "Incidents and floods": incident_drills(),
     "Operations": (*backup_drills(), *rotation_drills(), dev_methods_drill(), *rollout_drills(), *scale_drills()),
 }
-DRILLS: tuple[Drill, ...] = tuple(drill for drills in DRILLS_BY_TOPIC.values() for drill in drills)
+DRILLS: tuple[Drill, ...] = tuple(
+    on_victims_hosts(drill) if any(fnmatch.fnmatchcase(drill.name, name) for name in ON_VICTIMS_HOSTS) else drill
+    for drills in DRILLS_BY_TOPIC.values()
+    for drill in drills
+)
 CATALOGUE: dict[str, Drill] = {drill.name: drill for drill in DRILLS}
 ALL = "all"
+
+
+def create_own_part(target: DrillTarget, actor_names: list[str], drill: str, leader: str, seed: int) -> Fault:
+    """Return a drill's fault for those of its victims that run on this host."""
+    fault = create_seeded(CATALOGUE[drill], target, leader, seed)
+    fault.victims = [victim for victim in fault.victims if f"{victim.group}/{victim.actor}" in actor_names]
+    return fault
 
 
 def select_drills(names: Sequence[str]) -> list[Drill]:

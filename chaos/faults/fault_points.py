@@ -13,11 +13,13 @@ from flashblocks.actors.component.fault_points import (
     DIVERGES,
     FAULT_POINTS,
     FAULT_POINTS_VARIABLE,
+    HOST_DIRECTORY,
     LOOP_BLOCKED,
     marker_file,
 )
 from flashblocks.actors.component.processes import wait_for_exit
 from flashblocks.chaos.faults.holds import Hold, hold_files
+from flashblocks.chaos.faults.on_hosts import host_faults_skip_reason
 from flashblocks.chaos.faults.process import HANG_S, Fault, Victim, select_victims, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -54,7 +56,7 @@ class CrashAtFaultPoint(Fault):
         return [armed]
 
     def _marker(self, victim: Victim) -> Path:
-        return fault_point_file(victim, self.kind)
+        return fault_point_file(self._target, victim, self.kind)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the process has restarted and its group is in sync."""
@@ -99,7 +101,7 @@ class BuilderDivergence(Fault):
 
     async def inject(self) -> None:
         """Start the divergence. Raises DrillError if the builder has no fault points."""
-        marker = fault_point_file(self.victims[0], DIVERGES)
+        marker = fault_point_file(self._target, self.victims[0], DIVERGES)
         with hold_files(self._disarm, marker):
             marker.touch()
 
@@ -118,8 +120,10 @@ def crash_at(target: DrillTarget, group: Group, fault_point: str) -> CrashAtFaul
     return CrashAtFaultPoint(target, victim, fault_point)
 
 
-def fault_point_file(victim: Victim, point: str) -> Path:
+def fault_point_file(target: DrillTarget, victim: Victim, point: str) -> Path:
     """Return the file that controls a fault point of a process. Raises DrillError if the process has none."""
+    if target.endpoints().allows_faults and not _is_external_binary(victim.pid):
+        return marker_file(target.endpoints_path.with_name(HOST_DIRECTORY), victim.pid, point)
     if (directory := fault_point_directory(victim.pid)) is None:
         raise DrillError(f"{victim.group}/{victim.actor} has no fault points")
     return marker_file(directory, victim.pid, point)
@@ -135,6 +139,8 @@ def fault_point_directory(pid: int) -> Path | None:
 
 def fault_points_skip_reason(target: DrillTarget, actor: str = "conductor") -> str | None:
     """Return why fault points cannot be armed in this actor of the cluster, or None if they can."""
+    if target.endpoints().hosts:
+        return host_faults_skip_reason(target)
     if uses_external_binary(target, actor):
         return f"a group runs an external binary as its {actor}, which has no fault points"
     if fault_point_directory(target.groups()[0].actors[actor].pid) is None:

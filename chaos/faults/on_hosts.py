@@ -11,18 +11,26 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.fault_holder import PREPARE_S_MAX, HolderGone, ask_at, ask_holder
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.component import real_time as time
 from flashblocks.actors.component.processes import identify_process
 from flashblocks.actors.hosts.fault_requests import LIFT_S_MAX, NOT_ALLOWED, forwarder_socket
+from flashblocks.actors.hosts.signalling import connected_cluster
 from flashblocks.chaos.faults.process import Fault
+from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.wire.jwt import bearer_header
 
 THIS_MACHINE = ""
 """The host of every process of a single-machine cluster."""
 FAULT_ID_BITS = 63
+LOST_POLL_S = 1.0
+
+
+class HostLost(DrillError):
+    """The controller cannot reach a host."""
 
 
 class HostFault(Fault):
@@ -31,12 +39,16 @@ class HostFault(Fault):
     No host applies the fault before all have accepted it. With `seconds`, each also ends it by itself.
     """
 
+    skips_lost_hosts = False
+    """Whether the other hosts apply the fault if one is lost. Otherwise that is an error."""
+
     def __init__(
         self, target: DrillTarget, name: str, arguments: Mapping[str, dict[str, Any]], seconds: float | None = None
     ) -> None:
         self._target = target
         self._name = name
         self._arguments = arguments
+        self._hosts = list(arguments)  # without the skipped ones
         self._seconds = None if seconds is None else float(seconds)
         self._endpoints = str(target.endpoints_path.absolute())
         self._id = secrets.randbits(FAULT_ID_BITS)
@@ -52,13 +64,16 @@ class HostFault(Fault):
         self._release.arm(lift_on_hosts, self._endpoints, self._id, list(self._arguments))
         token = bearer_header(self._target.secret(), time.time()).get("Authorization", "")
         requests = {host: {"name": self._name, "arguments": own} for host, own in self._arguments.items()}
-        _raise_first_error(await _ask_all(self._endpoints, self._id, "prepare", requests, token))
+        results = await _ask_all(self._endpoints, self._id, "prepare", requests, token)
+        if self.skips_lost_hosts:
+            self._hosts = [host for host in self._hosts if not isinstance(results[host], HostLost)]
+        _raise_first_error({host: results[host] for host in self._hosts})
 
     async def inject(self) -> None:
         """Apply the fault on all hosts at once. Raises DrillError if one fails."""
         await self.prepare()
         self._due_at = time.host_monotonic() + (self._seconds or math.inf)
-        requests = {host: {"seconds": self._seconds} for host in self._arguments}
+        requests = {host: {"seconds": self._seconds} for host in self._hosts}
         _raise_first_error(await _ask_all(self._endpoints, self._id, "inject", requests))
 
     async def lift(self) -> None:
@@ -68,13 +83,11 @@ class HostFault(Fault):
         is_early = time.host_monotonic() < self._due_at
         results = await _ask_all(self._endpoints, self._id, "lift", {host: {} for host in self._arguments})
         self._release.dismiss()
-        hosts = [
-            host or "this machine" for host, result in results.items() if isinstance(result, HolderGone) or not result
-        ]
+        hosts = [host for host in self._hosts if isinstance(results[host], HolderGone) or not results[host]]
         if is_early and hosts:
             raise DrillError(
-                f"the fault ({self.kind}) ended early on {', '.join(hosts)}: the process that held it was killed, "
-                "or the host lost its connection to this machine"
+                f"the fault ({self.kind}) ended early on {', '.join(hosts) or 'this machine'}: the process that held "
+                "it was killed, its rules were removed, or the host lost its connection to this machine"
             )
 
     def abandon(self) -> None:
@@ -84,6 +97,36 @@ class HostFault(Fault):
     def whole_undo(self) -> Undo:
         """Return what undoes the fault on all hosts."""
         return self._release
+
+
+class DelegatedFault(HostFault):
+    """Stands for `fault`, of which each host creates and applies its own part: the one for `actor_names`."""
+
+    def __init__(
+        self, target: DrillTarget, fault: Fault, name: str, seconds: float | None = None, **arguments: Any
+    ) -> None:
+        hosts = {entry.actor_name: entry.process.host for entry in target.endpoints().components()}
+        parts: dict[str, dict[str, Any]] = {}
+        for actor_name in (f"{victim.group}/{victim.actor}" for victim in fault.victims):
+            parts.setdefault(hosts[actor_name], {"actor_names": [], **arguments})["actor_names"].append(actor_name)
+        super().__init__(target, name, parts, seconds)
+        self.kind = fault.kind
+        self.victims = fault.victims
+        self.hold_s = fault.hold_s
+        self._fault = fault
+
+    def has_ended(self) -> bool:
+        """Return whether the fault has lost its effect."""
+        return self._fault.has_ended()
+
+    async def recovered(self, run: int) -> list[HistoryEvent]:
+        """Wait until the victims have recovered."""
+        return await self._fault.recovered(run)
+
+
+def can_delegate(target: DrillTarget) -> bool:
+    """Return whether this process is connected to hosts that accept faults."""
+    return target.endpoints().allows_faults and bool(connected_cluster())
 
 
 def host_faults_skip_reason(target: DrillTarget) -> str | None:
@@ -111,10 +154,24 @@ async def _ask_all(
             return await ask_holder(Path(endpoints), fault_id, step, arguments, identify_process(os.getpid()))
         request = {"fault_id": fault_id, "arguments": arguments, "token": token}
         timeout_s = LIFT_S_MAX if step == "lift" else PREPARE_S_MAX
-        return await ask_at(forwarder_socket(Path(endpoints)), host, step, request, timeout_s)
+        asking = asyncio.create_task(ask_at(forwarder_socket(Path(endpoints)), host, step, request, timeout_s))
+        try:
+            while not (await asyncio.wait([asking], timeout=LOST_POLL_S))[0]:
+                _reject_lost(Path(endpoints), host)
+            if asking.exception() is not None:
+                _reject_lost(Path(endpoints), host)
+            return asking.result()
+        finally:
+            asking.cancel()
 
     results = await asyncio.gather(*(ask(*request) for request in requests.items()), return_exceptions=True)
     return dict(zip(requests, results, strict=True))
+
+
+def _reject_lost(path: Path, host: str) -> None:
+    endpoints = read_endpoints(path)
+    if endpoints is not None and any(each.address == host and not each.alive for each in endpoints.hosts):
+        raise HostLost(f"the host {host} is down; see `flashblocks status`")
 
 
 def _raise_first_error(results: Mapping[str, Any]) -> None:

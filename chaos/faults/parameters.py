@@ -39,7 +39,7 @@ class ParameterFault(Fault):
 
     async def inject(self) -> None:
         """Set the parameter. Raises DrillError if a process was started without fault points."""
-        files = [str(fault_point_file(victim, self._parameter)) for victim in self.victims]
+        files = [str(fault_point_file(self._target, victim, self._parameter)) for victim in self.victims]
         with self._clear.take(dict.fromkeys(files, self._value), _write_parameters, files) as values:
             _write_parameters(values, files)
 

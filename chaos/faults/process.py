@@ -53,6 +53,8 @@ class Fault:
     victims: list[Victim]
     hold_s: float = 0.0
     """How long the fault lasts before it is lifted, in seconds."""
+    peers: tuple[str, ...] = ()
+    """The other end of a link fault, unless that is all other groups."""
     skipped_transfer = False
     """Whether the fault is an operation that has finished without a leadership transfer."""
 
@@ -92,7 +94,7 @@ def fault_events(fault: Fault, run: int, at: float) -> list[HistoryEvent]:
     """Return the history events for a fault: one per victim, or a single event if the fault has no victims."""
     if not fault.victims:
         return [FaultInjected(at, run, fault.kind, "", "", 0)]
-    return [FaultInjected(at, run, fault.kind, one.actor, one.group, one.pid) for one in fault.victims]
+    return [FaultInjected(at, run, fault.kind, one.actor, one.group, one.pid, fault.peers) for one in fault.victims]
 
 
 def select_victims(groups: Iterable[Group], actors: Sequence[str]) -> list[Victim]:

@@ -1,8 +1,10 @@
-"""The TCP sockets of a cluster's processes on this machine. It imports little, so that the gate starts quickly."""
+"""The TCP sockets of a cluster's processes on this machine."""
 
 from __future__ import annotations
 
 import contextlib
+import functools
+import ipaddress
 import os
 import re
 import struct
@@ -11,9 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 ESTABLISHED = 0x01
-SYN_SENT = 0x02
 LISTEN = 0x0A
-IPV4_MAPPED_PREFIX = "".join(f"{word:08X}" for word in struct.unpack("=3I", bytes(10) + b"\xff\xff"))
 
 
 class Socket(NamedTuple):
@@ -23,24 +23,24 @@ class Socket(NamedTuple):
     remote_port: int
     state: int
     inode: int
-    ip_version: int = 4
-    """Of its packets. Connections of different versions may have the same ports."""
+    remote: str
+    """The peer's address as its packets have it. Connections of different IP versions may have the same ports."""
 
 
 class Member(NamedTuple):
-    """A component on one side of a partition. Its files name each new process before that opens a connection."""
+    """A component on one end of a link. Its files name each new process before that opens a connection."""
 
     first_pid: int
-    pid_file: str
-    worker_file: str
+    pid_file: Path
+    worker_file: Path
 
 
 def current_pids(members: Iterable[Member]) -> list[int]:
     """Return the processes that these components have now, including an external binary that is still starting."""
     pids = []
     for member in members:
-        pids += _read_pids(Path(member.pid_file))[:1] or [member.first_pid]
-        for worker in _read_pids(Path(member.worker_file)):
+        pids += _read_pids(member.pid_file)[:1] or [member.first_pid]
+        for worker in _read_pids(member.worker_file):
             with contextlib.suppress(OSError):
                 pids += [pid for path in Path(f"/proc/{worker}/task").glob("*/children") for pid in _read_pids(path)]
     return pids
@@ -59,9 +59,17 @@ def parse_sockets(text: str) -> list[Socket]:
     for line in text.splitlines()[1:]:
         fields = line.split()
         ports = [int(address.rpartition(":")[2], 16) for address in fields[1:3]]
-        is_ipv4 = len(fields[1].partition(":")[0].removeprefix(IPV4_MAPPED_PREFIX)) == 8
-        found.append(Socket(ports[0], ports[1], int(fields[3], 16), int(fields[9]), 4 if is_ipv4 else 6))
+        found.append(
+            Socket(ports[0], ports[1], int(fields[3], 16), int(fields[9]), _parse_address(fields[2].partition(":")[0]))
+        )
     return found
+
+
+@functools.lru_cache
+def _parse_address(digits: str) -> str:
+    words = [int(digits[start : start + 8], 16) for start in range(0, len(digits), 8)]
+    address = ipaddress.ip_address(struct.pack(f"={len(words)}I", *words))
+    return str(getattr(address, "ipv4_mapped", None) or address)
 
 
 def read_sockets(sides: Iterable[Iterable[int]]) -> list[list[Socket]]:
@@ -89,18 +97,3 @@ def socket_inodes(pids: Iterable[int]) -> set[int]:
 def listening_ports(sockets: Iterable[Socket]) -> set[int]:
     """Return the ports on which these sockets listen."""
     return {one.local_port for one in sockets if one.state == LISTEN}
-
-
-def connections_between(left: list[Socket], right: list[Socket], ip_version: int) -> set[tuple[int, int]]:
-    """Return (left port, right port) for every connection between two sets of sockets, but for no attempt."""
-    left, right = (
-        [one for one in side if one.ip_version == ip_version or one.state == LISTEN] for side in (left, right)
-    )
-    return _connections_to(left, right) | {(near, far) for far, near in _connections_to(right, left)}
-
-
-def _connections_to(near: list[Socket], far: list[Socket]) -> set[tuple[int, int]]:
-    ports = listening_ports(far)  # a server has no socket for a connection that it has yet to accept, as when it hangs
-    ends = {(one.remote_port, one.local_port) for one in far}
-    pairs = {(one.local_port, one.remote_port) for one in near if one.state not in (SYN_SENT, LISTEN)}
-    return {pair for pair in pairs if pair in ends or pair[1] in ports}

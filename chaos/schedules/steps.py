@@ -13,7 +13,6 @@ from msgspec import Meta
 
 from flashblocks.chaos.faults import network
 from flashblocks.chaos.faults.process import ACTORS, Component
-from flashblocks.chaos.target import remote_hosts_skip_reason
 
 LEADER: Final = "leader"
 FOLLOWER: Final = "follower"
@@ -170,7 +169,7 @@ class Partition(Step, frozen=True, kw_only=True, tag="partition"):
         """Return why links cannot be cut."""
         if len(chain.groups()) == 1:
             return "the cluster has only one group"
-        return remote_hosts_skip_reason(chain.target) or network.partition_skip_reason(chain.target)
+        return network.partition_skip_reason(chain.target)
 
 
 AnyStep = Kill | Hang | Transfer | Partition

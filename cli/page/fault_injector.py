@@ -194,9 +194,7 @@ class FaultInjector:
             missing = network.partition_skip_reason(self._target)
             if missing is not None:
                 raise DrillError(missing)
-            return network.NetworkPartition(
-                self._target, [chosen], [one for one in self._target.groups() if one.name != name]
-            )
+            return network.NetworkPartition(self._target, [name])
         leader, _ = await self._target.wait_for_leader(LEADER_WAIT_S_MAX)
         return LeadershipTransfer(self._target, leader, None if leader.name == name else name)
 

@@ -16,6 +16,7 @@ FIRST_FILES = (
     "test_second_day.py",
     "test_upgrade_and_stop.py",
     "test_replaced_sequencers.py",
+    "test_link_faults.py",
     "test_lost_hosts.py",
 )
 """They have hosts of their own, which should not compete with the shared deployment for the cores."""

@@ -38,7 +38,7 @@ def test_drills_run_from_a_cluster_host(deployment: Deployment, where: str, dril
     results = {result["drill"]: result for result in json.loads(done.stdout)}
     assert list(results) == [name for name in drills if name != "partition-leader"]
     assert all(result["verdict"] == "pass" and result["kills"] == 2 for result in results.values()), results
-    skipped = "skipped partition-leader: the drill needs local access to files or sockets"
+    skipped = "skipped partition-leader: the hosts do not accept this fault"
     assert ("partition-leader" in drills) == (skipped in done.stderr)
     assert list((host.file("/tmp/flashblocks-0") / NAME).glob("far-endpoints*")) == []
 

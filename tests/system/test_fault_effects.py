@@ -127,9 +127,6 @@ class Experiment:
     def inject(self, kind, group):
         if kind == "transfer":
             self._transfer(group)
-        elif kind == "partition" and self.groups_under("partition"):
-            with pytest.raises(ClusterError, match="another partition is in effect"):
-                self.chain.partition(group)
         else:
             fault = (
                 self.chain.partition(group) if kind == "partition" else getattr(self.chain, kind)(group, "conductor")

@@ -35,8 +35,8 @@ def violations(expect, *events, silent=(0.0, 0.0)):
     return evaluate([header, *sorted(timed, key=lambda each: each.at), *chain(BLOCKS)]).violations
 
 
-def held(run, kind, groups, since, until):
-    victims = (FaultInjected(since, run, kind, "conductor", f"sequencer-{number}", 0) for number in groups)
+def held(run, kind, groups, since, until, peers=()):
+    victims = (FaultInjected(since, run, kind, "conductor", f"sequencer-{number}", 0, peers) for number in groups)
     return [*victims, FaultLifted(until, run)]
 
 
@@ -71,8 +71,12 @@ def test_only_a_drill_that_restarts_the_rpc_node_may_fail_a_send(drill, verdict)
 
 @pytest.mark.parametrize(
     "faults",
-    [held(1, "hang", [1, 2], 103.0, 113.0), held(1, "partition", [1], 102.0, 113.0) + held(2, "hang", [2], 103.0, 120)],
-    ids=["hang", "partition and hang"],
+    [
+        held(1, "hang", [1, 2], 103.0, 113.0),
+        held(1, "partition", [1], 102.0, 113.0) + held(2, "hang", [2], 103.0, 120),
+        held(1, "partition", [0], 102.0, 113.0) + held(2, "mute", [1], 103.0, 120),
+    ],
+    ids=["hang", "partition and hang", "two partitions"],
 )
 def test_stream_must_stay_halted_until_the_quorum_returns(faults):
     assert violations("halts", *faults, silent=(103.1, 113.5)) == []
@@ -93,6 +97,12 @@ def test_stream_must_stay_halted_until_the_quorum_returns(faults):
 def test_restart_of_a_hung_conductor_brings_the_quorum_back(events, is_quorum_back):
     texts = violations("halts", *held(1, "hang", [1, 2], 103.0, 113.0), *events, silent=(103.1, 107.0))
     assert (not texts) == is_quorum_back, texts
+
+
+@pytest.mark.parametrize("peer", ["edge", "sequencer-0"])
+def test_partition_from_some_peers_leaves_the_other_links_a_quorum(peer):
+    faults = held(1, "partition", [1], 102.0, 113.0, (peer,)) + held(2, "hang", [0], 103.0, 120)
+    assert violations("halts", *faults, silent=(103.1, 107.0)) == []
 
 
 def test_short_loss_of_the_quorum_needs_only_a_pause_of_its_own_length():

@@ -65,8 +65,14 @@ def test_fault_of_the_leader_with_nothing_at_stake_is_inconclusive(events, optio
 
 @pytest.mark.parametrize(
     ("event", "fails_over"),
-    [(fault(OPEN_AT, "transfer"), True), (fault(OPEN_AT, actor="builder"), True), (fault(OPEN_AT, "hang"), False)],
-    ids=["transfer", "builder", "short hang"],
+    [
+        (fault(OPEN_AT, "transfer"), True),
+        (fault(OPEN_AT, actor="builder"), True),
+        (fault(OPEN_AT, "hang"), False),
+        (FaultInjected(OPEN_AT, 1, "partition", "", "sequencer-0", 0, ("edge",)), True),
+        (fault(OPEN_AT, "slow link (+40 ms)", actor=""), True),
+    ],
+    ids=["transfer", "builder", "short hang", "cut off from the edge", "slow link"],
 )
 def test_leader_that_outlives_its_fault_had_the_open_block_at_stake(event, fails_over):
     result = result_of(event, fails_over=fails_over)
@@ -78,13 +84,22 @@ def test_leader_that_outlives_its_fault_had_the_open_block_at_stake(event, fails
     ("events", "header"),
     [
         ([fault(SEALED_AT, group=2)], {}),
+        ([FaultInjected(SEALED_AT, 1, "partition", "", f"sequencer-{n}", 0, ("edge",)) for n in (1, 2)], {}),
         ([ProcessReplaced(103.0, "sequencer-2/conductor", 7)], {}),
         ([TRANSFERRED, ProcessReplaced(103.0, LEADER, 7)], {}),
         ([fault(SEALED_AT)], {"tps": 0}),
         ([fault(SEALED_AT)], {"drill": "kill-at-first-flashblock", "count": 1}),
         ([fault(SEALED_AT, "during-seal")], {"drill": "dies-during-seal", "count": 1}),
     ],
-    ids=["a follower", "ray.kill of a follower", "a rollout", "no load", "a drill's own moment", "a fault point"],
+    ids=[
+        "a follower",
+        "the followers from the edge",
+        "ray.kill of a follower",
+        "a rollout",
+        "no load",
+        "a drill's own moment",
+        "a fault point",
+    ],
 )
 def test_other_runs_need_no_stake(events, header):
     result = result_of(*events, **header)

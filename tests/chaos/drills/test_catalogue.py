@@ -9,7 +9,7 @@ import pytest
 
 from flashblocks.actors.hosts.remote_signals import remote_pid
 from flashblocks.chaos.cli import EXIT_CANNOT_RUN, app
-from flashblocks.chaos.drills.catalogue import ALL, CATALOGUE, DRILLS, select_drills
+from flashblocks.chaos.drills.catalogue import ALL, CATALOGUE, DRILLS, DRILLS_BY_TOPIC, select_drills
 from flashblocks.chaos.drills.definition import FaultContext
 from flashblocks.chaos.expectation import StreamExpectation
 from flashblocks.chaos.faults.process import ACTORS
@@ -93,12 +93,15 @@ def test_multi_host_cluster_skips_drills_that_need_local_access(target):
     for number, group in enumerate(endpoints["groups"], start=1):
         for actor in group["actors"].values():
             actor["pid"] = remote_pid(number, 100)
+    endpoints["hosts"] = [{"address": "192.0.2.1", "for": "sequencer", "alive": True, "instances": []}]
     target.endpoints_path.write_text(json.dumps(endpoints))
     for name in ("transfer", "kill-group", "hang-op-node", "two-groups-dead", "follower-behind", "flood"):
         assert CATALOGUE[name].skip_reason(target) is None
-    for name in ("partition-leader", "torn-journal", "altered-chain", "reset-follower", "kill-gcs"):
-        assert "run on other hosts" in CATALOGUE[name].skip_reason(target)
-    for name in ("dies-before-append", "clock-ahead-all", "full-disk-leader"):
+    for name in ("partition-leader", "torn-journal", "altered-chain", "dies-before-append", "clock-ahead-all"):
+        assert "--allow-faults" in CATALOGUE[name].skip_reason(target)
+    change_endpoints(target, allows_faults=True)
+    assert [drill.skip_reason(target) for drill in DRILLS_BY_TOPIC["The network"]] == [None] * 7
+    for name in ("kill-gcs", "full-disk-leader"):
         assert CATALOGUE[name].skip_reason(target) is not None
 
 

@@ -6,7 +6,9 @@ import secrets
 import threading
 
 import msgspec
+import psutil
 
+from flashblocks.actors.cluster import fault_holder
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.fault_holder import listen_at
 from flashblocks.actors.cluster.host_requests import HostPaths, handle_host_request
@@ -19,6 +21,13 @@ from tests.actors.hosts.example_spec import cluster_spec
 from tests.support.endpoints import write_endpoints
 
 HEAD = "head"
+
+
+def find_holders(*endpoints_paths):
+    """Return the processes that hold a fault for one of these files."""
+    wanted = set(map(str, endpoints_paths))
+    commands = ((process, process.info["cmdline"] or []) for process in psutil.process_iter(["cmdline"]))
+    return [process for process, words in commands if fault_holder.__name__ in words and wanted & set(words)]
 
 
 class Agents(contextlib.AbstractContextManager):
@@ -43,6 +52,14 @@ class Agents(contextlib.AbstractContextManager):
     def __exit__(self, *_):
         self._injector_exit.set()
         self._thread.join()
+
+    def lose(self, host):
+        """Have a host's agent stop responding, and the controller report that."""
+        self.unreachable.add(host)
+        endpoints = self.target.endpoints()
+        hosts = [msgspec.structs.replace(each, alive=each.address != host) for each in endpoints.hosts]
+        for own in self.directories.values():
+            (own / ENDPOINTS_FILE).write_bytes(msgspec.structs.replace(endpoints, hosts=hosts).encode())
 
     def write_spec(self, host, *, allow_faults):
         spec = cluster_spec(options=ClusterOptions(allow_faults=allow_faults))

@@ -5,7 +5,6 @@ import contextlib
 import shutil
 import subprocess
 
-import psutil
 import pytest
 
 from flashblocks.actors.cluster import fault_holder
@@ -13,7 +12,7 @@ from flashblocks.actors.cluster.plan import JWT_FILE
 from flashblocks.actors.component.processes import is_stalled
 from flashblocks.chaos.faults.on_hosts import HostFault
 from flashblocks.chaos.target import DrillError
-from tests.chaos.faults.agents import HEAD, Agents
+from tests.chaos.faults.agents import HEAD, Agents, find_holders
 from tests.support.waiting import until
 
 HOSTS = ("first", "second")
@@ -41,9 +40,7 @@ class Site:
         return {host for host, pid in self.pids.items() if is_stalled(pid)}
 
     def holders(self, *hosts):
-        paths = {str(self.agents.directories[host] / "endpoints.json") for host in hosts}
-        commands = ((process, process.info["cmdline"] or []) for process in psutil.process_iter(["cmdline"]))
-        return [process for process, words in commands if fault_holder.__name__ in words and paths & set(words)]
+        return find_holders(*(self.agents.directories[host] / "endpoints.json" for host in hosts))
 
 
 @pytest.fixture

@@ -162,10 +162,9 @@ def test_logs_are_saved_next_to_history(tmp_path):
 
 
 def test_every_report_names_a_partition_after_its_group(target):
-    first, *others = target.groups()
     history = failover()
     at = next(position for position, event in enumerate(history) if isinstance(event, FaultInjected))
-    history[at : at + 1] = fault_events(NetworkPartition(target, [first], others), 1, history[at].at)
+    history[at : at + 1] = fault_events(NetworkPartition(target, ["sequencer-0"]), 1, history[at].at)
     result = evaluate(history)
     assert [each.fault for each in result.faults] == ["partition sequencer-0"]
     assert [(run.group, run.actor) for run in result.runs] == [("sequencer-0", "")]

@@ -16,6 +16,7 @@ from flashblocks.actors.component.processes import is_alive
 from flashblocks.actors.local import firewall
 from flashblocks.chaos.drill_cluster import choose_cluster
 from flashblocks.chaos.faults.network import partition_skip_reason
+from tests.chaos.faults.agents import find_holders
 from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[3]
@@ -216,11 +217,12 @@ def test_cluster_and_partition_end_with_pytest(tmp_path):
             directory = RunDirectory(f"test-{job.pid}")
             assert directory.is_running() and choose_cluster(None) is None
             processes = descendants(job.pid)
+            tables = [f"{firewall.TABLE}_{holder.pid}_" for holder in find_holders(directory.endpoints)]
+            assert sum(table in firewall.run_nft("list tables\n") for table in tables) == CAN_PARTITION
             job.terminate()
             assert job.wait() == -signal.SIGTERM
             wait_until(lambda: sum(map(is_alive, processes)) == 1, "only the test's own child is left")
             assert not directory.path.exists()
-            if CAN_PARTITION:
-                assert f"{firewall.TABLE}_{job.pid}" not in firewall.run_nft("list tables\n")
+            wait_until(lambda: not any(table in firewall.run_nft("list tables\n") for table in tables))
         finally:
             os.killpg(job.pid, signal.SIGKILL)
