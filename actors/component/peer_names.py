@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from flashblocks.actors.component.fault_times import own_run_dir
+from flashblocks.actors.component import fault_times
 
 ENDPOINTS_FILE = "endpoints.json"
 
@@ -32,7 +32,7 @@ class _Endpoints(msgspec.Struct):
 
 def find_peer_name(url: str) -> str | None:
     """Return a name such as ``sequencer-0/builder`` or ``ingress-0``, or None outside this process's cluster."""
-    if (run_dir := own_run_dir()) is None:
+    if (run_dir := fault_times.own_run_dir()) is None:
         return None
     path = run_dir / ENDPOINTS_FILE
     try:
