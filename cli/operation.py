@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import signal
+import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
@@ -70,12 +71,20 @@ def _locate(options: argparse.Namespace) -> tuple[RunDirectory, str]:
 async def _run(directory: RunDirectory, ray_address: str, name: str, operation: Operation) -> dict[str, Any]:
     from flashblocks.actors.operations.cluster import open_cluster
     from flashblocks.cli.status.unfinished import OperationRecord
+    from flashblocks.tracing.events import CLUSTER, Event, Kind
 
     task = asyncio.current_task()
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     record = OperationRecord(directory, name)
     async with open_cluster(directory, ray_address, name, print_notice, record.begin) as cluster:
-        result = await operation(cluster)
-        record.finish()
-        return result
+        start = time.time()
+        detail = f"{name}, unfinished"
+        try:
+            result = await operation(cluster)
+            record.finish()
+            detail = name
+            return result
+        finally:
+            if record.has_begun:
+                await cluster.record_event(Event(Kind.OPERATOR, CLUSTER, start, time.time(), detail))

@@ -59,8 +59,8 @@ def parse_time(text: str, now: float) -> float:
 def parse_period(text: str, now: float, around_s: float = AROUND_S) -> Period:
     """Return the period that *text* names at the Unix time *now*, or raise ValueError.
 
-    A duration ends now. A single time stands for *around_s* before and after it. In ``FROM..TO``, TO may be empty for
-    now, or ``+DURATION``.
+    A duration ends now, and a date is that whole day. A single time stands for *around_s* before and after it. In
+    ``FROM..TO``, TO may be empty for now, or ``+DURATION``.
     """
     first, separator, last = (part.strip() for part in text.partition(".."))
     if not separator:
@@ -68,6 +68,9 @@ def parse_period(text: str, now: float, around_s: float = AROUND_S) -> Period:
             with suppress(ValueError):
                 return Period(max(0.0, now - parse_duration(first)), now)
         at = parse_time(first, now)
+        if (found := _TIME.fullmatch(first)) and not found["clock"]:
+            next_day = datetime.fromtimestamp(at) + timedelta(days=1)
+            return Period(at, next_day.timestamp())
         return Period(at - around_s, at + around_s)
     since = parse_time(first, now)
     if last.startswith("+"):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from contextlib import suppress
 from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from flashblocks.tracing.tracer import Tracer
 
 TEXT_CHARACTERS_MAX = 500
+CLOCK_JUMP_S_MAX = 600.0  # a file that was last written this long before a period is not read
 CLUSTER = "cluster"
 """The target of an event that concerns no particular process or host."""
 
@@ -35,10 +37,10 @@ class Kind(StrEnum):
     HOST_BACK = "host-back"
     QUORUM_LOST = "quorum-lost"
     QUORUM_BACK = "quorum-back"
-    FAILOVER = names.FAILOVER
-    ELECTION = names.ELECTION  # of a leader that knows of no predecessor
-    FAULT = names.FAULT
-    STALL = names.STALL
+    FAILOVER = "failover"
+    ELECTION = "election"  # of a leader that knows of no predecessor
+    FAULT = "fault"
+    STALL = "stall"
     OPERATOR = "operator"
 
 
@@ -80,10 +82,27 @@ def record_event(tracer: Tracer, event: Event, root: TraceContext | None = None)
 def read_events(directory: Path, since: float, until: float = math.inf) -> list[Span]:
     """Return the spans of the events in the files under `directory` that overlap a period, oldest first."""
     from flashblocks.tracing.otlp_json import KEPT_SUFFIXES
-    from flashblocks.tracing.reader import read_files
+    from flashblocks.tracing.reader import parse_line
 
-    files = (read_files(directory, pattern=f"**/traces/*{suffix}*") for suffix in KEPT_SUFFIXES)
-    return events_between((span for spans in files for span in spans), since, until)
+    spans = []
+    for path in (each for suffix in KEPT_SUFFIXES for each in directory.glob(f"**/traces/*{suffix}*")):
+        with suppress(OSError):  # the file has just been rotated
+            if path.stat().st_mtime >= since - CLOCK_JUMP_S_MAX:
+                spans += [span for line in path.read_bytes().splitlines() for span in parse_line(line)]
+    return events_between([*map(_with_event_tags, spans), *spans], since, until)
+
+
+def _with_event_tags(span: Span) -> Span:
+    """Return the root of a failover or fault as its event, which release 0.7 did not record."""
+    tags = span.attributes
+    if span.parent_id or not (names.PREVIOUS_LEADER in tags or names.FAULT_KIND in tags):
+        return span
+    event = {
+        names.EVENT_KIND: span.stage,
+        names.EVENT_TARGET: tags.get(names.PREVIOUS_LEADER) or tags.get(names.FAULT_TARGET, ""),
+        names.EVENT_DETAIL: tags.get(names.CAUSE) or tags.get(names.FAULT_KIND, ""),
+    }
+    return msgspec.structs.replace(span, attributes=event)
 
 
 def events_between(spans: Iterable[Span], since: float, until: float = math.inf) -> list[Span]:

@@ -130,7 +130,3 @@ FIRST_FLASHBLOCK = "failover first flashblock"
 
 FAULT = "fault"
 """A trace of one span, whose name also has the fault's kind."""
-
-# Events that have files of their own, besides a failover
-ELECTION = "election"
-STALL = "stall"

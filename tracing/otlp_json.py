@@ -50,7 +50,7 @@ class FileExporter:
         self._failovers = RotatingFile(path.with_suffix(FAILOVERS_SUFFIX), FAILOVERS_FILE_SIZE_BYTES_MAX, files_max)
         self._faults = RotatingFile(path.with_suffix(FAULTS_SUFFIX), FAULTS_FILE_SIZE_BYTES_MAX, files_max)
         self._stalls = RotatingFile(path.with_suffix(STALLS_SUFFIX), FAULTS_FILE_SIZE_BYTES_MAX, files_max)
-        self._by_event = {names.FAILOVER: self._failovers, names.ELECTION: self._failovers, names.STALL: self._stalls}
+        self._by_event = {"failover": self._failovers, "election": self._failovers, "stall": self._stalls}
         with suppress(OSError):  # `export` reports it
             path.parent.mkdir(parents=True, exist_ok=True)
 

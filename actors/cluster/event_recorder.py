@@ -12,17 +12,19 @@ import threading
 import time
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.cluster.process_registry import OUT_OF_MEMORY, MemoryKills
 from flashblocks.actors.cluster.ray_actor import actor_name_of, load_variables, read_pid_file, stop_marker_path
-from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
+from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY
 from flashblocks.actors.component.chain_files import read_cluster_run_id
-from flashblocks.actors.component.event_reports import EVENT_SOCKET
+from flashblocks.actors.component.event_reports import EVENT_SOCKET, report_event
 from flashblocks.actors.component.processes import is_alive, wait_for_exit
 from flashblocks.tracing import names
 from flashblocks.tracing.context import set_run_name
@@ -47,14 +49,18 @@ class _Process:
 
 
 class EventRecorder:
-    """Records a host's events from `start` to `stop`, under ``events/host-NAME`` in the data directory."""
+    """Records a host's events from `start` to `stop`, under ``events/host-NAME`` in the data directory.
 
-    def __init__(self, host: HostPaths) -> None:
+    One recorder of a cluster, or else its controller, also *watches_quorum*.
+    """
+
+    def __init__(self, host: HostPaths, *, watches_quorum: bool = False) -> None:
         self._host = host
+        self._watches_quorum = watches_quorum
         self._thread = threading.Thread(target=self._run_thread, name="events", daemon=True)
         self._stopping = threading.Event()
         self._processes: dict[Path, _Process] = {}  # by pid file
-        self._exits: dict[Path, asyncio.Task[None]] = {}
+        self._tasks: dict[object, asyncio.Task[None]] = {}
         self._memory_kills = MemoryKills()
         self._stalls = StallLimit()
         self._socket: socket.socket
@@ -88,6 +94,11 @@ class EventRecorder:
 
     async def _run(self) -> None:
         asyncio.get_running_loop().add_reader(self._socket, self._read_reports)
+        if self._watches_quorum and self._tracer.enabled:
+            from flashblocks.actors.cluster.quorum import QuorumWatch
+
+            watch = QuorumWatch(self._host.run_dir / ENDPOINTS_FILE, partial(record_event, self._tracer))
+            self._tasks["quorum"] = asyncio.create_task(watch.run())
         while not self._stopping.is_set():
             self._memory_kills.poll()
             with suppress(OSError):  # the run directory is being removed
@@ -125,7 +136,7 @@ class EventRecorder:
                 record_event(self._tracer, restart)
             self._processes[path] = _Process(pid)
             if last is not None or is_alive(pid):  # otherwise it ended before this recorder started
-                self._exits[path] = asyncio.create_task(self._record_exit(path, self._processes[path]))
+                self._tasks[path] = asyncio.create_task(self._record_exit(path, self._processes[path]))
 
     async def _record_exit(self, pid_file: Path, process: _Process) -> None:
         await wait_for_exit(process.pid)
@@ -135,3 +146,9 @@ class EventRecorder:
         if not process.is_planned and not self._stopping.is_set():
             detail = OUT_OF_MEMORY if self._memory_kills.explains_exit() else f"process {process.pid} ended"
             record_event(self._tracer, Event(Kind.CRASH, actor_name_of(pid_file), now, now, detail))
+
+
+def record_host_event(host: HostPaths, event: dict[str, Any]) -> None:
+    """Pass an event of a command or of the controller to this host's recorder. Raise `ClusterError` without one."""
+    if not report_event(host.run_dir, msgspec.convert(event, Event)):
+        raise ClusterError("this host records no events at the moment")

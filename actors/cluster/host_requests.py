@@ -24,6 +24,7 @@ HOST_HANDLERS: dict[str, str] = {
     "read-trace-changes": "flashblocks.actors.hosts.jaeger:read_trace_changes",
     "read-trace-history": "flashblocks.actors.hosts.jaeger_history:read_trace_history",
     "read-source-address": "flashblocks.actors.hosts.collector_relay:read_source_address",
+    "record-event": "flashblocks.actors.cluster.event_recorder:record_host_event",
     "record-fault": "flashblocks.actors.cluster.host_requests:record_host_fault",
     "fault": "flashblocks.actors.hosts.fault_requests:handle_fault_request",
 }

@@ -101,8 +101,7 @@ class ComponentActor:
 
     def stop(self) -> bool:
         """Stop the component gracefully and return whether it stopped within `STOP_S_MAX`."""
-        pid = getattr(self._component, "pid", None) or os.getpid()
-        self._write_atomically(stop_marker_path(self._pid_file), str(pid))
+        mark_planned_stop(self._pid_file, getattr(self._component, "pid", None) or os.getpid())
         if self._loop is not None and self._stopping is not None:
             self._loop.call_soon_threadsafe(self._stopping.set)
         return self._stopped.wait(STOP_S_MAX)
@@ -269,6 +268,12 @@ def actor_name_of(pid_file: Path) -> str:
 def stop_marker_path(pid_file: Path) -> Path:
     """Return the path of the file with the pid of the actor's last process that was asked to stop."""
     return pid_file.with_name(f".{pid_file.name}.stopped")
+
+
+def mark_planned_stop(pid_file: Path, pid: int) -> None:
+    """Note that an actor's process is being asked to stop, so that its exit is not recorded as a crash."""
+    with suppress(OSError):
+        write_file(stop_marker_path(pid_file), str(pid).encode(), durable=False)
 
 
 def load_variables(run_dir: Path) -> None:

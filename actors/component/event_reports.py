@@ -19,13 +19,15 @@ LATE_S_MIN = 0.3
 """With PROBE_INTERVAL_S, every stall of half a second is noticed."""
 
 
-def report_event(run_dir: Path, event: Event) -> None:
-    """Send an event to this host's `EventRecorder` without blocking. It is dropped if the recorder cannot take it."""
+def report_event(run_dir: Path, event: Event) -> bool:
+    """Send an event to this host's `EventRecorder` without blocking, and return whether that has taken it."""
     with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
         sender.sendto(msgspec.json.encode(event), socket.MSG_DONTWAIT, str(run_dir / EVENT_SOCKET))
+        return True
+    return False
 
 
-def watch_stalls(target: str, report: Callable[[Event], None]) -> StallProbe:
+def watch_stalls(target: str, report: Callable[[Event], object]) -> StallProbe:
     """Report each stall of the running event loop when it has ended, until the returned probe is stopped."""
     cpu_s = time.process_time()
 

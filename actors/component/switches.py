@@ -21,6 +21,8 @@ from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 SWITCHES_FILE_SUFFIX: Final = "-switches.json"
 MINER_METHODS: Final = frozenset(("miner_setExtra", "miner_setGasPrice", "miner_setGasLimit", "miner_setMaxDASize"))
 CONDUCTOR_USER_AGENT: Final = "flashblocks-conductor"
+CONDUCTOR_USER_AGENTS: Final = (CONDUCTOR_USER_AGENT, "Go-http-client")
+"""Prefixes of the User-Agent headers of our conductor and of upstream's op-conductor."""
 """Identifies a conductor's calls to methods that operators use too. Such a call sets no switch."""
 
 

@@ -58,6 +58,7 @@ from flashblocks.actors.conductor.switches import ConductorSwitches
 from flashblocks.actors.conductor.trace import ConductorTrace
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
+from flashblocks.actors.links.jsonrpc.operator_events import record_operator_calls
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods, require_token
 from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
@@ -258,6 +259,7 @@ class Conductor:
         for name, method in (MERGE_METHOD, self.miner_relay.merge), (OLDEST_METHOD, self._rewind_check.oldest_state):
             methods[name] = admit_peers(self._peer_secret, method, methods[name])
         methods |= require_token(secret, {PROBE_METHOD: self.edge.probe_for_peer})
+        methods = record_operator_calls(methods, self.trace.stages.tracer, f"{settings.name}/conductor")
         self._refused_callers = RefusedCallers(platform.monotonic, log)
         self.server = platform.rpc_server(
             settings.host,

@@ -21,6 +21,7 @@ from flashblocks.wire.engine import Envelope, ExecutionPayload
 from flashblocks.wire.hexadecimal import WireError, data, quantity, to_bytes
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
 
+NOT_AN_OPERATOR = {"User-Agent": CONDUCTOR_USER_AGENT}  # the op-node persists and records only an operator's calls
 START_S_MAX = 0.5
 """Timeout for a start. A healthy op-node responds in milliseconds; a hung one must not stall the chain for 1 s."""
 STOP_S_MAX = 1.0
@@ -139,7 +140,9 @@ class OpNodeClient:
     async def start(self, block_hash: bytes) -> tuple[str | None, bool]:
         """Start the sequencer on that block. Return the error message (None on success) and whether it timed out."""
         try:
-            await self.client.call("admin_startSequencer", data(block_hash), timeout_s=START_S_MAX)
+            await self.client.call(
+                "admin_startSequencer", data(block_hash), timeout_s=START_S_MAX, headers=NOT_AN_OPERATOR
+            )
         except RpcRejected as error:
             self._log.info("failed to start sequencer", error=error.message)
             return error.message, False
@@ -160,9 +163,8 @@ class OpNodeClient:
 
     async def stop(self) -> bool:
         """Stop the sequencer, with a timeout, and return whether it is stopped."""
-        headers = {"User-Agent": CONDUCTOR_USER_AGENT}  # the op-node persists only an operator's stop
         try:
-            head = await self.client.call("admin_stopSequencer", timeout_s=STOP_S_MAX, headers=headers)
+            head = await self.client.call("admin_stopSequencer", timeout_s=STOP_S_MAX, headers=NOT_AN_OPERATOR)
         except (RpcRejected, RpcNoResponse) as error:
             if isinstance(error, RpcRejected) and is_stopped(error.message):
                 return True
@@ -222,7 +224,7 @@ class OpNodeClient:
     async def reset(self, head_to_leave: bytes | None = None) -> bool:
         """Reset the derivation pipeline so that the op-node rereads its engine's head; return whether it accepted."""
         try:
-            await self.client.call("admin_resetDerivationPipeline")
+            await self.client.call("admin_resetDerivationPipeline", headers=NOT_AN_OPERATOR)
         except (RpcRejected, RpcNoResponse) as error:
             self._log.warning("failed to reset op-node", error=str(error))
             return False

@@ -23,6 +23,7 @@ from typing import Any
 
 import msgspec
 
+from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.event_recorder import EventRecorder
 from flashblocks.actors.cluster.host_requests import HostPaths, handle_host_request
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, LOG_DIRECTORY
@@ -41,7 +42,9 @@ from flashblocks.actors.cluster.storage.stored_secrets import SECRET_NAMES, read
 from flashblocks.actors.component import fault_points
 from flashblocks.actors.component.address_updates import SETTINGS_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE
+from flashblocks.actors.component.event_reports import report_event
 from flashblocks.actors.component.processes import is_alive
+from flashblocks.actors.hosts.host_losses import ControllerHostLoss
 from flashblocks.actors.hosts.known_clusters import forget_cluster, remember_cluster
 from flashblocks.actors.hosts.registry import HostReport
 from flashblocks.actors.hosts.spec import DATA_FILES, OPTIONAL_FILES, ClusterSpec, newest_spec
@@ -57,7 +60,12 @@ class HostAgent:
     """The agent of one host. `flashblocks.actors.hosts.ray_cluster` makes this class a Ray actor."""
 
     def __init__(
-        self, run_dir: str, data_dir: str, marker: str, recreate_controller: Callable[[ClusterSpec], None] | None = None
+        self,
+        run_dir: str,
+        data_dir: str,
+        marker: str,
+        recreate_controller: Callable[[ClusterSpec], None] | None = None,
+        find_silent_hosts: Callable[[ClusterSpec], set[str]] = lambda spec: set(),
     ) -> None:
         self._run_dir = Path(run_dir)
         self._data_dir = Path(data_dir)
@@ -75,7 +83,9 @@ class HostAgent:
         self._stopping = threading.Event()
         if recreate_controller is not None:
             threading.Thread(target=self._watch_controller, args=(recreate_controller,), daemon=True).start()
-            threading.Thread(target=self._record_events, daemon=True).start()
+            threading.Thread(
+                target=self._record_events, args=(ControllerHostLoss(find_silent_hosts),), daemon=True
+            ).start()
 
     def prepare(self) -> str:
         """Create the run and data directories. Return an error message, or "" on success.
@@ -199,10 +209,18 @@ class HostAgent:
         self._stopping.set()
         self._events.stop()
 
-    def _record_events(self) -> None:
+    def _record_events(self, controller_host: ControllerHostLoss) -> None:
         while not self._delivered_path.exists():  # the recorder needs the cluster's run id and variables
             time.sleep(PID_FILES_POLL_S)
         self._events.start()
+        while not self._stopping.wait(CONTROLLER_SILENT_S_MAX):
+            silent_s = time.monotonic() - self._polled_at
+            silent_since = time.time() - silent_s if silent_s > CONTROLLER_SILENT_S_MAX else None
+            if self._spec is not None and (endpoints := read_endpoints(self._run_dir / ENDPOINTS_FILE)):
+                alive = {host.address for host in endpoints.hosts if host.alive}
+                with contextlib.suppress(Exception):  # the Ray head is down
+                    for event in controller_host.poll(self._spec, silent_since, alive):
+                        report_event(self._run_dir, event)
 
     def _watch_controller(self, recreate_controller: Callable[[ClusterSpec], None]) -> None:
         while not self._stopping.wait(CONTROLLER_SILENT_S_MAX):

@@ -15,6 +15,7 @@ import os
 import sys
 import tempfile
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from pathlib import Path
 from typing import Annotated, Any
@@ -29,9 +30,10 @@ from flashblocks.actors.cluster.inventory import Installations, take_inventory
 from flashblocks.actors.cluster.placement import Host, read_hosts
 from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, RAFT_PASSWORD_FILE, ComponentPlan
 from flashblocks.actors.cluster.ports import CONTROLLER_PORT
+from flashblocks.actors.cluster.quorum import QuorumWatch
 from flashblocks.actors.cluster.ray_actor import STOP_S_MAX
 from flashblocks.actors.cluster.requests import Handler
-from flashblocks.actors.cluster.run_directory import STATE_FILE
+from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, STATE_FILE
 from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instances_of, not_in
 from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.cluster.storage import data_directory
@@ -44,6 +46,7 @@ from flashblocks.actors.cluster.storage.stored_secrets import (
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.component.options import DataDir, Group, LogLevel, Name
 from flashblocks.actors.external.programs import DEPENDENCY_SET_FILE, L1_CHAIN_FILE, ROLLUP_FILE
+from flashblocks.actors.hosts import host_losses
 from flashblocks.actors.hosts.endpoints import describe_hosts, listen_addresses
 from flashblocks.actors.hosts.lease import OperationLease
 from flashblocks.actors.hosts.registry import HostRegistry, HostReport, ProgressEvent
@@ -56,6 +59,7 @@ from flashblocks.actors.hosts.spec import (
     newest_spec_on_hosts,
 )
 from flashblocks.actors.links.jsonrpc.server import ExtraPaths, RpcServer
+from flashblocks.tracing.events import CLUSTER, Event, Kind
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.jwt import read_secret
 
@@ -141,6 +145,9 @@ class Controller:
         self._is_ready = False
         self._lease = OperationLease()
         self._is_ending = False
+        self._losses = host_losses.HostLosses()
+        self._unrecorded = deque[Event](maxlen=EVENTS_MAX)
+        self._is_first_start = False
 
     async def start(self) -> None:
         """Start the HTTP server. The cluster may not be deployed yet."""
@@ -161,6 +168,8 @@ class Controller:
             tasks.create_task(self._publish_endpoints())
             tasks.create_task(self._recreate_killed_actors())
             tasks.create_task(self._watch_ray_hosts())
+            tasks.create_task(self._record_events())
+            tasks.create_task(QuorumWatch(Path(self._spec.run_dir, ENDPOINTS_FILE), self._unrecorded.append).run())
             if self._spec.jaeger_host:
                 tasks.create_task(self._keep_jaeger_running())
             if self._spec.version > 1:  # a host was replaced, or the previous controller died while scaling
@@ -345,6 +354,7 @@ class Controller:
                 break
             self._spec = newer
         is_first_start = newest_spec_on_hosts(files_by_host, self._spec.marker) is None
+        self._is_first_start = is_first_start
         if is_first_start:
             await self._check_hosts(files_by_host)
         await self._read_ray_hosts()
@@ -471,6 +481,16 @@ class Controller:
         except OSError as error:
             self._log.warning("writing files on host failed", host=address, error=str(error)[-ERROR_LENGTH_MAX:])
 
+    async def _record_events(self) -> None:
+        """Have an agent record the events that only the controller sees: if possible, the one on its own host."""
+        while True:
+            await asyncio.sleep(host_losses.POLL_S)
+            self._unrecorded += self._losses.poll(host_losses.roles_by_host(self._spec, self._plan), time.time())
+            reachable = self._registry.reachable & self._agents.keys()
+            while self._unrecorded and reachable:
+                agent = self._agents[self._address if self._address in reachable else min(reachable)]
+                agent.request.remote("record-event", {"event": msgspec.to_builtins(self._unrecorded.popleft())})
+
     async def _watch_ray_hosts(self) -> None:
         while True:
             await asyncio.sleep(RAY_HOSTS_POLL_S)
@@ -481,6 +501,7 @@ class Controller:
 
     async def _read_ray_hosts(self) -> None:
         hosts = read_hosts(await asyncio.to_thread(self._ray.nodes))
+        self._losses.on_response(host_losses.head_of(self._spec), time.time())
         if hosts != self._ray_hosts:
             self._ray_hosts = hosts
             self._changed.set()
@@ -518,6 +539,7 @@ class Controller:
             self._handles |= await asyncio.to_thread(cluster.ensure_components, missing)
 
     def _on_report(self, address: str, report: HostReport) -> None:
+        self._losses.on_response(address, time.time(), report.agent_pid)
         self._emit_all(self._registry.on_report(address, report))
 
     def _on_unreachable(self, address: str, error: Exception) -> None:
@@ -555,6 +577,8 @@ class Controller:
             if not self._is_ready and self._registry.all_serving:
                 self._is_ready = True
                 self._emit("ready")
+                if self._is_first_start:
+                    self._unrecorded.append(Event(Kind.OPERATOR, CLUSTER, self._spec.command_at, time.time(), "up"))
 
     async def _send_endpoints(self, address: str) -> None:
         """Send ``endpoints.json`` to a host, unless it has the current content. An outage forces a resend."""

@@ -53,6 +53,7 @@ AGENT_PREFIX = "host/"
 CONTROLLER_COMPONENT = "flashblocks.actors.hosts.controller:Keeper"
 STATUS_POLL_S = 0.2
 STATUS_RESPONSE_S_MAX = 6.0
+AGENT_SILENT_S_MAX = 10.0
 GONE_S_MAX = 20.0
 GONE_POLL_S = 0.1
 REMOVE_S_MAX = 10.0
@@ -149,7 +150,7 @@ class ClusterActors:
                 resources=_pinned_to(address),
                 runtime_env=runtime_env_for(spec.installations.default),
             )
-            .remote(spec.run_dir, spec.data_dir, spec.marker, recreate_controller)
+            .remote(spec.run_dir, spec.data_dir, spec.marker, recreate_controller, find_silent_controller_hosts)
         )
 
     def create_jaeger(self) -> Any:
@@ -300,6 +301,13 @@ def recreate_controller(spec: ClusterSpec) -> None:
     actors = ClusterActors(spec)
     if CONTROLLER_NAME not in actors.existing_names():
         actors.ensure_controller(())
+
+
+def find_silent_controller_hosts(spec: ClusterSpec) -> set[str]:
+    """Return the controller's possible hosts whose agents do not respond, if this is the first host that does."""
+    _, agents, _ = actors_by_role(spec.options.name)
+    responding = call_all(agents, "busy_addresses", (), timeout_s=AGENT_SILENT_S_MAX).keys()
+    return set(spec.placement.keepers) - responding if min(responding, default="") == own_address() else set()
 
 
 def _pinned_to(address: str) -> dict[str, float]:

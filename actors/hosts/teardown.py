@@ -9,9 +9,11 @@ other clusters.
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Mapping
 from typing import Any
 
+import msgspec
 import orjson
 
 from flashblocks.actors.cluster.placement import read_hosts
@@ -19,9 +21,11 @@ from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.known_clusters import temporary_data_dir
 from flashblocks.actors.hosts.spec import decode_specs
+from flashblocks.tracing.events import CLUSTER, Event, Kind
 
 STOP_S_MAX = 6.0
 STOP_WATCHING_S_MAX = 2.0
+RECORDING_HOSTS_MAX = 2
 UNDO_S_MAX = 15.0
 
 
@@ -36,6 +40,8 @@ def tear_down(name: str, marker: str = "", *, is_failed_start: bool = False) -> 
         specs = decode_specs(ray_cluster.call_all(agents, "fetch", timeout_s=STOP_S_MAX))
         if any(spec.marker != marker for spec in specs):
             return {}
+    if not is_failed_start:
+        _record_stop(agents)
     ray_cluster.call_all(agents, "stop_watching_controller", timeout_s=STOP_WATCHING_S_MAX)
     if controller is not None:  # kill the controller first, or it would recreate the actors
         ray_cluster.kill_actor(controller)
@@ -65,6 +71,15 @@ def tear_down(name: str, marker: str = "", *, is_failed_start: bool = False) -> 
         "silent": sorted(agents.keys() - cleaned.keys()),
         "others": sorted(running),
     }
+
+
+def _record_stop(agents: Mapping[str, Any]) -> None:
+    """Have the first agent that responds record this command."""
+    event = msgspec.to_builtins(Event(Kind.OPERATOR, CLUSTER, time.time(), time.time(), "down"))
+    for address in sorted(agents)[:RECORDING_HOSTS_MAX]:
+        one = {address: agents[address]}
+        if ray_cluster.call_all(one, "request", "record-event", {"event": event}, timeout_s=STOP_WATCHING_S_MAX):
+            return
 
 
 def restore_options(agents: Mapping[str, Any]) -> None:

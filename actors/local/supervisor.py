@@ -43,6 +43,7 @@ from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirector
 from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instances_of, not_in, remove_instances
 from flashblocks.actors.cluster.storage import data_directory
 from flashblocks.actors.cluster.storage.stored_secrets import LocalSecrets
+from flashblocks.actors.component.event_reports import report_event
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.component.processes import is_alive, wait_for_exit
 from flashblocks.actors.local.actor_monitor import ActorMonitor, log_exception
@@ -54,6 +55,7 @@ from flashblocks.actors.local.run_files import RunFileKeeper
 from flashblocks.actors.local.scaling import resized_spec, store_spec
 from flashblocks.actors.local.start import DETACH_MESSAGE, LaunchSpec
 from flashblocks.execution.accounts import FundedAccount
+from flashblocks.tracing.events import CLUSTER, Event, Kind
 from flashblocks.wire.durable import write_file
 
 STOP_COMPONENTS_S_MAX = 4.0
@@ -105,7 +107,7 @@ class Supervisor:
             self._start_watcher,
             on_new_pid=self._write_endpoints,
         )
-        self._events = EventRecorder(HostPaths(self._data_dir, directory.path))
+        self._events = EventRecorder(HostPaths(self._data_dir, directory.path), watches_quorum=True)
 
         # The requests of operations
         self._resizing = asyncio.Lock()
@@ -182,6 +184,7 @@ class Supervisor:
             _, plan = await asyncio.gather(self._ray.start(), self._prepare_chain())
             for pid, process in find_descendants_by_name(os.getpid(), RAY_PROCESSES).items():
                 if is_alive(pid):  # skip zombies of an earlier attempt
+                    self._start_watcher(self._report_exit(process, pid))
                     self._start_watcher(self._ray_health.watch_exit(process, pid))
                     self._start_watcher(self._ray_health.watch_stalls(process, pid))
             self._start_watcher(self._actors.recreate_missing(self._ray_health))
@@ -197,10 +200,16 @@ class Supervisor:
         self._rollout = LocalRollout(self._directory, ray.cluster, ray.preloaded, ray.call, self._registry)
         await self._request_server.start()
         self._events.start()
+        report_event(self._directory.path, Event(Kind.OPERATOR, CLUSTER, self._spec.command_at, time.time(), "up"))
         self._start_watcher(self._keep_run_files())
         self._start_watcher(self._trim_ray_logs())
         await asyncio.sleep(0)  # it protects the files before the cluster counts as ready
         self._progress.emit("ready")
+
+    async def _report_exit(self, process: str, pid: int) -> None:
+        await wait_for_exit(pid)
+        now = time.time()
+        report_event(self._directory.path, Event(Kind.CRASH, f"ray/{process}", now, now, f"process {pid} ended"))
 
     async def _prepare_chain(self) -> list[ComponentPlan]:
         """Prepare the data directory and return the plan with the genesis hash filled in."""
@@ -322,6 +331,9 @@ class Supervisor:
         await self._request_server.close()
         for task in list(self._watchers):
             task.cancel()
+        if not self._failed:
+            now = time.time()
+            report_event(self._directory.path, Event(Kind.OPERATOR, CLUSTER, now, now, f"down, {self._stop_reason}"))
         await asyncio.to_thread(self._events.stop)
         if self._ray.needs_shutdown:
             await self._run_shutdown_step(self._ray.cluster.stop_components(STOP_COMPONENTS_S_MAX))

@@ -17,6 +17,7 @@ from flashblocks.actors.component.dev_chain import is_dev_genesis_file
 from flashblocks.actors.component.switches import SwitchStore
 from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
+from flashblocks.actors.links.jsonrpc.operator_events import record_operator_calls
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods
 from flashblocks.actors.links.jsonrpc.server import Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
@@ -99,6 +100,7 @@ class OpNode:
             settings, self._driver, self._engine, self._deposits, self.switches, platform.schedule_time, self.status
         )
         methods = {**self._rpc.methods(), CHECKPOINTS_METHOD: self._checkpoints.serve}
+        methods = record_operator_calls(methods, self._trace.stages.tracer, f"{settings.name}/op-node")
         self.server = platform.rpc_server(
             settings.host,
             settings.rpc_port,

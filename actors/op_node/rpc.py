@@ -8,7 +8,7 @@ from typing import Any
 
 from flashblocks._version import package_version
 from flashblocks.actors.component.log_levels import parse_log_level
-from flashblocks.actors.component.switches import CONDUCTOR_USER_AGENT, SwitchNotSaved, SwitchStore
+from flashblocks.actors.component.switches import CONDUCTOR_USER_AGENTS, SwitchNotSaved, SwitchStore
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient, EngineNoResponse, EngineRejected
 from flashblocks.actors.links.jsonrpc.server import Method
@@ -31,8 +31,6 @@ from flashblocks.wire.keccak import keccak256
 from flashblocks.wire.seal_request import SEAL_METHOD, SealRequest
 
 OUTPUT_VERSION = b"\0" * 32
-CONDUCTOR_USER_AGENTS = (CONDUCTOR_USER_AGENT, "Go-http-client")
-"""Prefixes of the User-Agent headers of our conductor and of upstream's op-conductor."""
 
 
 class OpNodeRpc:

@@ -10,6 +10,8 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from typing import Any
 
+import msgspec
+
 from flashblocks.actors.cluster.client import ClusterClient, ClusterError
 from flashblocks.actors.cluster.endpoints import Endpoints, decode_endpoints
 from flashblocks.actors.cluster.requests import RequestClient
@@ -18,9 +20,12 @@ from flashblocks.actors.component.start_directory import ROOT, own_python
 from flashblocks.actors.hosts.lease import already_running, describe_holder
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME
 from flashblocks.actors.hosts.start import MissingRayToken, checked_driver_environment
+from flashblocks.tracing.events import Event
 
 CHANGING_REQUESTS = ("resize", "restart", "write-secrets", "deliver-replacement")
 REQUEST_S_MAX = 30.0
+EVENT_S_MAX = 3.0
+EVENT_HOSTS_MAX = 2
 CONNECT_S_MAX = 120.0  # Ray takes a minute to notice that the controller's host is lost
 RELAY_EXIT_S_MAX = 10.0
 REFRESH_PERIOD_S = 0.5
@@ -62,6 +67,15 @@ class ManagedCluster(ClusterClient):
     async def ask_host(self, host: str, request: str, /, timeout_s: float = REQUEST_S_MAX, **arguments: Any) -> Any:
         """Run one of `HOST_HANDLERS` on *host* and return its result. Raises ClusterError on failure."""
         return await self._requests.ask(host, request, arguments, timeout_s)
+
+    async def record_event(self, event: Event) -> None:
+        """Have one host record an event. It is dropped if none of the first few can."""
+        with suppress(ClusterError):
+            alive = [host.address for host in self.endpoints().hosts if host.alive] or [""]
+            for host in alive[:EVENT_HOSTS_MAX]:
+                with suppress(ClusterError):
+                    await self.ask_host(host, "record-event", EVENT_S_MAX, event=msgspec.to_builtins(event))
+                    return
 
     async def reload_secret(self) -> None:
         """Use the cluster's current JWT secret from now on."""

@@ -8,11 +8,10 @@ from collections.abc import Awaitable, Callable, Collection, Set
 from flashblocks.actors.cluster.catch_up import CatchUpDeadline
 from flashblocks.actors.cluster.client import ClusterClient, ClusterError
 from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.quorum import read_voters
 from flashblocks.actors.cluster.status import NO_STATUS, Status
-from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.conductor.health import UnhealthyReason
-from flashblocks.wire.suffrage import VOTER
 
 IN_SYNC_S_MAX = 120.0
 POLL_S = 0.25
@@ -98,14 +97,3 @@ def _raft_problem(status: Status | None) -> str:
     if status.raft.rejoining or status.raft.leader is None:
         return "its Raft member has not joined a leader"
     return ""
-
-
-async def read_voters(cluster: ClusterClient, groups: Collection[Group]) -> set[str]:
-    """Return the voters according to the first of *groups* that responds, or nothing if none does."""
-    for group in groups:
-        try:
-            membership = await cluster.client(group.conductor.rpc).call("conductor_clusterMembership")
-        except (RpcRejected, RpcNoResponse):
-            continue
-        return {server["id"] for server in membership["servers"] if server["suffrage"] == VOTER}
-    return set()

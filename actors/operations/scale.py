@@ -19,11 +19,12 @@ import msgspec
 from flashblocks.actors.cluster.client import HTTP_OK, ClusterError
 from flashblocks.actors.cluster.endpoints import Group, Process
 from flashblocks.actors.cluster.placement_warnings import describe_placement
+from flashblocks.actors.cluster.quorum import read_voters
 from flashblocks.actors.cluster.size import ClusterSize
 from flashblocks.actors.cluster.status import Status
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.operations.cluster import ManagedCluster
-from flashblocks.actors.operations.health import check_quorum, group_problem, read_voters, wait_until
+from flashblocks.actors.operations.health import check_quorum, group_problem, wait_until
 from flashblocks.conductor.proposals import LEADERSHIP_LOST, NOT_LEADER
 from flashblocks.wire.suffrage import CHANGE_TIMED_OUT, DIAL_FAILED, VOTER
 

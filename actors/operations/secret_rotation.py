@@ -14,10 +14,11 @@ from typing import Any
 
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import JWT_FILE, RAFT_PASSWORD_FILE
+from flashblocks.actors.cluster.quorum import read_voters
 from flashblocks.actors.cluster.storage.data_directory import SECRET_BYTES
 from flashblocks.actors.cluster.storage.stored_secrets import Files, Phase, StoredSecret, without_secrets
 from flashblocks.actors.operations.cluster import ManagedCluster
-from flashblocks.actors.operations.health import check_quorum, read_voters, wait_until
+from flashblocks.actors.operations.health import check_quorum, wait_until
 from flashblocks.wire.durable import write_file
 from flashblocks.wire.jwt import read_secret
 

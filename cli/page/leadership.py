@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from flashblocks.actors.cluster.client import select_leader
 from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.quorum import describe_missing_quorum
 from flashblocks.actors.cluster.status import Status
 
 NO_QUORUM: Final = "there is no quorum"
@@ -31,15 +32,7 @@ class Leadership(NamedTuple):
 
 def find_leadership(conductors: Sequence[tuple[Group, Status]], voters: Set[str]) -> Leadership:
     """Return the leadership, given the conductors that respond. Without a quorum, only an override leads."""
-    rafts = {group.name: status.raft for group, status in conductors if group.name in voters}
-    able = {name for name, raft in rafts.items() if not raft.fault and not raft.rejoining}
-    # op-conductor does not report its links.
-    linked = (able if (links := rafts[name].connected) is None else able & {name, *links} for name in able)
-    connected = max(map(len, linked), default=0)
-    quorum = len(voters) // 2 + 1
-    problem = ""
-    if connected < quorum:
-        problem = f"{connected} of {len(voters)} voters can take part, and {quorum} are needed"
+    problem = describe_missing_quorum(conductors, voters)
     leader = select_leader(each for each in conductors if not problem or each[1].role == "overridden")
     if leader is None:
         return Leadership("", 0, problem, all(status.is_switched_off for _, status in conductors))

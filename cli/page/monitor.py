@@ -15,12 +15,12 @@ from contextlib import aclosing, suppress
 import psutil
 
 from flashblocks.actors.cluster.endpoints import ComponentEntry, Group, Process
+from flashblocks.actors.cluster.quorum import read_voters
 from flashblocks.actors.cluster.status import NO_STATUS, Status
 from flashblocks.actors.hosts.remote_signals import is_remote_pid
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.links.platform import Platform
 from flashblocks.actors.links.stream_reader import stream_messages
-from flashblocks.actors.operations.health import read_voters
 from flashblocks.chaos.clients.node import public_url
 from flashblocks.chaos.clients.rpc_observer import RpcObserver
 from flashblocks.chaos.clients.subscribers import to_seen_event

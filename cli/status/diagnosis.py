@@ -14,9 +14,9 @@ import orjson
 from flashblocks.actors.cluster.client import POLL_S, ClusterClient
 from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.plan import LOG_DIRECTORY
+from flashblocks.actors.cluster.quorum import read_voters
 from flashblocks.actors.cluster.status import NO_STATUS, Status
 from flashblocks.actors.component.host_health import describe_full_disks, with_host_problems
-from flashblocks.actors.operations.health import read_voters
 from flashblocks.cli.status.lag import format_duration
 from flashblocks.cli.status.snapshot import Snapshot
 from flashblocks.conductor.health import ROLLUP_BOOST_HEALTHY, ROLLUP_BOOST_PARTIAL, UnhealthyReason

@@ -22,11 +22,11 @@ class OperationRecord:
     def __init__(self, directory: RunDirectory, operation: str) -> None:
         self._path = directory.unfinished / operation
         self._command = shlex.join(["flashblocks", *sys.argv[1:]])
-        self._has_begun = False
+        self.has_begun = False
 
     def begin(self) -> None:
         """Record the operation as unfinished, if this host has a run directory with space."""
-        self._has_begun = True
+        self.has_begun = True
         with suppress(OSError):
             self._path.parent.mkdir(exist_ok=True)
             write_file(self._path, self._command.encode(), durable=False)
@@ -34,7 +34,7 @@ class OperationRecord:
     def finish(self) -> None:
         """Remove the record, unless another command wrote it and this one has changed nothing."""
         with suppress(OSError):
-            if self._has_begun or self._path.read_text() == self._command:
+            if self.has_begun or self._path.read_text() == self._command:
                 self._path.unlink()
 
 

@@ -22,6 +22,7 @@ from flashblocks.cli.discovery import add_name_option, find_cluster, is_url
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.cli.times import PERIOD_EXAMPLES, duration_argument, parse_period
 from flashblocks.cli.trace.last_failover import wait_for_last_failover
+from flashblocks.cli.trace.timeline_options import EVENTS, add_timeline_options, is_period, selects_timeline
 from flashblocks.tracing.cluster_variables import EXPORT_S
 from flashblocks.tracing.pause import PAUSE_MEANING, format_pause
 from flashblocks.wire.hexadecimal import data
@@ -35,7 +36,9 @@ SUMMARY = "summary"
 COMPARE = "compare"
 KINDS = ("transactions", "blocks", "failovers")
 TRACE_ID_BYTES = 16
-SUBJECTS = f"a transaction hash, a block number or hash, a trace id, {LAST_FAILOVER}, {SUMMARY}, or {COMPARE}"
+SUBJECTS = (
+    f"a transaction hash, a block number or hash, a trace id, a time, {EVENTS}, {LAST_FAILOVER}, {SUMMARY} or {COMPARE}"
+)
 LAST_S = 60.0
 POLL_S = 0.2
 EXPORT_S_MAX = 5.0
@@ -65,15 +68,15 @@ def configure(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
     parser.add_argument(
         "what",
         nargs=None if is_comparison else "?",  # `--open` or `--jaeger` may have taken it
-        metavar=f"TXHASH|BLOCK|{LAST_FAILOVER}|{SUMMARY}|{COMPARE}",
+        metavar=f"TXHASH|BLOCK|TIME|{EVENTS}|{LAST_FAILOVER}|{SUMMARY}|{COMPARE}",
         help=f"what to show: {SUBJECTS}",
     )
     parser.add_argument(
         "runs",
         nargs="+" if is_comparison else "*",
         metavar="RUN|PERIOD",
-        help=f"for {SUMMARY}, a period such as {PERIOD_EXAMPLES}; for {COMPARE}, BEFORE and AFTER, each a period, a "
-        "saved summary or a directory with trace files (default: the last seconds; see --last)",
+        help=f"for {SUMMARY} and {EVENTS}, a period such as {PERIOD_EXAMPLES}; for {COMPARE}, BEFORE and AFTER, each "
+        "a period, a saved summary or a directory with trace files (default: the last seconds; see --last)",
     )
     parser.add_argument(
         "--of",
@@ -87,8 +90,9 @@ def configure(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
         default=argparse.SUPPRESS,
         metavar="DURATION",
         help=f"summarize the traces of this period, such as 10s or 5m, before now or before the cluster stopped "
-        f"(default: {LAST_S:g}s, or all of a directory to {COMPARE})",
+        f"(default: {LAST_S:g}s, 1h of {EVENTS}, or all of a directory to {COMPARE})",
     )
+    add_timeline_options(parser)
     add_name_option(parser)
     parser.add_argument(
         "--data-dir",
@@ -138,6 +142,12 @@ def run(options: argparse.Namespace) -> int:
 
     if options.what is None:
         _take_subject_from_option(options)
+    if selects_timeline(options):
+        from flashblocks.cli.trace.timeline import show_timeline
+
+        with open_source(options.name, options.data_dir, options.jaeger) as source:
+            show_timeline(source, options, is_running=_running_cluster(options.name, options.data_dir) is not None)
+        return 0
     _check_options(options)
     if options.what == COMPARE:
         return _compare(options)
@@ -181,7 +191,7 @@ def _compare(options: argparse.Namespace) -> int:
 
 def _is_subject(text: str) -> bool:
     is_id = parse_hex(text, [HASH_BYTES, TRACE_ID_BYTES]) is not None
-    return is_id or parse_block_number(text) is not None or text in (LAST_FAILOVER, SUMMARY)
+    return is_id or parse_block_number(text) is not None or text in (LAST_FAILOVER, SUMMARY, EVENTS) or is_period(text)
 
 
 def _take_subject_from_option(options: argparse.Namespace) -> None:
@@ -191,6 +201,9 @@ def _take_subject_from_option(options: argparse.Namespace) -> None:
             options.what = value
             setattr(options, name, without_value)
             return
+    if "at" in options or "since" in options:
+        options.what = EVENTS
+        return
     raise CommandError(f"name what to show: {SUBJECTS}", status=2)
 
 
@@ -550,6 +563,8 @@ def _title(spans: Sequence[Any]) -> str:
         lines = [f"[bold]{escape(root.name)}[/]  {_ms(root.seconds):.1f} ms  {describe(*about, names.OUTCOME)}"]
     if names.TX_SENDER in root.attributes:
         lines.append(describe(names.TX_SENDER))
+    if names.EVENT_DETAIL in root.attributes:
+        lines.append(describe(names.EVENT_TARGET, names.EVENT_DETAIL))
     if names.CAUSE in root.attributes:
         lines.append(describe(names.CAUSE, names.PREVIOUS_LEADER, names.NEW_LEADER))
     reason = escape(root.attributes.get(names.REASON, ""))

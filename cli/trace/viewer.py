@@ -66,7 +66,7 @@ def serve_trace(program: str, source: Source, trace: Sequence[Span], show: Calla
 def _around(source: Source, trace: Sequence[Span]) -> list[Span]:
     """Return the other traces of that time in the files, such as the transactions that a failover delayed.
 
-    Faults count if they overlap that time.
+    Events count if they overlap that time.
     """
     if not isinstance(source, TraceFiles):
         return []
@@ -75,6 +75,7 @@ def _around(source: Source, trace: Sequence[Span]) -> list[Span]:
     for note in period.notes:
         print_notice(note)
     spans = period.spans + faults_between(source.find_root_candidates(names.FAULT, "", names.FAULT_KIND), since, until)
+    spans = source.read_events(since, until).spans + spans
     distinct = {(span.trace_id, span.span_id, span.instance): span for span in spans}
     return [span for span in distinct.values() if span.trace_id != trace[0].trace_id]
 

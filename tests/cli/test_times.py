@@ -76,6 +76,7 @@ def test_anything_else_is_refused_with_examples(text):
         ("14:03", (MOMENT - 120, MOMENT + 120)),
         (f"{MOMENT:.0f}", (MOMENT - 120, MOMENT + 120)),
         ("57m ago", (MOMENT - 120, MOMENT + 120)),
+        ("yesterday", (at("2026-03-09T00:00+01:00"), at("2026-03-10T00:00+01:00"))),
         ("14:03..14:05", (MOMENT, MOMENT + 120)),
         ("14:03..+1h", (MOMENT, MOMENT + 3600)),
         ("14:03..", (MOMENT, NOW)),

@@ -129,7 +129,7 @@ SITUATIONS: Situations = {
         'flashblocks load --rpc "$RPC_URL" --key-file KEY --tps 20 --duration 10',
     ): write_key_file,
     ("telemetry.md", "flashblocks metrics"): start_cluster,
-    ("read-traces.md", "flashblocks load --tps 20 --duration 20"): start_cluster,
+    ("read-traces.md", "flashblocks trace 14:03"): start_cluster,
     ("backup.md", "flashblocks backup BACKUP"): start_cluster,
     ("upgrade-release.md", "flashblocks rollout --python ~/new-venv/bin/python"): install_new_release,
     (

@@ -13,6 +13,7 @@ FIRST_FILES = (
     "test_documented_commands.py",
     "test_jaeger_on_the_head.py",
     "test_jaeger_access.py",
+    "test_events.py",
     "test_second_day.py",
     "test_upgrade_and_stop.py",
     "test_replaced_sequencers.py",

@@ -246,7 +246,7 @@ def test_block_trace_spans_seven_services_on_every_group(cluster: Cluster, recei
 
 
 def test_parents_follow_the_links_between_the_components(cluster: Cluster, receiver: Receiver) -> None:
-    spans = list(receiver.spans)
+    spans = [span for span in list(receiver.spans) if span.service != names.EVENTS]
     services = {(span.trace_id, span.span_id): span.service for span in spans}
     edges = {(services.get((span.trace_id, span.parent_id), span.service), span.service) for span in spans}
     assert {edge for edge in edges if edge[0] != edge[1]} == TRANSACTION_PATH | OTHER_LINKS
@@ -323,7 +323,7 @@ def test_jaeger_returns_the_same_spans(cluster: Cluster, receiver: Receiver, jae
     graph = jaeger.get_json(f"{jaeger_server.url}/api/dependencies?endTs={int(time.time() * 1000)}&lookback=3600000")[
         "data"
     ]
-    edges = {(edge["parent"], edge["child"]) for edge in graph if edge["parent"] != edge["child"]}
+    edges = {(edge["parent"], edge["child"]) for edge in graph if edge["child"] not in (edge["parent"], names.EVENTS)}
     assert TRANSACTION_PATH <= edges <= TRANSACTION_PATH | OTHER_LINKS
     output = cluster.json("trace", "last-failover", "--jaeger", jaeger_server.url)
     assert output["complete"] and output["jaeger"].startswith(jaeger_server.url)

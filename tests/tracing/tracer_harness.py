@@ -8,6 +8,7 @@ from opentelemetry.sdk.trace.export import SpanExportResult
 from prometheus_client import CollectorRegistry
 
 from flashblocks.tracing import names
+from flashblocks.tracing.events import record_event
 from flashblocks.tracing.failover_spans import Detection, FailoverTrace
 from flashblocks.tracing.fault_spans import FaultTrace
 from flashblocks.tracing.otlp_json import spans_to_json
@@ -79,6 +80,15 @@ def write_fault(data_dir, start, end):
     tracer.flush()
     tracer.close()
     return trace_id
+
+
+def write_events(data_dir, *events):
+    """Write events into a cluster's data directory, as its supervisor does."""
+    tracer = create_tracer("events", "host", data_dir / "events" / "host", {})
+    for event in events:
+        record_event(tracer, event)
+    tracer.flush()
+    tracer.close()
 
 
 def record_send(data_dir, tx_hash, started):

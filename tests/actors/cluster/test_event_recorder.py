@@ -11,7 +11,7 @@ import pytest
 
 from flashblocks.actors.cluster.event_recorder import EventRecorder
 from flashblocks.actors.cluster.host_requests import HostPaths
-from flashblocks.actors.cluster.ray_actor import format_pid_file, stop_marker_path
+from flashblocks.actors.cluster.ray_actor import format_pid_file, mark_planned_stop
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
 from flashblocks.actors.component.event_reports import report_event, watch_stalls
 from flashblocks.tracing.events import Event, Kind, read_events
@@ -77,7 +77,7 @@ def test_crash_is_an_error_at_once_and_its_restart_lasts_until_the_component_ser
 
 
 def test_process_that_was_asked_to_stop_has_not_crashed(host):
-    stop_marker_path(host.pid_file).write_text(str(host.process.pid))
+    mark_planned_stop(host.pid_file, host.process.pid)
     host.kill()
     host.start_process()
     _, restart = host.events(2)

@@ -161,7 +161,7 @@ def test_reports_missing_root_span(data_dir):
 
 @pytest.mark.parametrize(
     ("what", "status", "text"),
-    [("23", 1, "no trace of 23"), ("0x" + "00" * 32, 1, "no trace"), ("yesterday", 2, "is not a transaction hash")],
+    [("23", 1, "no trace of 23"), ("0x" + "00" * 32, 1, "no trace"), ("newest", 2, "is not a transaction hash")],
 )
 def test_missing_trace_is_a_one_line_error(data_dir, capsys, what, status, text):
     assert main(["trace", what, "--data-dir", str(data_dir)]) == status
