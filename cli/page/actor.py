@@ -31,10 +31,13 @@ from flashblocks.cli.page.guarantees import GuaranteeTracker
 from flashblocks.cli.page.monitor import ClusterMonitor
 from flashblocks.cli.page.static_files import ROUTES, serve_index
 from flashblocks.cli.trace.command import read_trace
+from flashblocks.cli.trace.timeline import describe_event
 from flashblocks.page.event_log import EventLog
 from flashblocks.page.events import Event
 from flashblocks.tracing.cluster_variables import EXPORT_S
+from flashblocks.tracing.events import read_events
 from flashblocks.tracing.logs import Logger
+from flashblocks.tracing.names import EVENTS
 from flashblocks.wire.files import FILE_BYTES_MAX, FileError, decode_text
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 
@@ -42,6 +45,7 @@ MONITOR_LINGER_S = 10.0
 """How long monitoring continues after the last browser disconnects, in case the page is only being reloaded."""
 
 SIZE_POLL_S = 1.0
+TIMELINE_POLL_S = 0.5
 NODE_CALL_S_MAX = 10.0
 FEED_S = 600.0
 HOPS_WINDOW_S = 10.0
@@ -180,7 +184,7 @@ class Page:
             "cluster": cluster_summary(endpoints),
             "buttons": self._faults.available_faults(),
             "drills": await asyncio.to_thread(self._drills.available_drills),
-            "failovers": await asyncio.to_thread(_read_failovers, Path(endpoints.data_dir)),
+            "timeline": await asyncio.to_thread(_read_timeline, endpoints),
             "token": self._operators is None or not self._operators.include_caller(),
             "events": msgspec.to_builtins(self._event_log.all()),
         }
@@ -198,13 +202,25 @@ class Page:
                 async with self._monitor_lock, asyncio.TaskGroup() as tasks:
                     monitor = ClusterMonitor(self._target, self._guarantees, self._publish, self._platform)
                     monitoring = tasks.create_task(monitor.run())
+                    following = tasks.create_task(self._follow_timeline())
                     await self._announce_next_size()
                     monitoring.cancel()
+                    following.cancel()
         except* DrillError as errors:
             self._log.info("cluster stopped; monitoring ends", error=str(errors.exceptions[0]))
             self._monitor_task = None
             for session in self._subscribers:
                 session.notify("page_stopped", None)
+
+    async def _follow_timeline(self) -> None:
+        """Send the browsers the events of `flashblocks trace events` whenever they change."""
+        sent = None
+        while True:
+            await asyncio.sleep(TIMELINE_POLL_S)
+            if (timeline := await asyncio.to_thread(_read_timeline, self._target.endpoints())) != sent:
+                sent = timeline
+                for session in self._subscribers:
+                    session.notify("page_event", {"kind": "timeline", "at": self._clock(), **timeline})
 
     async def _announce_next_size(self) -> None:
         """Wait until the cluster's summary changes, and send the new one to the browsers."""
@@ -319,25 +335,13 @@ def _read_hops(data_dir: Path) -> Any:
     return msgspec.to_builtins(section) | {"p99_samples_min": P99_SAMPLES_MIN}
 
 
-def _read_failovers(data_dir: Path) -> list[dict[str, Any]]:
-    """Return the recent failovers in this host's trace files, which are recorded without a browser too."""
-    from flashblocks.tracing import names
-    from flashblocks.tracing.otlp_json import FAILOVERS_SUFFIX
-    from flashblocks.tracing.reader import read_files
-
-    return [
-        {
-            "at": span.end,
-            "epoch": span.attributes[names.EPOCH],
-            "group": span.instance,
-            "component": span.attributes.get(names.FAILED_COMPONENT, ""),
-            "reason": span.attributes.get(names.REASON, ""),
-            "trace_id": span.trace_id,
-            "took_ms": 1000 * span.seconds,
-        }
-        for span in read_files(data_dir, pattern=f"*/conductor/traces/*{FAILOVERS_SUFFIX}*")
-        if not span.parent_id and span.attributes[names.CAUSE] != names.CAUSE_START and span.end > time.time() - FEED_S
-    ]
+def _read_timeline(endpoints: Endpoints) -> dict[str, Any]:
+    """Return the recent events in this host's trace files, and whether those are all that the cluster has had."""
+    data_dir = Path(endpoints.data_dir)
+    return {
+        "events": [describe_event(span, endpoints.jaeger) for span in read_events(data_dir, time.time() - FEED_S)],
+        "complete": not endpoints.hosts and (data_dir / EVENTS).exists(),
+    }
 
 
 def _replay_history(content: bytes, bytes_max: int = FILE_BYTES_MAX) -> Any:

@@ -10,6 +10,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from flashblocks.actors.cluster.ray_actor import mark_planned_stop
+from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.hosts.signalling import has_ended, send_signal
 from flashblocks.chaos.fault_span import FaultSpan
@@ -184,6 +186,10 @@ class FaultInjector:
         ]
         if not victims or any(has_ended(victim.pid) for victim in victims):
             raise DrillError(f"{_full_name(name, component)}: no running component with that name")
+        if kind == RESTART:
+            pid_dir = RunDirectory(self._target.endpoints().name).pid_dir
+            for victim in victims:
+                mark_planned_stop(pid_dir / f"{victim.group}.{victim.actor}", victim.pid)
         return Restart(victims) if kind == RESTART else SignalFault(self._target, kind, victims)
 
     async def _create_group_fault(self, kind: str, name: str) -> Fault:

@@ -30,11 +30,11 @@ async def test_a_click_kills_the_leader_and_the_next_one_is_shown(cluster: Clust
         await asyncio.sleep(1)
         await tab.click(".fault-button", "Kill the leader")
         await tab.wait_for(f"{EPOCH} > {epoch}")
-        killed = await tab.wait_for(f"{EVENT_LOG_TEXT}.match(/(sequencer-[0-9])\\/conductor is down/)?.[1]")
+        killed = await tab.wait_for(f"{EVENT_LOG_TEXT}.match(/(sequencer-[0-9])\\/conductor crashed/)?.[1]")
         await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('became leader in epoch')")
         await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('Cause: ')")
         assert await tab.wait_for(LEADER) in {group["name"] for group in cluster.endpoints["groups"]}
-        await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('{killed}/conductor is healthy again')")
+        await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('{killed}/conductor restarted in')")
         assert await tab.evaluate("[...document.querySelectorAll('.guarantee.violated')].map(e => e.textContent)") == []
         await tab.wait_for(
             "document.querySelector('.stats').textContent.match(/[0-9] m?ssilence at the last failover/)"
@@ -102,4 +102,4 @@ async def test_restarted_component_recovers(cluster: Cluster) -> None:
         await tab.wait_for(LEADER)
         await tab.click(".part", "ingress-0")
         await tab.click("dialog .fault-button", "Restart")
-        await tab.wait_for(f"{EVENT_LOG_TEXT}.includes('ingress-0/ingress is healthy again')")
+        await tab.wait_for(f"{EVENT_LOG_TEXT}.match(/ingress-0.ingress restarted in [^(]*[(]planned/)")

@@ -17,6 +17,20 @@ function explainShortSilence(model, { epoch, silenceS }) {
   return isShorter && ' The silence is shorter, because a flashblock of the old leader reached subscribers during that pause.';
 }
 
+const RECORDED = {
+  crash: ['✕', ({ target, detail }) => `${target} crashed: ${detail}`],
+  restart: ['✓', ({ target, detail }, took) => `${target} restarted in ${took} (${detail})`],
+  'host-lost': ['✕', ({ target, detail }) => `The host ${target} is lost: ${detail}`],
+  'host-back': ['✓', ({ target }, took) => `The host ${target} is back after ${took}`],
+  'quorum-lost': ['!', ({ detail }) => html`<strong>There is no quorum:</strong> ${detail}`],
+  'quorum-back': ['✓', (_, took) => html`<strong>The quorum is back</strong> after ${took}`],
+  failover: ['⇄', ({ target, detail }, took) => `A failover of ${took} from ${target} ${detail}`],
+  election: ['⇄', ({ target }) => `${target} is the first leader`],
+  fault: ['☞', ({ target, detail }) => `A fault was injected into ${target}: ${detail}`],
+  stall: ['‖', ({ target, detail }, took) => `${target.replace(/, .*, .*/, ' and others')} stalled for ${took}: ${detail}`],
+  operator: ['☞', ({ target, detail }) => `An operator's action on ${target === 'cluster' ? 'the cluster' : target}: ${detail}`],
+};
+
 const DESCRIBE = {
   failover(model, entry) {
     const [before, after] = [entry.before, entry.epoch].map((epoch) => model.groupOf.get(epoch) ?? `epoch ${epoch}`);
@@ -29,11 +43,14 @@ const DESCRIBE = {
       more: entry.within && block && html`<${Strip} model=${model} block=${block} size=${sizeOf(model, block)} />`,
     };
   },
-  earlier: (model, entry) => ({
-    glyph: '⇄',
-    text: html`While no page was open, <strong>${model.groupOf.get(entry.epoch) ?? 'a group'} became leader</strong> in epoch ${entry.epoch},
-      after a failover pause of <strong>${pause(model, entry)}</strong> (${normally(model, entry)}).${explainFailover(model, entry.epoch)}`,
-  }),
+  recorded(model, { event }) {
+    const [glyph, describe] = RECORDED[event.kind] ?? ['·', () => `${event.kind} ${event.target}`];
+    return {
+      glyph,
+      text: html`${describe(event, ms(event.duration_ms / 1000))}.${' '}
+        ${event.jaeger && html`<a href=${event.jaeger} target="_blank" rel="noreferrer">Trace in Jaeger</a>`}`,
+    };
+  },
   stall(model, { times, first, idleS, index, number }) {
     const subject = times > 1 ? `${times} stalls since ${clock(first)}. The longest had no` : 'No';
     return { glyph: '…', text: `${subject} flashblock for ${ms(idleS)}, until flashblock ${index} of block ${count(number)}.` };
@@ -58,8 +75,9 @@ const DESCRIBE = {
 const SHOWN_MAX = 12;
 
 export function EventFeed({ model }) {
+  const entries = model.entries();
   const [all, setAll] = useState(false);
-  const feed = model.feed.slice(all ? 0 : -SHOWN_MAX).reverse();
+  const feed = entries.slice(all ? 0 : -SHOWN_MAX).reverse();
   return html`<section class="card feed"><h2>Events</h2><div class="entries" tabindex="0">
     ${!feed.length && html`<p class="soft">No events yet. Kill the leader to see how long the failover takes.</p>`}
     <ol>${feed.map((entry) => {
@@ -67,6 +85,6 @@ export function EventFeed({ model }) {
       return html`<li key=${`${entry.kind}${entry.at}${entry.name ?? entry.number ?? ''}`} class=${bad ? 'bad' : entry.kind}>
         <time>${clock(entry.at)}</time><i aria-hidden="true">${glyph}</i><span>${text} ${more}</span></li>`;
     })}</ol>
-    ${model.feed.length > SHOWN_MAX && html`<button class="quiet" onClick=${() => setAll(!all)}>${all ? 'show only the newest' : `show all ${model.feed.length} from the last ten minutes`}</button>`}
+    ${entries.length > SHOWN_MAX && html`<button class="quiet" onClick=${() => setAll(!all)}>${all ? 'show only the newest' : `show all ${entries.length} from the last ten minutes`}</button>`}
   </div></section>`;
 }

@@ -6,6 +6,8 @@ const STALL_S = 1; // a longer pause between flashblocks is reported as a stall
 const STALLS_MERGED_S = 60; // stalls that are less than this apart share one entry of the feed
 const UNMONITORED_S_MIN = 1; // the monitor restarts faster than this when the cluster is scaled
 const FAILOVER_LEAD_S = 5; // a silence this long before a failover belongs to it, as when a builder hangs
+const SAME_FAULT_S = 0.5;
+const DATED_BY_END = ['restart', 'failover', 'election', 'quorum-back', 'host-back'];
 const BACKLOG_S = 0.5; // a proxy first sends its backlog of the open block in one burst
 
 export class ClusterModel {
@@ -19,6 +21,7 @@ export class ClusterModel {
     this.components = new Map(); // name → { state, words, since }
     this.outages = []; // { name, state, from, to }
     this.feed = []; // entries of the event feed, oldest first
+    this.timeline = { events: [], complete: false }; // from the trace files; a replay has none
     this.faults = [];
     this.latencies = [];
     this.guarantees = new Map();
@@ -133,15 +136,25 @@ export class ClusterModel {
     this.causeOf.set(event.epoch, event);
   }
 
-  /** Add the failovers that the trace files have, and that happened while no page was open. */
-  addEarlierFailovers(failovers) {
-    for (const each of failovers) {
-      if (this.feed.some((entry) => entry.epoch === each.epoch && ['failover', 'earlier'].includes(entry.kind))) continue;
-      this.groupOf.set(each.epoch, each.group);
-      this.causeOf.set(each.epoch, each);
-      this.feed.push({ ...each, kind: 'earlier' });
-    }
-    this.feed.sort((one, other) => one.at - other.at);
+  on_timeline(timeline) {
+    this.timeline = timeline;
+  }
+
+  /**
+   * Return the feed with the events that the cluster has recorded, oldest first. If those are `complete`, they replace
+   * what the page infers from states. A failover that it saw, or a fault that it injected, keeps its fuller entry.
+   */
+  entries() {
+    const { events, complete } = this.timeline;
+    const isShown = (event) => this.feed.some((entry) => entry.kind === event.kind && (entry.kind === 'failover'
+      ? this.causeOf.get(entry.epoch)?.trace_id === event.trace_id
+      : entry.kind === 'fault' && Math.abs(entry.at - event.started_at) < SAME_FAULT_S));
+    const recorded = events.filter((event) => !isShown(event)).map((event) => ({
+      kind: 'recorded', name: event.trace_id, event,
+      at: event.started_at + (DATED_BY_END.includes(event.kind) ? event.duration_ms / 1000 : 0),
+    }));
+    const own = this.feed.filter((entry) => !(complete && ['component', 'quorum'].includes(entry.kind)));
+    return [...own, ...recorded].sort((one, other) => one.at - other.at);
   }
 
   on_component(event) {

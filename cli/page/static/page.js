@@ -51,11 +51,11 @@ function App() {
         if (page.isStopped) page.retry = setTimeout(() => onChange(true), RETRY_MS);
         return;
       }
-      const { cluster, events, buttons, drills, token, failovers } = response;
+      const { cluster, events, buttons, drills, token, timeline } = response;
       Object.assign(page, { buttons, drills });
       page.connection.needsToken = token;
       page.model = events.reduce((model, event) => model.add(event), new ClusterModel(cluster));
-      page.model.addEarlierFailovers(failovers);
+      page.model.on_timeline(timeline);
     };
     page.connection = new Connection(onEvent, onChange, (cluster) => page.model && Object.assign(page.model, { cluster }), () => onChange(true));
     const timer = setInterval(() => document.hidden || draw((times) => times + 1), REDRAW_INTERVAL_MS);

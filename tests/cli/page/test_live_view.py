@@ -12,9 +12,11 @@ import structlog
 from flashblocks.actors.links.jsonrpc.server import RpcServer
 from flashblocks.chaos.drills.definition import Drill
 from flashblocks.cli.page.actor import Page, Settings
-from flashblocks.page.events import FailoverCauseEvent, FaultEvent, FlashblockEvent, GuaranteeEvent
+from flashblocks.page.events import ComponentStateEvent, FailoverCauseEvent, FaultEvent, FlashblockEvent, GuaranteeEvent
+from flashblocks.tracing.events import Event, Kind
 from tests.support.endpoints import write_endpoints
 from tests.system.browser import CHROMIUM, browser
+from tests.tracing.tracer_harness import write_events, write_failover, write_fault
 
 pytestmark = [
     pytest.mark.extended,
@@ -71,6 +73,23 @@ async def test_events_of_a_busy_machine(tmp_path):
         assert await tab.evaluate("document.querySelector('.feed a').href") == f"{JAEGER}/trace/{'ab' * 16}"
         summary = await tab.evaluate("document.querySelector('.guarantees p').textContent")
         assert summary == "No guarantee is violated, but 2 of 8 cannot be checked"
+
+
+async def test_recorded_events_replace_what_the_page_infers(tmp_path):
+    now = time.time()
+    write_failover(tmp_path, 4, now - 50)
+    write_events(tmp_path, Event(Kind.CRASH, "rpc-0/rpc-node", now - 20, now - 20, "process 7 ended"))
+    await asyncio.to_thread(write_fault, tmp_path, now - 10, now - 5)
+    events = [
+        *(ComponentStateEvent(now - 20, "rpc-0/rpc-node", state, "") for state in ("well", "down")),
+        FaultEvent(now - 10, 1, "Suspended sequencer-0."),
+    ]
+    async with opened_page(tmp_path, events, data_dir=str(tmp_path)) as (_, tab):
+        assert await tab.wait_for(f"{FEED}.includes('Suspended sequencer-0.') && {FEED}") == [
+            "Suspended sequencer-0.",
+            "rpc-0/rpc-node crashed: process 7 ended.",
+            "A failover of 500 ms from sequencer-0 to sequencer-1; leader lost: conductor: connection closed.",
+        ]
 
 
 async def test_refusal_of_a_second_drill_ends_with_the_first(tmp_path, monkeypatch):
