@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import os
 import time
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -20,7 +21,7 @@ from flashblocks.chaos.chain import Chain, DrillDescription
 from flashblocks.chaos.checking.evaluation import DrillResult
 from flashblocks.chaos.checking.evidence import EXIT_STATUSES
 from flashblocks.chaos.drill_cluster import drill_cluster
-from flashblocks.chaos.faults.process import WHOLE_GROUP
+from flashblocks.chaos.faults.process import ACTORS, WHOLE_GROUP
 from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.reports.result_store import ResultStore
 from flashblocks.chaos.reports.summary import (
@@ -72,10 +73,10 @@ def soak(chain: Chain, options: DrillOptions, print_progress: Callable[[str], No
     if not check.report.passed:
         _save_evidence(check.report, player.record, print_progress)
     result = check.report.result
-    counted: dict[str, int] = {}
-    for run in result.runs:
-        name = f"{run.fault} {run.actor if '+' not in run.actor else WHOLE_GROUP}"
-        counted[name] = counted.get(name, 0) + 1
+    counted = Counter(
+        f"{run.fault} {WHOLE_GROUP if set(run.actor.split('+')) == set(ACTORS) else run.actor}".rstrip()
+        for run in result.runs
+    )
     minutes = round((time.monotonic() - started_at) / 60, 1)
     return SoakResult(result, dict(sorted(counted.items())), minutes, resources.growth())
 

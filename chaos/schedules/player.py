@@ -34,7 +34,7 @@ class Roles:
     def resolve(self, role: str) -> str | None:
         """Return the name of the group or the edge component, if the cluster has any. Numbers wrap around."""
         if role == LEADER:
-            return self._groups[0]
+            return next(iter(self._groups), None)
         kind, _, number = role.partition("-")
         names = self._groups[1:] if kind == FOLLOWER else [name for name in self._edge if name.startswith(kind)]
         return names[(int(number) - (kind == FOLLOWER)) % len(names)] if names else None

@@ -5,10 +5,13 @@ from pathlib import Path
 
 import pytest
 
+from flashblocks.chaos.api import ClusterError, Schedule
 from flashblocks.chaos.drill_cluster import drill_cluster
 from flashblocks.chaos.runner import DrillOptions
+from flashblocks.chaos.schedules.steps import Transfer
 from flashblocks.chaos.soak import COUNT_DEFAULT, format_soak_result, soak
 from flashblocks.chaos.soak_resources import ResourceGrowth
+from tests.chaos.schedules.electing_cluster import electing_chain
 from tests.support.seeds import SEED
 
 FAULTS = int(os.environ.get("FLASHBLOCKS_SOAK_FAULTS", COUNT_DEFAULT))
@@ -36,6 +39,27 @@ def is_leaking(process):
 )
 def test_growth_beyond_the_allowance_is_a_leak(name, mib, descriptors, expected):
     assert is_leaking(ResourceGrowth(name, 1, 500, 0, mib, mib, 0, descriptors, descriptors)) == expected
+
+
+def test_soak_plays_its_count_and_keeps_the_schedule_if_the_cluster_does_not_recover(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("flashblocks.chaos.schedules.schedule.KINDS", {"transfer": Transfer})
+    monkeypatch.setattr("flashblocks.chaos.schedules.schedule.PAUSE_S_MIN", 0)
+    monkeypatch.setattr("flashblocks.chaos.schedules.schedule.PAUSE_S_MAX", 0)
+    options = DrillOptions(count=3, seed=5, tps=0)
+    with electing_chain(tmp_path) as chain:
+        soak_result = soak(chain, options, print)
+        assert (soak_result.result.verdict, soak_result.faults) == ("pass", {"transfer conductor": 3})
+        assert not list(tmp_path.glob("soak-*"))
+
+        def break_the_cluster(text):
+            monkeypatch.setattr("flashblocks.chaos.chain.HEALTHY_S_MAX", 0)
+            chain.target.refuses_transfers = chain.target.is_broken = True
+
+        with pytest.raises(ClusterError, match="not healthy"):
+            soak(chain, options, break_the_cluster)
+    kept = Schedule.load(*tmp_path.glob("soak-*/schedule.json"))
+    assert (kept.seed, [bool(step.skipped) for step in kept.steps]) == (5, [False, True, True])
 
 
 @pytest.mark.cluster

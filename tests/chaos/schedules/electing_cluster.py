@@ -21,6 +21,7 @@ class ElectingCluster(scripted_cluster.ScriptedCluster):
     epoch = 1
     mute = ()
     refuses_transfers = False
+    is_broken = False
 
     async def active_leader(self):
         return self.groups()[self.leading], Status(role="leader", active=True, epoch=self.epoch)
@@ -36,6 +37,9 @@ class ElectingCluster(scripted_cluster.ScriptedCluster):
             raise ClusterError("no follower is healthy")
         self.leading = (self.leading + self.stride) % len(self.groups())
         self.epoch += 1
+
+    async def _problems(self):
+        return ["broken"] if self.is_broken else []
 
     async def component_status(self, entry):
         return Status()

@@ -79,7 +79,7 @@ def test_unrecovered(chain):
 def stays_unhealthy():
     with electing_chain(Path.cwd()) as chain, pytest.MonkeyPatch.context() as patch:
         patch.setattr("flashblocks.chaos.chain.HEALTHY_S_MAX", 0)
-        chain.target.silent_until = float("inf")
+        chain.target.is_broken = True
         yield chain
 
 
