@@ -10,6 +10,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from flashblocks.actors.component import real_time as time
+from flashblocks.chaos.faults.power_off import powered_off
 from flashblocks.chaos.schedules.schedule import Schedule
 from flashblocks.chaos.schedules.steps import FOLLOWER, LEADER, AnyStep, Transfer
 from flashblocks.chaos.target import DrillError, DrillTarget, HostDown
@@ -23,10 +24,11 @@ class Roles:
     """Tells what a role means now.
 
     The followers are ordered by how recently they led. A step that hits the deposed leader therefore does so again in
-    a replay, whichever groups win the elections.
+    a replay, whichever groups win the elections. What is down from the start has no role.
     """
 
-    def __init__(self, target: DrillTarget) -> None:
+    def __init__(self, chain: Any) -> None:
+        target: DrillTarget = chain.target.without(powered_off(chain.target) | chain.loop.run(chain.target.find_lost()))
         self._target = target
         self._groups = [group.name for group in target.groups()]  # the leader comes first
         self._edge = [entry.name for entries in target.endpoints().edge().values() for entry in entries]
@@ -60,11 +62,13 @@ class Roles:
 
 def fit_to_cluster(chain: Any, schedule: Schedule, warn: Callable[[str], None]) -> Schedule:
     """Return the steps that the cluster can have, with no record. Raises DrillError if the user asked for others."""
-    roles = Roles(chain.target)
+    roles = Roles(chain)
+    samples = {step.requirement(): step for step in schedule.steps}
+    refusals = {requirement: step.refusal(chain) for requirement, step in samples.items()}
     steps = []
     notices = []
     for step in schedule.steps:
-        if reason := step.refusal(chain):
+        if reason := refusals[step.requirement()]:
             if not schedule.best_effort:
                 raise DrillError(f"the schedule's {step.kind()} is not possible: {reason}")
             notices.append(f"the schedule leaves out {step.kind()}: {reason}")
@@ -88,7 +92,7 @@ class Player:
         self._chain = chain
         self._schedule = schedule
         self._steps = list(schedule.steps)
-        self._roles = Roles(chain.target)
+        self._roles = Roles(chain)
         self._say = say
 
     @property

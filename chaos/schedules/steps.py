@@ -12,7 +12,10 @@ import msgspec
 from msgspec import Meta
 
 from flashblocks.chaos.faults import network
+from flashblocks.chaos.faults.link_rules import Impairment
+from flashblocks.chaos.faults.on_hosts import host_faults_skip_reason
 from flashblocks.chaos.faults.process import ACTORS, Component
+from flashblocks.chaos.target import DrillError
 
 LEADER: Final = "leader"
 FOLLOWER: Final = "follower"
@@ -25,7 +28,9 @@ HOLD_S_MAX: Final = 5.0
 RESTART_S: Final = 3.0
 """How long a kill counts as in effect."""
 TRANSFER_S: Final = 1.0
+SLOW_EFFECTS: Final[tuple[dict[str, Any], ...]] = ({"delay_ms": 40}, {"delay_ms": 250}, {"loss": 0.02}, {"loss": 0.2})
 SCHEDULE_S_MAX: Final = 30 * 86_400
+ONE_GROUP: Final = "the cluster has only one group"
 
 Offset = Annotated[float, Meta(ge=0, le=SCHEDULE_S_MAX)]
 Duration = Annotated[float, Meta(gt=0, le=SCHEDULE_S_MAX)]
@@ -69,6 +74,10 @@ class Step(
         """Return the fields of the kind that differ from their defaults."""
         fields = msgspec.to_builtins(self).items()
         return {name: value for name, value in fields if name not in ("fault", *Step.__struct_fields__)}
+
+    def requirement(self) -> tuple[str, ...]:
+        """Return a key that is equal for the steps that have the same `refusal`."""
+        return self.kind(), *(name for name in self.arguments() if name != "direction")
 
     def refusal(self, chain: Any) -> str | None:
         """Return why the cluster cannot have this fault, or None if it can."""
@@ -147,7 +156,7 @@ class Transfer(Step, frozen=True, kw_only=True, tag="transfer"):
 
     def refusal(self, chain: Any) -> str | None:
         """Return a reason if no other group could lead."""
-        return None if len(chain.groups()) > 1 else "the cluster has only one group"
+        return None if len(chain.groups()) > 1 else ONE_GROUP
 
     def inject(self, chain: Any, victim: str) -> None:
         """Transfer the leadership."""
@@ -157,22 +166,75 @@ class Transfer(Step, frozen=True, kw_only=True, tag="transfer"):
 class Partition(Step, frozen=True, kw_only=True, tag="partition"):
     """See `Chain.partition`."""
 
-    weight = 3
+    weight = 4
+    seconds: Duration
+    from_: Literal["edge"] | None = None
+    direction: Literal["both", "in", "out"] = "both"
+
+    @classmethod
+    def draw(cls, random: Random, at: float) -> Self:
+        """Return a partition of a random group from the others or from the edge, both ways or one way."""
+        return cls(
+            at=at,
+            role=random.choice(GROUP_ROLES),
+            seconds=_draw_seconds(random),
+            from_="edge" if random.random() < EDGE_SHARE else None,
+            direction=random.choice(("both", "both", "in", "out")),
+        )
+
+    def refusal(self, chain: Any) -> str | None:
+        """Return why links cannot be cut."""
+        return _probe_links(chain, network.CUT, self.from_)
+
+
+class Slow(Step, frozen=True, kw_only=True, tag="slow"):
+    """See `Chain.slow`."""
+
+    weight = 2
+    seconds: Duration
+    to: Literal["edge"] | None = None
+    delay_ms: float = 0.0
+    loss: float = 0.0
+    mbit: float | None = None
+
+    def __post_init__(self) -> None:
+        network.parse_impairment(self.delay_ms, self.loss, self.mbit)
+
+    @classmethod
+    def draw(cls, random: Random, at: float) -> Self:
+        """Return a delay or a loss. A limit of bandwidth would have an effect only under some loads."""
+        effect = random.choice(SLOW_EFFECTS)
+        to: Literal["edge"] | None = "edge" if random.random() < EDGE_SHARE else None
+        return cls(at=at, role=random.choice(GROUP_ROLES), seconds=_draw_seconds(random), to=to, **effect)
+
+    def refusal(self, chain: Any) -> str | None:
+        """Return why links cannot be slowed in this way."""
+        return _probe_links(chain, network.parse_impairment(self.delay_ms, self.loss, self.mbit), self.to)
+
+
+class PowerOff(Step, frozen=True, kw_only=True, tag="power_off"):
+    """See `Chain.power_off`."""
+
+    weight = 2
+    role: Role
     seconds: Duration
 
     @classmethod
     def draw(cls, random: Random, at: float) -> Self:
-        """Return a partition of a random group."""
+        """Return the loss of a random group."""
         return cls(at=at, role=random.choice(GROUP_ROLES), seconds=_draw_seconds(random))
 
+    @property
+    def lasts_s(self) -> float:
+        """How long the victims are off, and then take to restart."""
+        return self.seconds + RESTART_S
+
     def refusal(self, chain: Any) -> str | None:
-        """Return why links cannot be cut."""
-        if len(chain.groups()) == 1:
-            return "the cluster has only one group"
-        return network.partition_skip_reason(chain.target)
+        """Return why the hosts would refuse."""
+        return host_faults_skip_reason(chain.target)
 
 
-AnyStep = Kill | Hang | Transfer | Partition
+AnyStep = Kill | Hang | Transfer | Partition | Slow | PowerOff
 KINDS: Final[dict[str, type[AnyStep]]] = {kind.kind(): kind for kind in AnyStep.__args__}
 
 
@@ -185,3 +247,18 @@ def _draw_processes(random: Random) -> dict[str, Any]:
         return {"role": random.choice(EDGE_ROLES)}
     count = random.choice((0, 1, 1, 1, 2))  # none stands for the whole group
     return {"role": random.choice(GROUP_ROLES), "components": tuple(random.sample(ACTORS, count))}
+
+
+def _probe_links(chain: Any, impairment: Impairment, peer: str | None) -> str | None:
+    """Have every host prepare a link fault, which changes nothing, and return the reason of one that refuses."""
+    if peer is None and len(chain.groups()) == 1:
+        return ONE_GROUP
+    first, *others = dict.fromkeys(entry.instance for entry in chain.target.endpoints().components())
+    fault = network.SlowLink(chain.target, [first], others, impairment)
+    try:
+        chain.loop.run(fault.prepare())
+    except DrillError as error:
+        return str(error)
+    finally:
+        fault.abandon()
+    return None

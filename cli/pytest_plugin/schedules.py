@@ -210,7 +210,7 @@ class ShrinkPlugin(ReplayPlugin):
             try:
                 with open_chain(directory) as chain:
                     chain.take_turn(f"pytest {SHRINK_OPTION}", self._say)
-                    chain.wait_until_healthy()
+                    chain.wait_for_survivors()
             except DrillError as error:
                 raise _CannotShrink(f"the cluster has not recovered from the last try: {error}") from None
 

@@ -53,8 +53,7 @@ def test_random_schedule_loses_nothing(site: Deployment, number: int, tmp_path: 
     if done.returncode and (evidence := head.file(f"{HOME}/evidence")).exists():
         shutil.copytree(evidence, tmp_path, symlinks=True, dirs_exist_ok=True)
     assert done.returncode == 0, f"seed {seed}; the schedule and the evidence are in {tmp_path}"
-    assert "leaves out partition" not in done.stderr
-    assert "leaves out power_off" not in done.stderr
+    assert "leaves out" not in done.stderr
     MEASUREMENTS.extend(
         f"seed {seed}: {line}" for line in done.stdout.splitlines() if line.startswith(("PASS", "at s"))
     )

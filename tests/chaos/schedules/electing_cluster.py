@@ -65,4 +65,5 @@ def electing_chain(directory, observers=(), groups=3):
         patch = stack.enter_context(pytest.MonkeyPatch.context())
         patch.setattr(scripted_cluster, "ScriptedCluster", ElectingCluster)
         patch.setattr("flashblocks.chaos.schedules.steps.TRANSFER_S", scripted_cluster.TICK_S)
+        patch.setattr("flashblocks.chaos.schedules.player.LEADER_S_MAX", 600)
         yield stack.enter_context(scripted_cluster.scripted_chain(path, patch, observers))

@@ -1,11 +1,19 @@
 """`Chain.play`, on a scripted cluster whose processes exist."""
 
+import contextlib
+from random import Random
+
 import psutil
 import pytest
+from msgspec.structs import replace
 
+from flashblocks.actors.cluster.endpoints import HostEntry
 from flashblocks.actors.component import real_time as time
 from flashblocks.chaos.api import ClusterError, Schedule
-from flashblocks.chaos.schedules.steps import Hang, Kill, Partition, Transfer
+from flashblocks.chaos.faults.holds import Hold
+from flashblocks.chaos.faults.power_off import OFF_PREFIX, _leave_to_hosts
+from flashblocks.chaos.faults.process import HANG
+from flashblocks.chaos.schedules.steps import Hang, Kill, Partition, PowerOff, Slow, Transfer
 from tests.chaos.schedules.electing_cluster import electing_chain
 from tests.support.waiting import wait_until
 
@@ -97,3 +105,26 @@ def test_impossible_kind_is_refused_before_any_fault_unless_it_came_by_default(t
     ]
     assert Schedule.random(1, 60).best_effort
     assert not Schedule.random(1, 60, faults="partition").best_effort
+
+
+@pytest.mark.parametrize("kind", [Partition, Slow, PowerOff])
+def test_hosts_that_accept_no_faults_refuse_the_schedule_before_its_first_step(kind, chain):
+    host = HostEntry(address="127.0.0.1", alive=True, instances=[], role="edge")
+    chain.target.endpoints_path.write_bytes(replace(chain.target.endpoints(), hosts=[host]).encode())
+    with pytest.raises(ClusterError, match=f"{kind.kind()} is not possible: .*--allow-faults"):
+        chain.play(Schedule(steps=(hang("leader"), kind.draw(Random(1), 1))))
+    assert not chain.target.fault_reporter
+
+
+def test_step_is_skipped_while_its_victim_is_powered_off(chain):
+    with contextlib.ExitStack() as stack:
+
+        def power_off_follower(text):
+            hold = Hold(chain.target, HANG)
+            stack.callback(hold.run)
+            with hold.take({f"{OFF_PREFIX}sequencer-1": 1}, _leave_to_hosts):
+                pass
+
+        played = chain.play(Schedule(steps=(hang("leader"), hang("follower-1"))), power_off_follower)
+        assert ["is powered off" in step.skipped for step in played.steps] == [False, True]
+        assert hits(chain.play(Schedule(steps=(hang("follower-1"),)))) == ["2"]

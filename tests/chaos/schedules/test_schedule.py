@@ -83,6 +83,7 @@ def test_step_that_was_appended_by_hand_is_played_at_its_time(tmp_path):
         ('"fault": "kill", "role": "leader", "components": ["geth"]', "'geth'"),
         ('"fault": "kill", "role": "rpc-0", "components": ["builder"]', "rpc-0 is one process"),
         ('"fault": "partition", "role": "rpc-0", "seconds": 2', r"steps\[0\].role"),
+        ('"fault": "slow", "role": "leader", "seconds": 2', "a slow link needs `delay_ms`"),
         ('"fault": "kill", "role": "leader",', "line 2 column"),
     ],
 )
