@@ -87,13 +87,9 @@ class QuorumWatch:
 
     async def _is_still_leading(self) -> bool:
         if self._leader is not None:
+            conductor = self._cluster.client(self._leader.conductor.rpc)
             with suppress(RpcRejected, RpcNoResponse):
-                return (
-                    await self._cluster.client(self._leader.conductor.rpc).call(
-                        "conductor_leader", timeout_s=LEADER_S_MAX
-                    )
-                    is True
-                )
+                return await conductor.call("conductor_leader", timeout_s=LEADER_S_MAX) is True
         return False
 
     async def _ask_all(self) -> str:

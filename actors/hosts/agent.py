@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import hashlib
 import os
+import pkgutil
 import signal
 import stat
 import threading
@@ -52,6 +53,8 @@ from flashblocks.wire.durable import make_directory, write_file
 
 RUN_FILES = (SPEC_FILE, STATE_FILE, ENDPOINTS_FILE)
 DELIVERED_PREFIX = "delivered-"
+FIND_SILENT_HOSTS = "flashblocks.actors.hosts.ray_cluster:find_silent_controller_hosts"
+"""Not an argument, because Ray restarts an agent with those of the release that created it."""
 PID_FILES_POLL_S = 0.1
 CONTROLLER_SILENT_S_MAX = 5.0  # a running controller polls every 2 s
 
@@ -60,12 +63,7 @@ class HostAgent:
     """The agent of one host. `flashblocks.actors.hosts.ray_cluster` makes this class a Ray actor."""
 
     def __init__(
-        self,
-        run_dir: str,
-        data_dir: str,
-        marker: str,
-        recreate_controller: Callable[[ClusterSpec], None] | None = None,
-        find_silent_hosts: Callable[[ClusterSpec], set[str]] = lambda spec: set(),
+        self, run_dir: str, data_dir: str, marker: str, recreate_controller: Callable[[ClusterSpec], None] | None = None
     ) -> None:
         self._run_dir = Path(run_dir)
         self._data_dir = Path(data_dir)
@@ -83,9 +81,7 @@ class HostAgent:
         self._stopping = threading.Event()
         if recreate_controller is not None:
             threading.Thread(target=self._watch_controller, args=(recreate_controller,), daemon=True).start()
-            threading.Thread(
-                target=self._record_events, args=(ControllerHostLoss(find_silent_hosts),), daemon=True
-            ).start()
+            threading.Thread(target=_record_events, args=(self,), daemon=True).start()
 
     def prepare(self) -> str:
         """Create the run and data directories. Return an error message, or "" on success.
@@ -209,19 +205,6 @@ class HostAgent:
         self._stopping.set()
         self._events.stop()
 
-    def _record_events(self, controller_host: ControllerHostLoss) -> None:
-        while not self._delivered_path.exists():  # the recorder needs the cluster's run id and variables
-            time.sleep(PID_FILES_POLL_S)
-        self._events.start()
-        while not self._stopping.wait(CONTROLLER_SILENT_S_MAX):
-            silent_s = time.monotonic() - self._polled_at
-            silent_since = time.time() - silent_s if silent_s > CONTROLLER_SILENT_S_MAX else None
-            if self._spec is not None and (endpoints := read_endpoints(self._run_dir / ENDPOINTS_FILE)):
-                alive = {host.address for host in endpoints.hosts if host.alive}
-                with contextlib.suppress(Exception):  # the Ray head is down
-                    for event in controller_host.poll(self._spec, silent_since, alive):
-                        report_event(self._run_dir, event)
-
     def _watch_controller(self, recreate_controller: Callable[[ClusterSpec], None]) -> None:
         while not self._stopping.wait(CONTROLLER_SILENT_S_MAX):
             if self._spec is not None and time.monotonic() - self._polled_at > CONTROLLER_SILENT_S_MAX:
@@ -316,6 +299,22 @@ class HostAgent:
             return msgspec.json.decode((self._run_dir / STATE_FILE).read_bytes(), type=RunState)
         except (OSError, msgspec.DecodeError):
             return None
+
+
+def _record_events(agent: HostAgent) -> None:
+    """Record this host's events. Not a method: a rollback loads the class by its methods' names from older code."""
+    while not agent._delivered_path.exists():  # the recorder needs the cluster's run id and variables
+        time.sleep(PID_FILES_POLL_S)
+    agent._events.start()
+    controller_host = ControllerHostLoss(pkgutil.resolve_name(FIND_SILENT_HOSTS))
+    while not agent._stopping.wait(CONTROLLER_SILENT_S_MAX):
+        silent_s = time.monotonic() - agent._polled_at
+        silent_since = time.time() - silent_s if silent_s > CONTROLLER_SILENT_S_MAX else None
+        if agent._spec is not None and (endpoints := read_endpoints(agent._run_dir / ENDPOINTS_FILE)):
+            alive = {host.address for host in endpoints.hosts if host.alive}
+            with contextlib.suppress(Exception):  # the Ray head is down
+                for event in controller_host.poll(agent._spec, silent_since, alive):
+                    report_event(agent._run_dir, event)
 
 
 def report_digest(report: HostReport) -> str:

@@ -29,22 +29,20 @@ class HostLosses:
 
     def __init__(self) -> None:
         self._hosts: dict[str, _Host] = {}
-        self._returns: list[Event] = []
+        self._pending: list[Event] = []
 
     def on_response(self, address: str, now: float, agent_pid: int = 0) -> None:
         """Record that a host has responded. Only such a host can be lost."""
         if (host := self._hosts.get(address)) is not None and host.is_lost:
-            self._returns.append(Event(Kind.HOST_BACK, address, host.responded_at, now, RESPONDS_AGAIN))
+            self._pending.append(Event(Kind.HOST_BACK, address, host.responded_at, now, RESPONDS_AGAIN))
         elif host is not None and agent_pid and host.agent_pid not in (0, agent_pid):
-            self._returns.append(
-                Event(Kind.RESTART, f"{address}/agent", host.responded_at, now, "it has a new process")
-            )
+            self._pending.append(Event(Kind.RESTART, f"{address}/agent", host.responded_at, now, "a new process"))
         self._hosts[address] = _Host(now, agent_pid)
 
     def poll(self, roles: Mapping[str, Sequence[str]], now: float) -> list[Event]:
         """Return the new events. *roles* says what runs on each host that still belongs to the cluster."""
-        events = self._returns
-        self._returns = []
+        events = self._pending
+        self._pending = []
         self._hosts = {address: host for address, host in self._hosts.items() if address in roles}
         for address, host in self._hosts.items():
             host.silent_polls += 1

@@ -150,7 +150,7 @@ class ClusterActors:
                 resources=_pinned_to(address),
                 runtime_env=runtime_env_for(spec.installations.default),
             )
-            .remote(spec.run_dir, spec.data_dir, spec.marker, recreate_controller, find_silent_controller_hosts)
+            .remote(spec.run_dir, spec.data_dir, spec.marker, recreate_controller)
         )
 
     def create_jaeger(self) -> Any:

@@ -9,12 +9,13 @@ from flashblocks.actors.external.jaeger_failovers import FailoverKeeper, KeeperS
 from flashblocks.actors.external.jaeger_padding import BlockCounter
 from flashblocks.tracing.conductor_spans import BlockTrace
 from flashblocks.tracing.context import failover_root
+from flashblocks.tracing.events import Event, Kind, read_events
 from flashblocks.tracing.failover_spans import FailoverTrace
 from flashblocks.tracing.reader import spans_from_otlp
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.tracing.tracer import create_tracer
 from tests.tracing.http_server import serving
-from tests.tracing.tracer_harness import hex_id, record_failover, write_fault
+from tests.tracing.tracer_harness import hex_id, record_failover, write_events, write_fault
 
 NEWEST_TWO = {hex_id(failover_root(901, epoch)): 9 for epoch in (3, 4)}
 
@@ -69,6 +70,16 @@ def test_faults_are_kept_too_and_displace_no_failover(keeper, jaeger, tmp_path):
     keeper.poll(2.0)
     keeper.poll(4.0)
     assert jaeger.spans == NEWEST_TWO | dict.fromkeys(newest, 2)
+
+
+def test_stalls_and_faults_displace_no_crash(keeper, jaeger, tmp_path):
+    write_events(tmp_path, Event(Kind.CRASH, "a", 1, 1), *(Event(Kind.STALL, "a", at, at + 1) for at in range(5, 10)))
+    for start in (50, 60, 70):
+        write_fault(tmp_path, start, start + 1)
+    keeper.poll(2.0)
+    keeper.poll(4.0)
+    kept = [span.attributes["event.kind"] for span in read_events(tmp_path, 0) if span.trace_id in jaeger.spans]
+    assert sorted(kept) == ["crash", *["failover"] * 2, *["fault"] * 2, *["stall"] * 2]
 
 
 def test_a_failure_of_jaeger_is_retried(keeper, jaeger):
