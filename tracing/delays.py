@@ -93,8 +93,8 @@ class DelayTracker:
         epoch: int,
         payload_id: bytes,
         arrived: float,
-        base_fee: int,
-        transactions: Sequence[SignedTransaction],
+        base_fee: int = 0,
+        transactions: Sequence[SignedTransaction] = (),
     ) -> None:
         """Record a new flashblock and its transactions. A new epoch without a rewind shows a failover."""
         era = payload_era(payload_id)

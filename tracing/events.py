@@ -7,7 +7,7 @@ failover and a fault have a trace already, to which their event is added. Every 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from enum import StrEnum
 from pathlib import Path
@@ -59,6 +59,18 @@ class Event(msgspec.Struct, frozen=True):
     start: float
     end: float
     detail: str = ""
+    traceparent: str = ""  # of its span, once that is recorded
+
+
+class _Process:
+    """Holds the function that gets this process's recorded events."""
+
+    listener: Callable[[Event], object] | None = None
+
+
+def set_event_listener(listener: Callable[[Event], object] | None) -> None:
+    """Pass each event that this process records from now on to `listener`, which must not block."""
+    _Process.listener = listener
 
 
 def record_event(tracer: Tracer, event: Event, root: TraceContext | None = None) -> None:
@@ -72,11 +84,13 @@ def record_event(tracer: Tracer, event: Event, root: TraceContext | None = None)
         subject = detail if event.kind is Kind.OPERATOR else target
         name = f"{event.kind} {subject.partition(',')[0]}"
         error = (detail or event.kind.value) if event.kind in ERRORS else None
-        tracer.record_standalone(name, event.start, event.end, attributes, error=error)
+        root = tracer.record_standalone(name, event.start, event.end, attributes, error=error)
     else:
         attributes[names.STAGE] = names.LABEL
         tracer.record_span(root, f"event {event.kind}", event.start, event.end, attributes)
     tracer.flush_in_background()  # the next event may be the end of this process
+    if tracer.enabled and _Process.listener is not None:
+        _Process.listener(Event(event.kind, target, event.start, event.end, detail, root.traceparent))
 
 
 def read_events(directory: Path, since: float, until: float = math.inf) -> list[Span]:

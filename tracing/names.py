@@ -111,6 +111,8 @@ PRECONFIRM = "transaction preconfirm"
 FAILOVER_WAIT = "waits for failover"
 WAIT = "waits for"
 """A label, followed by what the transaction waited for."""
+WAIT_DURING = "waits during"
+"""A label, followed by an event that overlaps the transaction, and may or may not have delayed it."""
 LINK_TO_SEND = "transaction"
 """The one span in an app's trace. It links to the transaction's trace, because Jaeger follows links only forwards."""
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter, OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import NamedTuple
 
 import msgspec
@@ -27,11 +27,13 @@ from flashblocks.tracing.context import (
     transaction_root,
 )
 from flashblocks.tracing.delays import Arrival, DelayTracker, NonceArrival, SignedTransaction, Submission
+from flashblocks.tracing.event_links import EventLinks
 from flashblocks.tracing.peer_waits import PeerWaits
 from flashblocks.tracing.sampling import DROPPED, KEPT_AT_ONCE_MAX, ORDINARY, REJECTED, SLOW, TraceBudget
 from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import MESSAGING, StageRecorder, jsonrpc_attributes
 from flashblocks.tracing.tracer import new_trace
+from flashblocks.tracing.waits import DELAYED_S
 from flashblocks.wire.bounded_dict import BoundedDict
 
 WAITING_MAX = 16_384
@@ -74,12 +76,14 @@ class SendTrace:
     def __init__(self, stages: StageRecorder, span_name: str) -> None:
         self._stages = stages
         self.peer_waits = PeerWaits(stages.tracer)
+        self.event_links = EventLinks(stages.tracer)
         self._span_name = span_name  # name of the span from the request to its response
         self._waiting: OrderedDict[bytes, PendingSend] = OrderedDict()
         self._submissions = BoundedDict[bytes, Submission](SUBMISSIONS_MAX)
         self._budgets = {False: TraceBudget(), True: TraceBudget()}  # by `is_requested`
         self._untraced = Counter[_Kind]()  # transactions that no root stands for yet
         self._delays = DelayTracker(stages.tracer.instance)
+        self.on_flashblock = self._delays.on_flashblock  # called before `on_included`
         self._reported_waiting = 0
 
     async def run(self) -> None:
@@ -87,6 +91,7 @@ class SendTrace:
         while self._stages.tracer.enabled:
             await asyncio.sleep(WAITING_REPORT_INTERVAL_S)
             self.report_waiting(time.time())
+            self.event_links.record_queued()
 
     def report_waiting(self, now: float) -> None:
         """Record how many transactions have waited for more than SLOW_S, and once that none does any more."""
@@ -96,18 +101,6 @@ class SendTrace:
             attributes = {names.TRANSACTIONS: len(starts)}
             self._stages.tracer.record_standalone(names.WAITING, min(starts, default=now), now, attributes)
         self._reported_waiting = len(starts)
-
-    def on_flashblock(
-        self,
-        chain_id: int,
-        epoch: int,
-        payload_id: bytes,
-        arrived: float,
-        base_fee: int = 0,
-        transactions: Sequence[SignedTransaction] = (),
-    ) -> None:
-        """Record a new flashblock, before `on_included`."""
-        self._delays.on_flashblock(chain_id, epoch, payload_id, arrived, base_fee, transactions)
 
     def on_submitted(self, transaction: SignedTransaction, arrival: Arrival) -> None:
         """Record a client's transaction once it is decoded, before it is accepted or rejected."""
@@ -284,6 +277,8 @@ class SendTrace:
             wait.record(tracer, root)
             if wait.cause == names.FAILOVER:
                 attributes[names.FAILOVER_EPOCH] = wait.attributes[names.FAILOVER_EPOCH]
+        if end - sent.start >= DELAYED_S:
+            self.event_links.on_delayed(root, sent.start, end)
         caller = sent.parent
         if caller is not None and sent.is_requested:
             label = {**attributes, names.STAGE: names.LABEL}

@@ -23,11 +23,11 @@ class Wait(NamedTuple):
     attributes: Mapping[str, Attribute] = {}
     link: TraceContext | None = None
 
-    def record(self, tracer: Tracer, parent: TraceContext) -> None:
+    def record(self, tracer: Tracer, parent: TraceContext, prefix: str = names.WAIT) -> None:
         """Record the wait as a child of `parent`."""
         attributes = {names.STAGE: names.LABEL, names.WAIT_CAUSE: self.cause, **self.attributes}
         links = []
         if self.link is not None:
             attributes[names.WAIT_TRACE_ID] = f"{self.link.trace_id:032x}"
             links.append(self.link)
-        tracer.record_span(parent, f"{names.WAIT} {self.subject}", self.start, self.end, attributes, links=links)
+        tracer.record_span(parent, f"{prefix} {self.subject}", self.start, self.end, attributes, links=links)

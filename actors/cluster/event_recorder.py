@@ -28,10 +28,11 @@ from flashblocks.actors.component.event_reports import EVENT_SOCKET, report_even
 from flashblocks.actors.component.processes import is_alive, wait_for_exit
 from flashblocks.tracing import names
 from flashblocks.tracing.context import set_run_name
-from flashblocks.tracing.events import Event, Kind, record_event
+from flashblocks.tracing.events import Event, Kind, record_event, set_event_listener
 from flashblocks.tracing.stall_limit import StallLimit
 
 if TYPE_CHECKING:
+    from flashblocks.actors.cluster.event_announcer import EventAnnouncer
     from flashblocks.tracing.tracer import Tracer
 
 POLL_S = 0.5
@@ -65,6 +66,7 @@ class EventRecorder:
         self._stalls = StallLimit()
         self._socket: socket.socket
         self._tracer: Tracer
+        self._announcer: EventAnnouncer
 
     def start(self) -> None:
         """Start recording, unless `stop` has been called."""
@@ -90,7 +92,19 @@ class EventRecorder:
         machine = socket.gethostname()
         self._tracer = create_tracer(names.EVENTS, machine, self._host.data_dir / names.EVENTS / f"host-{machine}")
         with self._socket, closing(self._tracer):
-            asyncio.run(self._run())
+            asyncio.run(self._run_and_announce())
+
+    async def _run_and_announce(self) -> None:
+        from flashblocks.actors.cluster.event_announcer import EventAnnouncer
+
+        self._announcer = EventAnnouncer(self._host.run_dir / ENDPOINTS_FILE)
+        loop = asyncio.get_running_loop()
+        set_event_listener(lambda event: loop.call_soon_threadsafe(self._announcer.announce, event))
+        try:
+            await self._run()
+        finally:
+            set_event_listener(None)
+            await self._announcer.close()
 
     async def _run(self) -> None:
         asyncio.get_running_loop().add_reader(self._socket, self._read_reports)
@@ -112,7 +126,9 @@ class EventRecorder:
         with suppress(OSError, msgspec.DecodeError):
             while True:
                 event = msgspec.json.decode(self._socket.recv(REPORT_BYTES_MAX, socket.MSG_DONTWAIT), type=Event)
-                if event.kind is Kind.STALL:
+                if event.traceparent:  # a component has recorded it
+                    self._announcer.announce(event)
+                elif event.kind is Kind.STALL:
                     self._stalls.add(event)
                 else:
                     record_event(self._tracer, event)

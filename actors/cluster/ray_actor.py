@@ -190,9 +190,12 @@ class ComponentActor:
     def _on_started(self, log: Logger) -> None:
         from flashblocks.actors.component.event_reports import report_event, watch_stalls
         from flashblocks.actors.component.process import finish_startup
+        from flashblocks.tracing.events import set_event_listener
 
         finish_startup(log)
-        watch_stalls(actor_name_of(self._pid_file), partial(report_event, self._pid_file.parent.parent))
+        report = partial(report_event, self._pid_file.parent.parent)
+        watch_stalls(actor_name_of(self._pid_file), report)
+        set_event_listener(report)
         self._started.set()
         start_error_path(self._pid_file).unlink(missing_ok=True)
         self._write_pid_file()

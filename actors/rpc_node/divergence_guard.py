@@ -8,6 +8,7 @@ from typing import Any, Final
 from flashblocks.actors.links.jsonrpc.caller import CALLER
 from flashblocks.actors.rpc_node.driver import PendingDriver
 from flashblocks.execution.rpc.arguments import parse_block_id
+from flashblocks.tracing.event_links import LINK_EVENT_METHOD
 from flashblocks.tracing.fault_spans import RECORD_FAULT_METHOD
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
@@ -17,6 +18,7 @@ STATELESS_METHODS: Final = frozenset(
     {
         *STATUS_METHODS,
         RECORD_FAULT_METHOD,
+        LINK_EVENT_METHOD,
         "eth_chainId",
         "eth_uninstallFilter",
         "eth_unsubscribe",

@@ -2,16 +2,19 @@
 
 from typing import NamedTuple
 
+import msgspec
 import pytest
 
 from flashblocks.cli.trace.command import as_json, render_trace
 from flashblocks.tracing import names
 from flashblocks.tracing.builder_spans import BuildTrace
-from flashblocks.tracing.context import transaction_root
+from flashblocks.tracing.context import TraceContext, transaction_root
 from flashblocks.tracing.delays import Arrival
+from flashblocks.tracing.events import Event, Kind
 from flashblocks.tracing.peer_waits import PeerWait
 from flashblocks.tracing.reader import select_trace
 from flashblocks.tracing.transaction_spans import SendTrace
+from flashblocks.wire.hexadecimal import WireError
 from tests.tracing.tracer_harness import TracerHarness, hex_id
 
 SENDER = b"\xaa" * 20
@@ -129,6 +132,34 @@ def test_silent_stream_outranks_the_peer_that_waited_for_it_too(node, is_streame
     else:
         node.sends.on_included("", 7, None, [Transaction(0).hash], node.now + 2, node.now + 2)
     assert node.explain(Transaction(0))[:2] == ["cause: no flashblocks", "waited 2.0 s for the next flashblock"]
+
+
+@pytest.mark.parametrize("is_known_before", [True, False])
+async def test_wait_links_to_the_events_that_overlap_it(node, is_known_before):
+    fault = TraceContext(7 << 64, 7)
+
+    async def announce():
+        for start, end in ((90, 100), (101, 200), (101, 200), (103, 104)):
+            event = Event(Kind.FAULT, "proxy-0", start, end, "hang", fault.traceparent)
+            await node.sends.event_links.link(msgspec.to_builtins(event))
+
+    if is_known_before:
+        await announce()
+    node.send(Transaction(0))
+    node.now += 2 - INTERVAL_S
+    node.stream(Transaction(0))
+    node.send(Transaction(1))
+    node.stream(Transaction(1))
+    await announce()
+    waited = f"waited 1.2 s during fault hang proxy-0: flashblocks trace {hex_id(fault)}"
+    assert (node.explain(Transaction(0))[2:], node.explain(Transaction(1))) == ([waited], [])
+    (link,) = [span for span in node.trace(Transaction(0)) if span.attributes.get(names.WAIT_CAUSE) == "fault"]
+    assert link.links[0][0] == link.attributes[names.WAIT_TRACE_ID] == hex_id(fault)
+
+
+async def test_malformed_event_is_rejected(node):
+    with pytest.raises(WireError, match="event: "):
+        await node.sends.event_links.link({"kind": "fault"})
 
 
 def test_delay_without_a_known_wait_is_attributed_to_its_hop(node):

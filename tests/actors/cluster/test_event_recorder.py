@@ -7,16 +7,25 @@ import tempfile
 import time
 from pathlib import Path
 
+import msgspec
 import pytest
+import structlog
 
+from flashblocks.actors.cluster.endpoints import Process, describe_endpoints
 from flashblocks.actors.cluster.event_recorder import EventRecorder
 from flashblocks.actors.cluster.host_requests import HostPaths
+from flashblocks.actors.cluster.plan import ClusterOptions, build_plan
+from flashblocks.actors.cluster.ports import cluster_ports
 from flashblocks.actors.cluster.ray_actor import format_pid_file, mark_planned_stop
-from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
+from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY
 from flashblocks.actors.component.event_reports import report_event, watch_stalls
+from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.tracing.context import TraceContext
+from flashblocks.tracing.event_links import LINK_EVENT_METHOD, EventLinks
 from flashblocks.tracing.events import Event, Kind, read_events
 from flashblocks.wire.durable import write_file
-from tests.support.waiting import wait_until
+from tests.support.waiting import until, wait_until
+from tests.tracing.tracer_harness import TracerHarness
 
 RPC = "rpc-0/rpc-node"
 
@@ -100,3 +109,31 @@ async def test_blocked_event_loop_is_reported_with_its_time():
     assert (stall.kind, stall.target) == (Kind.STALL, RPC)
     assert stall.start < before + 0.25
     assert stall.end >= after
+
+
+async def test_rpc_node_links_a_delayed_transaction_to_own_and_reported_events(host):
+    harness = TracerHarness()
+    links = EventLinks(harness.tracer)
+    links.on_delayed(TraceContext(1, 1), time.time(), time.time() + 600)
+    methods = {LINK_EVENT_METHOD: links.link}
+    server = RpcServer("127.0.0.1", 0, methods, name="rpc-node", log=structlog.get_logger())
+    await server.start()
+    try:
+        ports = cluster_ports(groups=1, proxies=1, rpc_nodes=1, ingresses=1)
+        options = ClusterOptions(groups=1, proxies=1)
+        data_dir = host.paths.data_dir
+        plan = build_plan(options, ports, data_dir)
+        endpoints = describe_endpoints(options, plan, pids={}, restarts={}, data_dir=data_dir, chain={})
+        endpoints = msgspec.structs.replace(endpoints, rpc_nodes=[Process(http=server.url)], ingress=[])
+        (host.paths.run_dir / ENDPOINTS_FILE).write_bytes(endpoints.encode())
+        fault = Event(Kind.FAULT, "proxy-0", time.time(), time.time(), "kill", TraceContext(7, 7).traceparent)
+        report_event(host.paths.run_dir, fault)
+        host.kill()
+        await until(lambda: sum(event.start > 2 for event in links._events) == 2, "both events have arrived")
+    finally:
+        await server.close()
+    _, crash = host.events(2)
+    assert {span.name: span.links[0][0] for span in harness.spans()} == {
+        "waits during fault kill proxy-0": f"{7:032x}",
+        f"waits during crash {RPC}": crash.trace_id,
+    }
