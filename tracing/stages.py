@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from bisect import bisect_left
 from functools import cache
 from math import isfinite
 from typing import TYPE_CHECKING
@@ -83,6 +84,7 @@ class StageRecorder:
             registry=registry,
         )
         self._histogram_of = cache(durations.labels)  # `labels` takes as long as an observation
+        self._exemplar_seconds: dict[tuple[str, int], int] = {}  # by stage and bucket
         self.untraced = Counter(
             "flashblocks_untraced_transactions",
             "Transactions that sampling left without a trace, by kind",
@@ -93,13 +95,17 @@ class StageRecorder:
     def observe(self, stage: str, seconds: float, trace: TraceContext | None = None) -> None:
         """Add a duration to the stage histogram, with the trace as its exemplar if the trace is recorded.
 
+        A bucket keeps one exemplar, and validating it costs more than the observation, so it gets one a second.
         A negative duration, caused by clock skew, counts as zero.
         """
         if not isfinite(seconds):
             return
         exemplar = None
         if trace is not None and trace.sampled and self.tracer.enabled:
-            exemplar = {"trace_id": f"{trace.trace_id:032x}"}
+            bucket = stage, bisect_left(BUCKETS_S, seconds)
+            if self._exemplar_seconds.get(bucket) != (second := int(time.monotonic())):
+                self._exemplar_seconds[bucket] = second
+                exemplar = {"trace_id": f"{trace.trace_id:032x}"}
         self._histogram_of(stage).observe(max(0.0, seconds), exemplar)
 
     def record_flashblock(
