@@ -273,11 +273,12 @@ class SendTrace:
     ) -> None:
         """Record the root span and its waits. If the sender asked for the trace, make its own trace lead there."""
         tracer = self._stages.tracer
-        for wait in self._delays.find_waits(sent.start, waited_until, sent.submission, sent.latest_nonce):
+        waits = list(self._delays.find_waits(sent.start, waited_until, sent.submission, sent.latest_nonce))
+        for wait in waits:
             wait.record(tracer, root)
             if wait.cause == names.FAILOVER:
                 attributes[names.FAILOVER_EPOCH] = wait.attributes[names.FAILOVER_EPOCH]
-        if end - sent.start >= DELAYED_S:
+        if waits or end - sent.start >= DELAYED_S:
             self.event_links.on_delayed(root, sent.start, end)
         caller = sent.parent
         if caller is not None and sent.is_requested:
