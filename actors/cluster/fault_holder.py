@@ -59,7 +59,7 @@ class HostFaultType(NamedTuple):
 
 HOST_FAULTS: dict[str, HostFaultType] = {
     "hang": HostFaultType("flashblocks.chaos.faults.process:hang_components"),
-    "down": HostFaultType("flashblocks.chaos.faults.power_off:keep_instances_down"),
+    "down": HostFaultType("flashblocks.chaos.faults.power_off:SilentHost", needs_net_admin=True),
     "link": HostFaultType("flashblocks.chaos.faults.link_rules:LinkRules", needs_net_admin=True, takes_path=True),
     "drill": HostFaultType("flashblocks.chaos.drills.catalogue:create_own_part"),
 }

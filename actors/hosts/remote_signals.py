@@ -6,7 +6,7 @@ above the local pid range (`remote_pid`). These numbers appear in a mirror of th
     python -P -m flashblocks.actors.hosts.remote_signals NAME RAY SOCKET
 
 It reads lines of "ADDRESS PID SIGNAL [GROUP]" and prints "1" or "0" for each. Every host records a fault in GROUP.
-It also runs a `FaultForwarder` at SOCKET.
+With the ADDRESS "-", that is all. It also runs a `FaultForwarder` at SOCKET.
 """
 
 from __future__ import annotations
@@ -116,6 +116,11 @@ class RemoteHosts:
         if number == signal.SIGKILL:
             self.ended_pids.add(encoded_pid)
 
+    def record_fault(self, group: str) -> None:
+        """Have every host record that a fault is being injected into *group*."""
+        with self._lock:
+            print(f"- 0 0 {group}", file=self._helper.stdin, flush=True)
+
     def _mirror_endpoints(self) -> None:
         while not self._stopped.wait(MIRROR_PERIOD_S):
             self._fetch_once()
@@ -177,6 +182,8 @@ def main(arguments: list[str]) -> int:
             host, pid, number, *groups = line.split()
             for group in groups:  # without waiting, because a host may be down
                 ray_cluster.call_all(agents, "request", "record-fault", {"group": group}, timeout_s=0)
+            if host == "-":
+                continue
             sent = ray_cluster.call_all(
                 {host: agents[host]}, "send_signal", int(pid), int(number), timeout_s=SIGNAL_S_MAX
             )

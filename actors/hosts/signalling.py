@@ -52,6 +52,12 @@ def record_process_fault(pid: int) -> None:
                     return
 
 
+def record_remote_fault(group: str) -> None:
+    """Record a fault in *group* on all connected hosts, because any of them may trace the failover."""
+    if _remote_hosts:
+        _remote_hosts[-1].record_fault(group)
+
+
 def send_signal(pid: int, number: signal.Signals) -> None:
     """Signal a process. Raises `ClusterError` if the process does not exist."""
     try:

@@ -68,7 +68,7 @@ SLOW_SYNC_S = 0.1
 DEAD_S = 10.0
 ON_VICTIMS_HOSTS = (
     *("hang-*", "two-sick-leaders", "blocked-event-loop", "dies-*", "*clock-*", "slow-disk-*", "builder-diverges"),
-    *("*-journal", "torn-chain", "altered-chain", "*-database", "reset-follower"),
+    *("*-journal", "torn-chain", "altered-chain", "*-database", "reset-follower", "three-conductors-dead"),
 )
 """The drills that `on_victims_hosts` applies to."""
 

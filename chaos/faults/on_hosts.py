@@ -17,7 +17,7 @@ from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.component import real_time as time
 from flashblocks.actors.component.processes import identify_process
 from flashblocks.actors.hosts.fault_requests import LIFT_S_MAX, NOT_ALLOWED, forwarder_socket
-from flashblocks.actors.hosts.signalling import connected_cluster
+from flashblocks.actors.hosts.signalling import connected_cluster, record_remote_fault
 from flashblocks.chaos.faults.process import Fault
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -114,6 +114,12 @@ class DelegatedFault(HostFault):
         self.victims = fault.victims
         self.hold_s = fault.hold_s
         self._fault = fault
+
+    async def inject(self) -> None:
+        """Apply the fault, and record its time for the failover's trace."""
+        for group in {victim.group for victim in self.victims}:
+            record_remote_fault(group)
+        await super().inject()
 
     def has_ended(self) -> bool:
         """Return whether the fault has lost its effect."""

@@ -123,7 +123,7 @@ class StandaloneOverride(KeepDown):
         group = self._survivors[self._standalone_url]
         status = await operator_call(self._target, group, "op-node", group.actors["op-node"].rpc, "optimism_syncStatus")
         self._standalone_head = status["unsafe_l2"]["number"], status["unsafe_l2"]["hash"]
-        await super().lift()
+        super().abandon()  # the override must end by itself
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the killed conductors are back, and the quorum has committed the standalone blocks."""

@@ -1,37 +1,35 @@
-"""The loss of hosts, groups or edge components: each host keeps its own share of them down with `KeepDown`.
+"""The loss of hosts, groups or edge components: each host keeps its own share of them down.
 
 Ray, its agent and SSH keep running, so that the host can end the fault itself, and may also run the test or the head.
 """
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Collection, Sequence
-from typing import Any
 
+from flashblocks.actors.cluster.net_admin import describe_missing_rights
+from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.component.processes import identify_process
 from flashblocks.chaos.faults.holds import Effects, Hold, read_effects
-from flashblocks.chaos.faults.on_hosts import HostFault, host_faults_skip_reason
-from flashblocks.chaos.faults.process import DOWN, HANG, Fault, KeepDown, Victim, wait_until_restored
-from flashblocks.chaos.history import HistoryEvent
+from flashblocks.chaos.faults.link_rules import LinkRules
+from flashblocks.chaos.faults.on_hosts import DelegatedFault, host_faults_skip_reason
+from flashblocks.chaos.faults.process import DOWN, HANG, Fault, KeepDown, Victim
 from flashblocks.chaos.target import DrillTarget
 
 OFF_PREFIX = "off "
 
 
-class PowerOff(HostFault):
+class PowerOff(DelegatedFault):
     """Silence every process of these instances for `hold_s`, and then kill it, so that Ray starts another."""
-
-    kind = DOWN
 
     def __init__(
         self, target: DrillTarget, instances: Collection[str], hold_s: float, seconds: float | None = None
     ) -> None:
-        arguments: dict[str, dict[str, Any]] = {}
-        for instance, host in target.hosts_of(instances).items():
-            arguments.setdefault(host, {"instances": []})["instances"].append(instance)
-        super().__init__(target, DOWN, arguments, seconds)
-        self.victims = _processes_of(target, instances)
-        self.hold_s = hold_s
+        # A cut of this machine would also hit the checker, which connects to the same ports as the victims.
+        hosts_to_cut = [host for host in target.hosts_of(instances).values() if host and not can_listen(host, 0)]
+        whole = KeepDown(target, _processes_of(target, instances), hold_s, is_silent=True)
+        super().__init__(target, whole, DOWN, seconds, hosts_to_cut=hosts_to_cut)
         self._hold = Hold(target, HANG)
 
     async def inject(self) -> None:
@@ -48,10 +46,6 @@ class PowerOff(HostFault):
         finally:
             self._hold.run()
 
-    async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until every victim has restarted and its group is in sync."""
-        return await wait_until_restored(self._target, {victim: victim.pid for victim in self.victims}, run)
-
     def abandon(self) -> None:
         """Have the victims restarted."""
         try:
@@ -60,9 +54,36 @@ class PowerOff(HostFault):
             self._hold.run()
 
 
-def keep_instances_down(target: DrillTarget, instances: Collection[str]) -> KeepDown:
-    """Return the fault that a holder applies. It needs only the right to signal the victims."""
-    return KeepDown(target, _processes_of(target, instances), 0.0, is_silent=True)
+class SilentHost(KeepDown):
+    """One host's part of a `PowerOff`. With the right to cut links, the kernel no longer responds for the victims."""
+
+    def __init__(self, target: DrillTarget, actor_names: Sequence[str], hosts_to_cut: Sequence[str]) -> None:
+        instances = {name.partition("/")[0] for name in actor_names}
+        super().__init__(target, _processes_of(target, instances), 0.0, is_silent=True)
+        (host,) = set(target.hosts_of(instances).values())
+        others = {each.instance for each in target.endpoints().components()} - instances
+        self._rules = None
+        if host in hosts_to_cut and not describe_missing_rights():
+            self._rules = LinkRules(target.endpoints_path, host, [*itertools.product(others, instances)], {"loss": 1})
+
+    async def prepare(self) -> None:
+        """Prepare the rules."""
+        if self._rules is not None:
+            await self._rules.prepare()
+
+    async def inject(self) -> None:
+        """Stop the victims, and drop the packets that the other instances send them."""
+        await super().inject()
+        if self._rules is not None:
+            await self._rules.inject()
+
+    def abandon(self) -> None:
+        """Kill the victims, and remove the rules."""
+        try:
+            super().abandon()
+        finally:
+            if self._rules is not None:
+                self._rules.abandon()
 
 
 def lose_groups(target: DrillTarget, groups: Sequence[str], hold_s: float) -> Fault:

@@ -221,13 +221,6 @@ class KeepDown(Fault):
                 send_signal(victim.pid, signal.SIGKILL)
         self._hold_task = asyncio.create_task(self._stop_replacements())
 
-    async def lift(self) -> None:
-        """Allow replacement processes to run."""
-        if self._hold_task is not None:
-            self._hold_task.cancel()
-            await asyncio.gather(self._hold_task, return_exceptions=True)
-        self._release()
-
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until every victim has restarted and its group is in sync."""
         old = {victim: victim.pid for victim in self.victims}
@@ -235,10 +228,6 @@ class KeepDown(Fault):
         return await wait_until_restored(self._target, old, run)
 
     def abandon(self) -> None:
-        """Allow replacement processes to run."""
-        self._release()
-
-    def _release(self) -> None:
         """Kill the stopped processes, so that Ray starts new ones that are left to run."""
         if self._hold_task is not None:
             self._hold_task.cancel()
