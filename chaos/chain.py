@@ -714,8 +714,8 @@ class Chain:
 
     def _replace_leader(self, depose: Callable[[GroupEntry], ActiveFault]) -> dict[str, Any]:
         self._begin_call(needs_turn=True)
-        others = self.target.without(self._find_unreachable())  # whose silence would count in `took_ms`
-        leader, status = self._wait(partial(others.wait_for_leader, LEADER_S_MAX))
+        leader, status = self._wait(partial(self.target.wait_for_leader, LEADER_S_MAX))
+        others = self.target.without(self._find_unreachable())  # a silent host would add its timeout to `took_ms`
         started = self.loop.time()
         started += depose(leader).waited_s
         new = self._wait(lambda: others.wait_for_successor(leader, status, time.monotonic(), LEADER_S_MAX))
