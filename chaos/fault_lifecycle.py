@@ -17,7 +17,7 @@ from flashblocks.chaos.faults.process import Fault, fault_events
 from flashblocks.chaos.history import FaultLifted, HistoryEvent, LeaderObserved, ObservationEnded
 from flashblocks.chaos.observer_process import ScheduledLift
 from flashblocks.chaos.recorder import STEADY_S_MAX, Recorder
-from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.chaos.target import DrillError, DrillTarget, HostDown
 
 OBSERVE_S = 2.0
 LIFT_POLL_S = 0.05
@@ -241,6 +241,8 @@ async def outlast_faults(
         started_at = time.time()
         try:
             return await wait()
+        except HostDown:
+            raise
         except DrillError:
             held = (each for each in faults if each.was_held_after(started_at))
             if all(each.is_open_ended() and blocks_caller() for each in held):

@@ -21,7 +21,7 @@ from flashblocks.chaos.reports.result_store import load_results
 from flashblocks.chaos.schedules import player
 from flashblocks.chaos.schedules.steps import Hang
 from tests.chaos.histories import failover, seen
-from tests.chaos.scripted_cluster import ScriptedCluster, scripted_chain
+from tests.chaos.scripted_cluster import NotedFault, ScriptedCluster, scripted_chain
 
 GROUP = "sequencer-1"
 HOST = "host-1"
@@ -219,6 +219,7 @@ def test_nothing_passes_if_no_node_can_be_read(chain, infrastructure, monkeypatc
 )
 def test_fault_of_a_lost_host_fails_without_waiting_and_names_it(chain, infrastructure, monkeypatch, aim):
     monkeypatch.setattr(chain_module, "HEALTHY_S_MAX", math.inf)
+    chain.inject(NotedFault(), seconds=86_400)  # which other waits outlast
     infrastructure.lose_host()
     with pytest.raises(ClusterError, match=rf"{GROUP} \(host {HOST}\): the host is down"):
         aim(chain)
@@ -240,7 +241,7 @@ def test_silent_host_is_known_as_lost_before_the_controller_reports_it(chain, in
 
 def test_schedule_skips_a_step_that_is_aimed_at_a_lost_host(chain, infrastructure, monkeypatch):
     monkeypatch.setattr(player, "LEADER_S_MAX", 0)
-    infrastructure.lose_host()
+    infrastructure.on_play = lambda *_: infrastructure.lose_host()  # once the groups have their roles
     (step,) = chain.play(Schedule(seconds=0.01, steps=(Hang(at=0, role="follower-1", seconds=0.01),))).steps
     assert step.hit == GROUP and "the host is down" in step.skipped
 
