@@ -50,7 +50,6 @@ async def test_load_ends_with_the_hops_and_the_page_shows_them_as_a_bar(cluster:
         sending = asyncio.create_task(asyncio.to_thread(cluster.run, "load", "--tps", "5", "--duration", "10"))
         await tab.wait_for("document.querySelectorAll('.hops .bar i').length === 9")
         assert re.search(r"pool \d+\.\d ms", await tab.evaluate("document.querySelector('.hops ul').textContent"))
-        assert "p99" not in await tab.evaluate("document.querySelector('.hops').innerHTML")
         assert re.search(r"\n  total +50 ", (await sending).stdout)
         assert tab.errors == []
 

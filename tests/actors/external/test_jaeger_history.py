@@ -71,7 +71,7 @@ async def test_what_the_components_or_the_keeper_of_failovers_send_is_not_repeat
     write_sends(tmp_path / "rpc-0", 10, time.time())
     write_failover(tmp_path, 2, 10)
     await sender.send_directory()
-    assert [span.name for span in collector.spans] == [names.SEND, names.PRECONFIRM]
+    assert sorted(span.name for span in collector.spans) == [names.SEND, names.PRECONFIRM]
 
 
 async def test_a_block_is_padded_like_a_new_one(spec, collector, tmp_path):
@@ -82,7 +82,7 @@ async def test_a_block_is_padded_like_a_new_one(spec, collector, tmp_path):
     tracer.flush()
     tracer.close()
     await HistorySender(spec).send_directory()
-    assert [span.name for span in collector.spans if not span.parent_id] == 2 * [names.BLOCK] + 6 * ["padding"]
+    assert sorted(span.name for span in collector.spans if not span.parent_id) == 2 * [names.BLOCK] + 6 * ["padding"]
 
 
 async def test_a_corrupt_line_and_a_busy_jaeger_lose_no_other_trace(spec, collector, tmp_path):

@@ -118,6 +118,19 @@ async def test_first_screen_of_a_laptop(tmp_path):
         assert "Waiting for the traces" in await tab.evaluate(without_traces)
 
 
+async def test_a_hop_of_few_traces_shows_its_longest_time_and_no_p99(tmp_path):
+    async with opened_page(tmp_path, LAPTOP) as (tab, _):
+        render = """Promise.all(['hops', 'vendor/preact'].map(name => import(`/${name}.js`))).then(([h, p]) => {
+            const row = (hop, count) => ({ hop, count, p50_ms: 1, p99_ms: 2, max_ms: 3 });
+            const section = { count: 300, hops: [row('pool', 299)], total: row('total', 300), p99_samples_min: 300 };
+            window.box = document.createElement('div');
+            p.render(p.html`<${h.Hops} connection=${{ call: async () => section }} now=${0} />`, box);
+        })"""
+        await tab.evaluate(render)
+        assert await tab.wait_for("box.querySelector('li')?.title") == "p50 1.0 ms, longest 3.0 ms"
+        assert "p50 1.0 ms, p99 2.0 ms" in await tab.evaluate("box.textContent")
+
+
 async def test_failover_shows_a_silence_that_preceded_it(tmp_path):
     async with opened_page(tmp_path, LAPTOP) as (tab, _):
         hung_builder = """Promise.all(['model', 'format'].map(name => import(`/${name}.js`))).then(([m, f]) => {
