@@ -151,13 +151,16 @@ class StageRecorder:
         )
         if stage in BLOCK_ONLY_STAGES:
             return
+        # A parent has the same span id in both traces. Jaeger's UI takes a link to that id for the span's own ancestor
+        # if the real parent is missing, as after a builder's failure, and then never finishes rendering.
+        link = build if is_parent else recorded
         for tx_hash in context.transactions:
             attributes = {**attributes, names.TX_HASH: "0x" + tx_hash.hex()}
             trace = transaction_root(tx_hash)
             parent = stage_span(trace, parent_stage, build)
             own = stage_span(trace, stage, build) if is_parent else None
             hop = self.tracer.record_span(
-                parent, stage, start, end, attributes, kind=kind, error=error, links=[recorded], span_context=own
+                parent, stage, start, end, attributes, kind=kind, error=error, links=[link], span_context=own
             )
             if stage == names.FAN_OUT:
                 self.tracer.record_group(hop, start, end)

@@ -79,6 +79,17 @@ def test_negative_duration_counts_as_zero_and_one_that_is_not_finite_is_ignored(
     assert harness.registry.get_sample_value(f"{METRIC}_bucket", {"stage": "one", "le": "0.0005"}) == 1
 
 
+def test_no_link_has_the_id_of_a_span_in_the_transactions_own_trace():
+    """Jaeger's UI looks a link up by its span id alone, and hangs on a span that is its own ancestor."""
+    harness = TracerHarness()
+    text = FrameContext(TraceContext(block_root(901, PAYLOAD).trace_id, 9), (HASHES[0],)).text
+    for stage in (names.VALIDATE, names.COMMIT, names.FAN_OUT):
+        harness.stages.record_flashblock(text, stage, 1.0, 1.1, number=7, index=1, payload_id=PAYLOAD)
+    spans = harness.traces()[hex_id(transaction_root(HASHES[0]))]
+    linked = {span_id for span in spans for _, span_id in span.links}
+    assert linked and linked.isdisjoint(span.span_id for span in spans)
+
+
 def test_disabled_tracer_returns_empty_frame_context():
     builder = BuildTrace(StageRecorder(noop_tracer()), 901)
     builder.on_transaction_received(HASHES[0], 1.0)
