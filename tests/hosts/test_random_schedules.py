@@ -5,6 +5,7 @@ FLASHBLOCKS_SCHEDULES sets their number, FLASHBLOCKS_SCHEDULE_S their length, an
 
 import os
 import shutil
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -48,12 +49,16 @@ def test_random_schedule_loses_nothing(site: Deployment, number: int, tmp_path: 
     head.file(f"{HOME}/test_schedule.py").write_text(USER_TEST.format(seed=seed, seconds=SCHEDULE_S))
     options = "-qs", "-rN", f"--flashblocks-cluster={NAME}", f"--basetemp={HOME}/evidence", "-p", "no:cacheprovider"
     command = sys.executable, "-B", "-m", "pytest", f"{HOME}/test_schedule.py", *options
-    done = head.run(*command, timeout_s=SCHEDULE_S_MAX, check=False)
-    print(done.stderr, done.stdout)
-    if done.returncode and (evidence := head.file(f"{HOME}/evidence")).exists():
+    lines = []
+    with subprocess.Popen(
+        head.wrap_command(*command), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as user:
+        assert user.stdout is not None
+        for line in user.stdout:
+            print(line, end="", flush=True)
+            lines.append(line.rstrip())
+    if user.returncode and (evidence := head.file(f"{HOME}/evidence")).exists():
         shutil.copytree(evidence, tmp_path, symlinks=True, dirs_exist_ok=True)
-    assert done.returncode == 0, f"seed {seed}; the schedule and the evidence are in {tmp_path}"
-    assert "leaves out" not in done.stderr
-    MEASUREMENTS.extend(
-        f"seed {seed}: {line}" for line in done.stdout.splitlines() if line.startswith(("PASS", "at s"))
-    )
+    assert user.returncode == 0, f"seed {seed}; the schedule and the evidence are in {tmp_path}"
+    assert not [line for line in lines if "leaves out" in line]
+    MEASUREMENTS.extend(f"seed {seed}: {line}" for line in lines if line.startswith(("PASS", "at stake")))
