@@ -71,6 +71,7 @@ UNTIL_INTERRUPTED = {
 EXIT_STATUSES = {
     "flashblocks drill simulate --seeds 5 --mutant no-fence": 1,
     "def test_the_stream_never_pauses(flashblocks):": 1,
+    "def test_users_are_served(flashblocks):": 1,
 }
 
 EXPECTED_OUTPUT = {
@@ -79,6 +80,7 @@ EXPECTED_OUTPUT = {
     "flashblocks load": "of 50 scheduled",
     "flashblocks drill simulate --seeds 5 --mutant no-fence": "stale epoch",
     "def test_the_stream_never_pauses(flashblocks):": "in Jaeger:\n  flashblocks trace ",
+    "def test_users_are_served(flashblocks):": "violation: unavailable_s_max: ",
     "ray list actors": "sequencer-0/conductor",
     "flashblocks drop 0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266": "dropped 1",
 }
