@@ -76,6 +76,8 @@ class EventRecorder:
             with suppress(OSError):  # crashes are recorded without it
                 path.unlink(missing_ok=True)
                 self._socket.bind(str(path))
+            with suppress(OSError):  # one of these may crash while the thread still imports the tracer
+                self._processes = {path: _Process(pid) for path, pid in self._read_serving().items() if is_alive(pid)}
             self._thread.start()
 
     def stop(self) -> None:
@@ -108,6 +110,9 @@ class EventRecorder:
 
     async def _run(self) -> None:
         asyncio.get_running_loop().add_reader(self._socket, self._read_reports)
+        for path, process in self._processes.items():
+            self._tasks[path] = asyncio.create_task(self._record_exit(path, process))
+        await asyncio.sleep(0)
         if self._watches_quorum and self._tracer.enabled:
             from flashblocks.actors.cluster.quorum import QuorumWatch
 
@@ -133,17 +138,21 @@ class EventRecorder:
                 else:
                     record_event(self._tracer, event)
 
+    def _read_serving(self) -> dict[Path, int]:
+        """Return the pids of the processes that serve, or did so until they ended, by pid file."""
+        entries = os.scandir(self._host.run_dir / PID_FILES_DIRECTORY)
+        paths = [Path(each) for each in entries if each.is_file() and not each.name.startswith(".")]
+        return {path: found[0] for path in paths if (found := read_pid_file(path)) and found[1]}
+
     def _read_pid_files(self) -> None:
         """Watch each process that has begun to serve. The attempts that fail before that are part of one restart."""
-        directory = self._host.run_dir / PID_FILES_DIRECTORY
-        paths = {Path(each) for each in os.scandir(directory) if each.is_file() and not each.name.startswith(".")}
-        for path in self._processes.keys() - paths:
-            if self._processes[path].is_planned:  # its component was removed
+        serving = self._read_serving()
+        for path in self._processes.keys() - serving.keys():
+            if self._processes[path].is_planned and not path.exists():  # its component was removed
                 del self._processes[path]
-        for path in paths:
-            pid, is_serving = read_pid_file(path) or (0, False)
+        for path, pid in serving.items():
             last = self._processes.get(path)
-            if not is_serving or (last is not None and last.pid == pid):
+            if last is not None and last.pid == pid:
                 continue
             if last is not None:
                 serving_at = path.stat().st_mtime

@@ -4,6 +4,7 @@ import asyncio
 import os
 import subprocess
 import tempfile
+import threading
 import time
 from pathlib import Path
 
@@ -91,6 +92,21 @@ def test_process_that_was_asked_to_stop_has_not_crashed(host):
     host.start_process()
     _, restart = host.events(2)
     assert (restart.name, restart.attributes["event.detail"]) == (f"restart {RPC}", "planned")
+
+
+def test_crash_right_after_the_start_is_recorded(monkeypatch):
+    has_crashed = threading.Event()
+    monkeypatch.setattr("flashblocks.actors.cluster.event_recorder.load_variables", lambda _: has_crashed.wait())
+    with tempfile.TemporaryDirectory() as root:
+        host = Host(Path(root))
+        host.start_process()
+        host.recorder.start()
+        host.kill()
+        has_crashed.set()
+        try:
+            assert [span.name for span in host.events(1)] == [f"crash {RPC}"]
+        finally:
+            host.recorder.stop()
 
 
 def test_report_is_dropped_without_a_recorder(tmp_path):
