@@ -127,9 +127,15 @@ def python_names() -> dict[str, list[str]]:
     functions = {"api.connect": api.connect, "api.drill": api.drill} | {f"Chain.{k}": v for k, v in methods.items()}
     return {
         "api": api.__all__,
-        **{name: list(inspect.signature(each).parameters) for name, each in functions.items()},
+        **{name: _keywords(each) for name, each in functions.items()},
         "client": client.__all__,
         "pytest_plugin": [name for name in ("flashblocks", "flashblocks_clean") if hasattr(pytest_plugin, name)],
-        **{each.__name__: list(inspect.signature(each).parameters) for each in (client.stream, client.preconfirmed)},
+        **{each.__name__: _keywords(each) for each in (client.stream, client.preconfirmed)},
         **{name: [key for key in dir(each) if not key.startswith("_")] for name, each in objects.items()},
     }
+
+
+def _keywords(function: Any) -> list[str]:
+    """Return the names of a function's parameters, except that of ``*args``, which no caller can use."""
+    parameters = inspect.signature(function).parameters.values()
+    return [parameter.name for parameter in parameters if parameter.kind is not parameter.VAR_POSITIONAL]
