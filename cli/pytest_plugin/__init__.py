@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 import pytest
 
-from flashblocks.cli.pytest_plugin.evidence import REPLAY_OPTION, SHRINK_OPTION, EvidencePlugin
-
 if TYPE_CHECKING:
     from flashblocks.chaos.chain import Chain
 
 UP_DEFAULT = "--groups 3 --dev --no-page"
 STOP_S_MAX = 40.0
+REPLAY_OPTION = "--flashblocks-replay"
+SHRINK_OPTION = "--flashblocks-shrink"
 
 _CLUSTER_OPTION = "--flashblocks-cluster"
 _CLEANUP_PLUGIN = "flashblocks-cleanup"
@@ -54,6 +54,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     """Clean up after tests, and keep the evidence of those that fail."""
     from flashblocks.cli.pytest_plugin.cleanup import CleanupPlugin
+    from flashblocks.cli.pytest_plugin.evidence import EvidencePlugin
     from flashblocks.cli.pytest_plugin.turns import TurnPlugin
 
     cleanup = CleanupPlugin(config)

@@ -25,6 +25,7 @@ import pytest
 
 from flashblocks.actors.component import real_time as time
 from flashblocks.chaos.observers import OBSERVERS, ChainObserver
+from flashblocks.cli.pytest_plugin import REPLAY_OPTION, SHRINK_OPTION
 
 if TYPE_CHECKING:
     from pluggy import Result
@@ -53,8 +54,6 @@ FIGURES = (
     "unavailable_s",
 )
 """The attributes of a result that become properties in a JUnit file."""
-REPLAY_OPTION = "--flashblocks-replay"
-SHRINK_OPTION = "--flashblocks-shrink"
 TUNNEL_HINT = "run these commands on this host; from your workstation, log in with: ray attach cluster.yaml -p {port}"
 
 

@@ -24,7 +24,8 @@ from flashblocks.chaos.observers import OBSERVERS, ChainObserver
 from flashblocks.chaos.schedules.schedule import Schedule
 from flashblocks.chaos.schedules.shrinking import ATTEMPTS, shrink
 from flashblocks.chaos.target import DrillError
-from flashblocks.cli.pytest_plugin.evidence import REPLAY_OPTION, SHRINK_OPTION, rerun_command
+from flashblocks.cli.pytest_plugin import REPLAY_OPTION, SHRINK_OPTION
+from flashblocks.cli.pytest_plugin.evidence import rerun_command
 
 if TYPE_CHECKING:
     from flashblocks.chaos.chain import Chain
