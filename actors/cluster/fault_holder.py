@@ -8,7 +8,8 @@ The holder is no descendant of the process that starts it, so it outlives a test
 - if its OWNER has exited, or, without an owner, after `LEASE_S` without a request;
 - if the cluster has stopped, which removes the socket.
 
-If the holder itself gets SIGKILL, the fault's `Undo` runs.
+If the holder itself gets SIGKILL, the fault's `Undo` runs. After a signal or a lease's end, the socket's file stays, so
+that ``lift`` learns that the fault was cut short.
 
     python -P -m flashblocks.actors.cluster.fault_holder ENDPOINTS SOCKET SOCKET_FD OWNER
 """
@@ -111,7 +112,7 @@ def _short_name(path: Path) -> Iterator[str]:
 async def ask_holder(endpoints: Path, fault_id: int, step: str, arguments: dict[str, Any], owner: str = "") -> Any:
     """Send a request to a fault's holder on this machine, which ``prepare`` starts.
 
-    ``lift`` returns whether the fault was still held.
+    ``lift`` returns True if the fault was still held, False if it was cut short, and otherwise None.
     """
     path = holder_socket(endpoints.parent, fault_id)
     if step == "prepare":
@@ -121,8 +122,9 @@ async def ask_holder(endpoints: Path, fault_id: int, step: str, arguments: dict[
     except HolderGone:
         if step != "lift":
             raise
+        was_cut_short = path.exists()
         path.unlink(missing_ok=True)
-        return False
+        return False if was_cut_short else None
 
 
 def _start_holder(fault: HostFaultType, endpoints: Path, path: Path, owner: str) -> None:
@@ -153,20 +155,23 @@ class FaultHolder:
         self._fault: Any = None
         self._asked_at = time.monotonic()
         self._ends_at = math.inf
+        self._is_terminated = False
         self._connections: set[asyncio.Task[None]] = set()
 
     async def run(self, listener: socket.socket) -> None:
         """Hold the fault until one of its limits is reached, then undo it."""
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, self._end)
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, self._terminate)
         server = await asyncio.start_unix_server(self._on_connection, sock=listener)
         try:
             while self._is_wanted():  # noqa: ASYNC110 – there is no notification
                 await asyncio.sleep(POLL_S)
         finally:
+            is_cut_short = self._is_terminated or (not self._owner and time.monotonic() < self._ends_at)
             if self._fault is not None:
                 self._fault.abandon()
             server.close()
-            self._path.unlink(missing_ok=True)
+            if not is_cut_short:
+                self._path.unlink(missing_ok=True)
         with suppress(TimeoutError):  # the response to `lift` may still be on its way
             await asyncio.wait_for(asyncio.gather(*self._connections), LIFT_GRACE_S)
 
@@ -210,6 +215,10 @@ class FaultHolder:
         finally:
             self._end()
         return True
+
+    def _terminate(self) -> None:
+        self._is_terminated = True
+        self._end()
 
     def _end(self) -> None:
         self._ends_at = 0.0

@@ -83,8 +83,8 @@ class HostFault(Fault):
         is_early = time.host_monotonic() < self._due_at
         results = await _ask_all(self._endpoints, self._id, "lift", {host: {} for host in self._arguments})
         self._release.dismiss()
-        hosts = [host for host in self._hosts if isinstance(results[host], HolderGone) or not results[host]]
-        if is_early and hosts:
+        gone = (host for host in self._hosts if isinstance(results[host], HolderGone) or not results[host])
+        if hosts := [host for host in gone if is_early or results[host] is False]:
             raise DrillError(
                 f"the fault ({self.kind}) ended early on {', '.join(hosts) or 'this machine'}: the process that held "
                 "it was killed, its rules were removed, or the host lost its connection to this machine"

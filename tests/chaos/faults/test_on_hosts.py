@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import shutil
+import signal
 import subprocess
 
 import pytest
@@ -120,3 +121,17 @@ async def test_fault_ends_when_its_holder_is_killed_or_the_cluster_stops(site):
     await site.hang().inject()
     shutil.rmtree(site.agents.directories["first"])
     await until(lambda: site.stopped() == {"second"})
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=lambda number: number.name)
+async def test_timed_fault_that_ended_early_says_so_when_it_is_due(site, number):
+    fault = site.hang(seconds=600)
+    await fault.inject()
+    (holder,) = site.holders("first")
+    holder.send_signal(number)
+    await until(lambda: site.stopped() == {"second"} and not site.holders("first"))
+    fault._due_at = 0
+    with pytest.raises(DrillError, match="ended early on first:"):
+        await fault.lift()
+    assert not list(site.agents.directories["first"].glob("*.socket"))
