@@ -506,6 +506,10 @@ class Chain:
         if not self._faults_in_effect():
             self._on_recovered()
 
+    def is_disturbed(self) -> bool:
+        """Return whether one of this chain's faults is in effect, or the cluster is not healthy at this moment."""
+        return bool(self._faults_in_effect()) or not self.loop.run(self.target.is_healthy())
+
     def _passing_faults(self) -> list[FaultLifecycle]:
         """Return the faults that must end before a verdict: all but those that keep down what may be down."""
         return [each for each in self._faults if not each.may_stay(self._recorder, self.target.may_be_down)]

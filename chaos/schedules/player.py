@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from flashblocks.actors.component import real_time as time
 from flashblocks.chaos.faults.power_off import powered_off
 from flashblocks.chaos.schedules.schedule import Schedule
-from flashblocks.chaos.schedules.steps import FOLLOWER, LEADER, AnyStep, Transfer
+from flashblocks.chaos.schedules.steps import FOLLOWER, LEADER, AnyStep, Excused
 from flashblocks.chaos.target import DrillError, DrillTarget, HostDown
 
 LEADER_S_MAX: Final = 1.0
@@ -124,10 +124,7 @@ class Player:
         self._steps[index] = replace(step, hit=victim)
         try:
             return step.inject(self._chain, victim)
-        except DrillError as error:
-            # A leader refuses a transfer while other faults leave it no healthy successor.
-            if not isinstance(step, Transfer) and not isinstance(error, HostDown):
-                raise
+        except (Excused, HostDown) as error:
             self._steps[index] = replace(step, hit=victim, skipped=str(error))
             return None
 

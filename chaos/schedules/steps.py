@@ -38,6 +38,10 @@ GroupRole = Annotated[str, Meta(pattern=r"^(leader|follower-[1-9][0-9]?)$")]
 Role = Annotated[str, Meta(pattern=r"^(leader|follower-[1-9][0-9]?|(proxy|rpc|ingress)-[0-9])$")]
 
 
+class Excused(DrillError):
+    """Other faults have made a step impossible."""
+
+
 class Step(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True, tag_field="fault"
 ):
@@ -159,8 +163,17 @@ class Transfer(Step, frozen=True, kw_only=True, tag="transfer"):
         return None if len(chain.groups()) > 1 else ONE_GROUP
 
     def inject(self, chain: Any, victim: str) -> None:
-        """Transfer the leadership."""
-        chain.transfer()
+        """Transfer the leadership. Raises Excused if that fails while another fault has an effect."""
+        for is_last_try in (False, True):
+            try:
+                chain.transfer()
+                return
+            except DrillError as error:
+                if chain.is_disturbed():
+                    raise Excused(str(error)) from None
+                if is_last_try:
+                    raise
+            chain.wait_until_healthy()  # the last fault's victim may have recovered only just now
 
 
 class Partition(Step, frozen=True, kw_only=True, tag="partition"):

@@ -74,5 +74,5 @@ def test_random_faults_violate_no_guarantee_and_leak_no_resources(monkeypatch):
     print(format_soak_result(soak_result))
     assert soak_result.result.violations == [], "safety: the history violates a guarantee"
     assert soak_result.result.verdict == "pass", soak_result.result.doubts
-    assert len(soak_result.result.faults) == FAULTS
+    assert len(soak_result.result.faults) >= FAULTS  # a transfer may be tried twice
     assert list(filter(is_leaking, soak_result.growth)) == []

@@ -81,10 +81,18 @@ def test_late_step_delays_the_one_that_was_to_follow_it_and_play_takes_its_secon
 
 
 def test_refused_transfer_is_recorded_and_the_schedule_goes_on(chain, capsys):
-    chain.target.refuses_transfers = True
+    chain.target.refuses_transfers = chain.target.is_broken = True
     played = chain.play(Schedule(steps=(TRANSFER, hang("leader"))))
     assert [step.skipped for step in played.steps] == ["no follower is healthy", ""]
     assert "transfer leader (sequencer-0); skipped: no follower is healthy" in capsys.readouterr().err
+
+
+def test_only_another_fault_excuses_a_healthy_clusters_failed_transfer(chain):
+    chain.target.refuses_transfers = True
+    with chain.hang("proxy-0"):
+        assert chain.play(Schedule(steps=(TRANSFER,))).steps[0].skipped
+    with pytest.raises(ClusterError, match="no follower is healthy"):
+        chain.play(Schedule(steps=(TRANSFER,)))
 
 
 def test_impossible_kind_is_refused_before_any_fault_unless_it_came_by_default(tmp_path):
