@@ -66,7 +66,9 @@ def soak(chain: Chain, options: DrillOptions, print_progress: Callable[[str], No
     started_at = time.monotonic()
     try:
         with chain.loop.running(resources.watch()), check:
+            chain.wait_until_healthy()  # `checked` itself accepts a lost host
             player.play()
+            chain.wait_until_healthy()
     except DrillError:
         _save_evidence(check.report, player.record, print_progress)
         raise

@@ -555,6 +555,8 @@ def _check_drill_completed(
         texts.append(f"unfinished: only {len(runs)} of {started.count} faults were completed")
     elif not any(isinstance(event, ObservedBlock) for event in history):
         texts.append("unfinished: the sealed chain was not read, so losses could not be checked")
+    if started.count and (down := find_down_instances(history).at_end):  # only a test can accept the loss of a host
+        texts.append(f"unfinished: {', '.join(down)} stayed down; repeat the drill once all hosts are up")
     return texts + check_load_observed(history)
 
 

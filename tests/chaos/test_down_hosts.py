@@ -14,17 +14,21 @@ from flashblocks.chaos import recorder
 from flashblocks.chaos.api import ClusterError, Schedule
 from flashblocks.chaos.checking import fault_durations
 from flashblocks.chaos.checking.evaluation import evaluate
+from flashblocks.chaos.drills.definition import Drill
 from flashblocks.chaos.faults import custom
 from flashblocks.chaos.history import ConnectionChanged, InstancesDown, ObservedBlock, RecordingEnded
 from flashblocks.chaos.observers import ChainObserver
 from flashblocks.chaos.reports.result_store import load_results
+from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from flashblocks.chaos.schedules import player
 from flashblocks.chaos.schedules.steps import Hang
-from tests.chaos.histories import failover, seen
+from flashblocks.chaos.soak import soak
+from tests.chaos.histories import drill_started, failover, seen
 from tests.chaos.scripted_cluster import NotedFault, ScriptedCluster, scripted_chain
 
 GROUP = "sequencer-1"
 HOST = "host-1"
+CHECKED = drill_started(count=0)
 
 
 class Infrastructure(ChainObserver):
@@ -116,6 +120,28 @@ def test_checked_begins_and_ends_with_a_lost_host(chain, infrastructure):
         pass
     assert repr(report).startswith("PASS: 0 faults")
     assert_checked_without_the_group(report)
+
+
+def test_built_in_drill_does_not_pass_if_a_host_is_lost(chain, infrastructure):
+    def lose_host(context):
+        infrastructure.lose_host()
+        return NotedFault(hold_s=0)
+
+    running = DrillRunner(chain, Drill(name="noted", title="", row="", fault=lose_host), DrillOptions(count=1), print)
+    running.run()
+    assert running.report.result.verdict == "inconclusive"
+    assert running.report.result.doubts == [f"unfinished: {GROUP} stayed down; repeat the drill once all hosts are up"]
+
+
+def test_soak_fails_if_a_lost_host_does_not_return(chain, infrastructure, monkeypatch, tmp_path):
+    def lose_host(player):
+        infrastructure.lose_host()
+        monkeypatch.setattr(chain_module, "HEALTHY_S_MAX", 0)
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(player.Player, "play", lose_host)
+    with pytest.raises(ClusterError, match=f"{GROUP} is not in sync"):
+        soak(chain, DrillOptions(count=1), print)
 
 
 def test_host_whose_components_respond_is_not_lost(chain, infrastructure):
@@ -269,7 +295,7 @@ def test_bad_argument_is_rejected(chain, call, message):
 @pytest.mark.parametrize(("down", "verdict"), [("sequencer-2", "pass"), ("sequencer-3", "inconclusive")])
 def test_only_an_observer_of_what_was_down_may_never_connect(down, verdict):
     never_connected = ConnectionChanged(101.0, "sequencer-2/conductor", False)
-    result = evaluate([*failover(), never_connected, InstancesDown(101.0, {down: ""})])
+    result = evaluate([*failover(CHECKED), never_connected, InstancesDown(101.0, {down: ""})])
     assert (result.unobserved, result.verdict) == (["sequencer-2/conductor"], verdict)
 
 
@@ -279,4 +305,4 @@ def test_only_an_observer_of_what_was_down_may_never_connect(down, verdict):
 )
 def test_proxy_that_is_down_may_be_silent_while_another_is_not(down, goes_on, verdict):
     end = [seen(110.0, 5, 9, "proxy-1 text", 0), InstancesDown(110.1, dict.fromkeys(down, "")), RecordingEnded(110.2)]
-    assert evaluate([*failover(), *end, *[seen(110.3, 6, 0, "proxy-1 text", 0)] * goes_on]).verdict == verdict
+    assert evaluate([*failover(CHECKED), *end, *[seen(110.3, 6, 0, "proxy-1 text", 0)] * goes_on]).verdict == verdict
