@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import takewhile
 from typing import NamedTuple
 
 from flashblocks.chaos.history import ConnectionChanged, FaultInjected, HistoryEvent, InstancesDown, WindowOpened
+from flashblocks.raft.leader_loss import CONDUCTOR
 
 
 class DownInstances(NamedTuple):
@@ -37,3 +39,10 @@ def never_connected(history: Sequence[HistoryEvent]) -> list[str]:
     """Return the streams and nodes to which the checker never connected."""
     changes = [event for event in history if isinstance(event, ConnectionChanged)]
     return sorted({each.source for each in changes} - {each.source for each in changes if each.up})
+
+
+def find_absent_groups(history: Sequence[HistoryEvent]) -> set[str]:
+    """Return the groups that were down when the user's code began, and whose conductors the checker never reached."""
+    before = list(takewhile(lambda event: not isinstance(event, WindowOpened), history))
+    unreached = never_connected(history)
+    return {name for name in find_down_instances(before).at_end if f"{name}/{CONDUCTOR}" in unreached}

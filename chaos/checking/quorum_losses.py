@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from flashblocks.chaos.checking.down_instances import find_absent_groups
 from flashblocks.chaos.checking.leader_faults import CUTS, OpenBlock
 from flashblocks.chaos.history import FaultInjected, FaultLifted, HistoryEvent, ProcessReplaced
 from flashblocks.raft.leader_loss import CONDUCTOR
@@ -16,6 +17,8 @@ DOWN = "down"
 def quorum_losses(history: Sequence[HistoryEvent]) -> list[tuple[float, float]]:
     """Return the start and the end of each period in which faults left no group that could reach a majority."""
     block = OpenBlock()
+    absent = find_absent_groups(history)
+    block.groups |= absent
     held: dict[int, tuple[str, set[str]]] = {}  # the kind and the groups of each fault in effect
     peers = {event.run: set(event.peers) for event in history if isinstance(event, FaultInjected)}
     periods = []
@@ -33,7 +36,7 @@ def quorum_losses(history: Sequence[HistoryEvent]) -> list[tuple[float, float]]:
         else:
             continue
         hung = {group for kind, groups in held.values() if kind in (HANG, DOWN) for group in groups}
-        up = block.groups - hung
+        up = block.groups - hung - absent
         cuts = [(groups, peers[run] or block.groups - groups) for run, (kind, groups) in held.items() if kind in CUTS]
         largest_side = max((len(up - _cut_off_from(group, cuts)) for group in up), default=0)
         is_lost = bool(block.groups) and 2 * largest_side <= len(block.groups)

@@ -8,6 +8,7 @@ from flashblocks.chaos.history import (
     ConnectionChanged,
     FaultInjected,
     FaultLifted,
+    InstancesDown,
     ProcessReplaced,
     SendFailed,
     TransactionAcknowledged,
@@ -103,6 +104,14 @@ def test_restart_of_a_hung_conductor_brings_the_quorum_back(events, is_quorum_ba
 def test_partition_from_some_peers_leaves_the_other_links_a_quorum(peer):
     faults = held(1, "partition", [1], 102.0, 113.0, (peer,)) + held(2, "hang", [0], 103.0, 120)
     assert violations("halts", *faults, silent=(103.1, 107.0)) == []
+
+
+@pytest.mark.parametrize("has_returned", [False, True])
+def test_groups_that_are_down_throughout_are_no_part_of_a_quorum(has_returned):
+    down = [InstancesDown(100.0, {"sequencer-3": "", "sequencer-4": ""})]
+    down += [ConnectionChanged(128.0, f"sequencer-{number}/conductor", has_returned) for number in (3, 4)]
+    texts = violations("halts", *down, *held(1, "hang", [2], 103.0, 113.0), silent=(103.1, 107.0))
+    assert ["published without a quorum" in text for text in texts] == [True] * (not has_returned)
 
 
 def test_short_loss_of_the_quorum_needs_only_a_pause_of_its_own_length():
