@@ -21,6 +21,7 @@ import math
 import os
 import pkgutil
 import signal
+import site
 import socket
 import subprocess
 import sys
@@ -135,7 +136,7 @@ def _start_holder(fault: HostFaultType, endpoints: Path, path: Path, owner: str)
         subprocess.run(
             ["/bin/sh", "-c", '"$@" &', "flashblocks-fault", *command, str(listener.fileno()), owner],
             cwd=ROOT,
-            env=with_absolute_paths({**os.environ, "PATH": search_path()}),
+            env=with_absolute_paths({**os.environ, "PATH": search_path(), "PYTHONUSERBASE": site.getuserbase()}),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,

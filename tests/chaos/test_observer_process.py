@@ -34,6 +34,15 @@ observers.begin(Plan(read_endpoints(Path(sys.argv[1])), {}, tps=0))
 os.fork()
 sys.stdin.read()
 """
+INJECTOR = """
+import asyncio, os, sys
+from pathlib import Path
+from flashblocks.actors.cluster.fault_holder import ask_holder
+
+os.environ["HOME"] = "/nonexistent"
+asyncio.run(ask_holder(Path(sys.argv[1]), 1, "prepare", {"name": "hang", "arguments": {"actor_names": []}}))
+assert asyncio.run(ask_holder(Path(sys.argv[1]), 1, "lift", {}))
+"""
 
 
 @pytest.fixture
@@ -82,6 +91,11 @@ def test_process_outlasts_the_terminals_signals_but_not_its_parent(proxy, tmp_pa
             wait_until(lambda: has_ended(observers), "the process has ended, although its parent's fork has not")
         finally:
             os.killpg(parent.pid, signal.SIGKILL)
+
+
+def test_holder_of_a_fault_also_starts_after_a_change_of_home(tmp_path):
+    path = write_endpoints(tmp_path / "endpoints.json")
+    subprocess.run([install_for_user(tmp_path), "-P", "-c", INJECTOR, path], env={"HOME": tmp_path}, check=True)
 
 
 def test_overdue_fault_is_lifted_unless_that_was_cancelled(tmp_path):
