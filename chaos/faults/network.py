@@ -9,6 +9,7 @@ import msgspec
 
 from flashblocks.actors.cluster.net_admin import describe_missing_rights
 from flashblocks.actors.cluster.placement import EDGE
+from flashblocks.actors.hosts.fault_requests import forwarder_socket
 from flashblocks.chaos.checking.leader_faults import SLOW_LINK
 from flashblocks.chaos.faults.link_rules import Impairment
 from flashblocks.chaos.faults.on_hosts import HostFault, host_faults_skip_reason
@@ -22,6 +23,7 @@ INTO = "deaf"
 OUT_OF = "mute"
 KINDS_BY_DIRECTION = {"both": BOTH, "in": INTO, "out": OUT_OF}
 CUT = Impairment(loss=1.0)
+NOT_CONNECTED = "this process cannot reach the hosts' agents; run a drill or a test on the head"
 
 
 class LinkFault(HostFault):
@@ -131,5 +133,6 @@ def _links_between(
 def partition_skip_reason(target: DrillTarget | None) -> str | None:
     """Return why the links of a cluster, or of this machine, cannot be faulted. A host checks its rights later."""
     if target is not None and target.endpoints().hosts:
-        return host_faults_skip_reason(target)
+        is_connected = forwarder_socket(target.endpoints_path).exists()
+        return host_faults_skip_reason(target) or (None if is_connected else NOT_CONNECTED)
     return describe_missing_rights()

@@ -7,6 +7,7 @@ import re
 import msgspec
 import pytest
 
+from flashblocks.actors.hosts.fault_requests import forwarder_socket
 from flashblocks.actors.hosts.remote_signals import remote_pid
 from flashblocks.chaos.cli import EXIT_CANNOT_RUN, app
 from flashblocks.chaos.drills.catalogue import ALL, CATALOGUE, DRILLS, DRILLS_BY_TOPIC, select_drills
@@ -100,6 +101,7 @@ def test_multi_host_cluster_skips_drills_that_need_local_access(target):
     for name in ("partition-leader", "torn-journal", "altered-chain", "dies-before-append", "clock-ahead-all"):
         assert "--allow-faults" in CATALOGUE[name].skip_reason(target)
     change_endpoints(target, allows_faults=True)
+    forwarder_socket(target.endpoints_path).touch()
     assert [drill.skip_reason(target) for drill in DRILLS_BY_TOPIC["The network"]] == [None] * 7
     for name in ("kill-gcs", "full-disk-leader"):
         assert CATALOGUE[name].skip_reason(target) is not None

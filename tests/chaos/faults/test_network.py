@@ -12,7 +12,7 @@ import pytest
 
 from flashblocks.actors.cluster.ray_actor import format_pid_file, worker_pid_path
 from flashblocks.actors.local.firewall import TABLE, run_nft
-from flashblocks.chaos.faults.network import INTO, OUT_OF, FullIsolation
+from flashblocks.chaos.faults.network import INTO, OUT_OF, FullIsolation, partition_skip_reason
 from flashblocks.chaos.faults.sockets import (
     ESTABLISHED,
     LISTEN,
@@ -21,8 +21,8 @@ from flashblocks.chaos.faults.sockets import (
     parse_sockets,
     read_sockets,
 )
-from flashblocks.chaos.target import DrillError
-from tests.chaos.faults.agents import find_holders
+from flashblocks.chaos.target import DrillError, DrillTarget
+from tests.chaos.faults.agents import Agents, find_holders
 from tests.chaos.faults.links import GROUPS, HOSTS, LAYOUTS, NAMES, Cluster, both_ways, needs_root, settles_at
 from tests.support.ports import free_ports
 from tests.support.waiting import until
@@ -197,3 +197,9 @@ def test_partitions_are_skipped_for_root_without_the_capability():
     code = "from flashblocks.chaos.faults.network import partition_skip_reason as reason; print(reason(None))"
     as_in_docker = ["setpriv", "--bounding-set=-net_admin", "--inh-caps=-net_admin", sys.executable, "-c", code]
     assert "--cap-add NET_ADMIN" in subprocess.run(as_in_docker, capture_output=True, text=True, check=True).stdout
+
+
+def test_partitions_are_skipped_for_a_hosts_own_endpoints_as_the_live_page_has_them(tmp_path):
+    with Agents(tmp_path, ["first"]) as agents:
+        assert partition_skip_reason(agents.target) is None
+        assert "run a drill" in partition_skip_reason(DrillTarget(agents.directories["first"] / "endpoints.json"))
