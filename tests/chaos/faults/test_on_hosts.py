@@ -93,6 +93,7 @@ async def test_hosts_end_a_timed_fault_themselves(site):
 async def test_fault_without_an_end_lasts_only_on_the_host_that_is_still_reached(site):
     fault = site.hang()
     await fault.inject()
+    await until(lambda: site.stopped() == set(HOSTS))
     site.agents.unreachable.add("second")
     await until(lambda: site.stopped() == {"first"}, wait_s_max=3 * fault_holder.LEASE_S)
     await asyncio.sleep(fault_holder.LEASE_S / 3)
