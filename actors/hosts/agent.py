@@ -60,7 +60,11 @@ CONTROLLER_SILENT_S_MAX = 5.0  # a running controller polls every 2 s
 
 
 class HostAgent:
-    """The agent of one host. `flashblocks.actors.hosts.ray_cluster` makes this class a Ray actor."""
+    """The agent of one host. `flashblocks.actors.hosts.ray_cluster` makes this class a Ray actor.
+
+    Ray pickles the methods by name, so the previous release can neither call nor restart an agent that has a new one.
+    Add a function of this module instead, and call it with ``__ray_call__``.
+    """
 
     def __init__(
         self, run_dir: str, data_dir: str, marker: str, recreate_controller: Callable[[ClusterSpec], None] | None = None
@@ -214,17 +218,6 @@ class HostAgent:
                     with contextlib.suppress(OSError):  # the disk is full
                         traceback.print_exc()
 
-    def check_undo(self) -> tuple[bool, bool]:
-        """After a failed start, return whether this host had a chain, and whether it must keep the new genesis."""
-        if self._saved is None:
-            return False, True
-        return self._saved.has_chain, self._spec is not None and self._saved.needs_new_rules(self._spec.options)
-
-    def restore_options(self, keep_rules: bool) -> None:
-        """Restore the options that the data directory had before this run. The components must have stopped."""
-        if self._saved is not None:
-            self._saved.restore(keep_rules=keep_rules)
-
     def remove(self, keeps_chain: bool = False) -> None:
         """Remove this run's files. A persistent data directory and its logs are kept."""
         self._events.stop()
@@ -237,10 +230,6 @@ class HostAgent:
             remove_path(str(self._run_dir))
             forget_cluster(state.name)
             self._spec = None
-
-    def undo_start(self) -> None:
-        """Remove the files of a run that has failed to start, but not the chain that it was to continue."""
-        self.remove(keeps_chain=self._has_found_chain)
 
     @property
     def _delivered_path(self) -> Path:
@@ -301,8 +290,26 @@ class HostAgent:
             return None
 
 
+def check_undo(agent: HostAgent) -> tuple[bool, bool]:
+    """After a failed start, return whether this host had a chain, and whether it must keep the new genesis."""
+    if agent._saved is None:
+        return False, True
+    return agent._saved.has_chain, agent._spec is not None and agent._saved.needs_new_rules(agent._spec.options)
+
+
+def undo_options(agent: HostAgent, keep_rules: bool) -> None:
+    """Restore the options that the data directory had before this run. The components must have stopped."""
+    if agent._saved is not None:
+        agent._saved.restore(keep_rules=keep_rules)
+
+
+def undo_start(agent: HostAgent) -> None:
+    """Remove the files of a run that has failed to start, but not the chain that it was to continue."""
+    agent.remove(keeps_chain=agent._has_found_chain)
+
+
 def _record_events(agent: HostAgent) -> None:
-    """Record this host's events. Not a method: a rollback loads the class by its methods' names from older code."""
+    """Record this host's events."""
     while not agent._delivered_path.exists():  # the recorder needs the cluster's run id and variables
         time.sleep(PID_FILES_POLL_S)
     agent._events.start()

@@ -19,6 +19,7 @@ import orjson
 from flashblocks.actors.cluster.placement import read_hosts
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.hosts import ray_cluster
+from flashblocks.actors.hosts.agent import check_undo, undo_options, undo_start
 from flashblocks.actors.hosts.known_clusters import temporary_data_dir
 from flashblocks.actors.hosts.spec import decode_specs
 from flashblocks.tracing.events import CLUSTER, Event, Kind
@@ -52,9 +53,9 @@ def tear_down(name: str, marker: str = "", *, is_failed_start: bool = False) -> 
     ray_cluster.wait_until_gone(name, components)
     if is_failed_start:
         restore_options(agents)
-    cleaned = ray_cluster.call_all(
-        agents, "undo_start" if is_failed_start else "remove", timeout_s=ray_cluster.REMOVE_S_MAX
-    )
+        cleaned = ray_cluster.call_all(agents, "__ray_call__", undo_start, timeout_s=ray_cluster.REMOVE_S_MAX)
+    else:
+        cleaned = ray_cluster.call_all(agents, "remove", timeout_s=ray_cluster.REMOVE_S_MAX)
     for handle in ray_cluster.named_actors(name).values():  # the agents, Jaeger, and any actor that was being recreated
         ray_cluster.kill_actor(handle)
     ray_cluster.wait_until_gone(name, ray_cluster.named_actors(name))
@@ -84,10 +85,10 @@ def _record_stop(agents: Mapping[str, Any]) -> None:
 
 def restore_options(agents: Mapping[str, Any]) -> None:
     """Restore the stored options on the hosts. They must all have the same genesis, so all restore it or none does."""
-    answers = ray_cluster.call_all(agents, "check_undo", timeout_s=UNDO_S_MAX)
+    answers = ray_cluster.call_all(agents, "__ray_call__", check_undo, timeout_s=UNDO_S_MAX)
     if any(had_chain for had_chain, _ in answers.values()):
         keep_rules = len(answers) < len(agents) or any(needs_rules for _, needs_rules in answers.values())
-        ray_cluster.call_all(agents, "restore_options", keep_rules, timeout_s=UNDO_S_MAX)
+        ray_cluster.call_all(agents, "__ray_call__", undo_options, keep_rules, timeout_s=UNDO_S_MAX)
 
 
 def main(arguments: list[str]) -> int:

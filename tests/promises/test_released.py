@@ -1,6 +1,7 @@
 """The parts of the previous release's documented interface that can be checked without a cluster."""
 
 import ast
+import inspect
 import json
 import re
 from pathlib import Path
@@ -11,6 +12,7 @@ import flashblocks
 from flashblocks.actors.cluster.ray_actor import ComponentActor
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.actors.hosts.agent import HostAgent
+from flashblocks.actors.hosts.jaeger import HeadJaeger
 from flashblocks.chaos.api import Chain
 from flashblocks.cli import watch
 from flashblocks.cli.main import main
@@ -124,10 +126,13 @@ def test_documented_log_events_are_logged():
         ),
         (
             HostAgent,
-            "_chain_conflict _read_spec _read_state _report _restore _watch_controller busy_addresses deliver fetch "
-            "poll_report prepare remove request send_signal stop_watching_controller write_endpoints write_secrets",
+            "_chain_conflict _read_spec _read_state _report _restore _store_spec _watch_controller busy_addresses "
+            "deliver fetch poll_report prepare remove request send_signal stop_watching_controller write_endpoints "
+            "write_secrets",
         ),
+        (HeadJaeger, "stop wait_until_started"),
     ],
 )
 def test_actor_classes_keep_the_methods_that_a_running_release_has_pickled(actor: type, methods: str) -> None:
-    assert set(methods.split()) <= set(vars(actor))
+    """An upgrade fails if a method is missing, and the way back if one was added."""
+    assert {name for name, _ in inspect.getmembers(actor, inspect.isfunction)} == {"__init__", *methods.split()}

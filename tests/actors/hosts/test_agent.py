@@ -15,7 +15,7 @@ from flashblocks.actors.cluster.plan import ClusterOptions
 from flashblocks.actors.cluster.ray_actor import format_pid_file
 from flashblocks.actors.cluster.run_directory import RunState
 from flashblocks.actors.cluster.storage.stored_secrets import read_secrets
-from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
+from flashblocks.actors.hosts.agent import HostAgent, check_undo, delivered_file_name, undo_options, undo_start
 from flashblocks.actors.hosts.controller import complete_files
 from flashblocks.actors.hosts.registry import HostReport
 from flashblocks.actors.hosts.spec import ClusterSpec
@@ -198,7 +198,7 @@ def test_temporary_chain_outlives_a_crash_and_a_failed_start_but_not_down(runs, 
     for marker in runs:
         agent = HostAgent(str(tmp_path / "run"), str(tmp_path / "home/data"), marker)
         agent.deliver({**FILES, "chain.json": b"{}", "state.json": encoded_state(marker)})
-    agent.undo_start() if marker == "failed" else agent.remove()
+    undo_start(agent) if marker == "failed" else agent.remove()
     assert not (tmp_path / "run").exists()
     assert (tmp_path / "home/data/chain.json").exists() == (tmp_path / "home/data").exists() == is_kept
 
@@ -263,7 +263,7 @@ def test_failed_start_is_undone_unless_the_agent_has_restarted(tmp_path: Path) -
     (tmp_path / "run/order.json").write_bytes(msgspec.json.encode(spec))  # as on the host on which `up` runs
     agent = HostAgent(*arguments)
     agent.deliver({**complete_files([stored], spec)[0], "order.json": msgspec.json.encode(spec)})
-    assert HostAgent(*arguments).check_undo() == (False, True)
-    assert agent.check_undo() == (True, False)
-    agent.restore_options(keep_rules=False)
+    assert check_undo(HostAgent(*arguments)) == (False, True)
+    assert check_undo(agent) == (True, False)
+    undo_options(agent, keep_rules=False)
     assert {path: path.read_bytes() for path in before} == before
