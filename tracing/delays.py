@@ -15,7 +15,7 @@ from flashblocks.tracing.waits import DELAYED_S, WAIT_S_MIN, Wait
 from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.payload_id import payload_era
 
-SILENCES_TRACKED_MAX = 64
+SILENCES_TRACKED_MAX = 8  # each may become a span in hundreds of transactions of one flashblock
 BASE_FEES_TRACKED_MAX = 1_024
 SENDERS_TRACKED_MAX = 4_096
 
@@ -82,6 +82,7 @@ class DelayTracker:
         self._transactions: Sequence[SignedTransaction] = ()
         self._included_nonces: set[tuple[bytes, int]] | None = None  # of `_transactions`, once they are needed
         self._silences = deque[_Silence](maxlen=SILENCES_TRACKED_MAX)
+        self._failovers = deque[_Silence](maxlen=SILENCES_TRACKED_MAX)  # which other silences must not displace
         self._silent_until = 0.0
         self._base_fee = 0
         self._earlier_base_fees = deque[tuple[int, float]](maxlen=BASE_FEES_TRACKED_MAX)  # each with its end
@@ -100,7 +101,8 @@ class DelayTracker:
         era = payload_era(payload_id)
         failover = failover_root(chain_id, epoch) if 0 < self._epoch < epoch and era == self._era else None
         if failover is not None or 0 < self._arrived <= arrived - DELAYED_S:
-            self._silences.append(_Silence(self._arrived, arrived, epoch, failover))
+            silences = self._silences if failover is None else self._failovers
+            silences.append(_Silence(self._arrived, arrived, epoch, failover))
             self._silent_until = arrived
         if base_fee != self._base_fee:
             self._earlier_base_fees.append((self._base_fee, arrived))
@@ -141,7 +143,7 @@ class DelayTracker:
                 yield Wait(names.LOW_FEE_CAP, "a lower base fee", start, until, fee_cap)
         if start >= self._silent_until and end - self._arrived < DELAYED_S:  # as for most transactions
             return
-        for silence in (*self._silences, _Silence(self._arrived or end, end)):
+        for silence in (*self._failovers, *self._silences, _Silence(self._arrived or end, end)):
             since = max(start, silence.start)
             if silence.failover is not None and start < silence.end:
                 epoch: dict[str, Attribute] = {names.FAILOVER_EPOCH: silence.epoch, names.STAGE: names.FAILOVER_WAIT}

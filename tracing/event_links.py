@@ -20,6 +20,7 @@ from flashblocks.wire.hexadecimal import WireError
 
 LINK_EVENT_METHOD = "flashblocks_linkEvent"
 EVENTS_TRACKED_MAX = 64
+EARLIER_EVENTS_MAX = 16  # for one transaction, so that those of a flashblock all fit into the queue
 TRANSACTIONS_TRACKED_MAX = 4_096
 TARGET_CHARACTERS_MAX = 80  # a stall may name every process of a host
 LINKS_QUEUED_MAX = 8_192
@@ -42,12 +43,10 @@ class EventLinks:
         self._queued = deque[tuple[_Delayed, Event]](maxlen=LINKS_QUEUED_MAX)
 
     def on_delayed(self, root: TraceContext, start: float, end: float) -> None:
-        """Link a delayed transaction, whose root span is being recorded, to the events that are known so far."""
+        """Queue the links of a delayed transaction to the newest of the events that are known so far."""
         delayed = _Delayed(root, start, end)
         self._transactions.append(delayed)
-        for event in self._events:
-            if _overlaps(delayed, event):
-                self._record(delayed, event)
+        self._queued += [(delayed, event) for event in self._events if _overlaps(delayed, event)][-EARLIER_EVENTS_MAX:]
 
     async def link(self, recorded: Any) -> None:
         """flashblocks_linkEvent: link the earlier and later transactions to an event that has been recorded."""
@@ -61,7 +60,7 @@ class EventLinks:
             self.record_queued()
 
     def record_queued(self) -> None:
-        """Record the next LINKS_AT_ONCE_MAX links of earlier transactions."""
+        """Record the next LINKS_AT_ONCE_MAX links."""
         for _ in range(min(len(self._queued), LINKS_AT_ONCE_MAX)):
             self._record(*self._queued.popleft())
 

@@ -209,6 +209,7 @@ class SendTrace:
                     kind=kind,
                     links=[] if context is None else [context.build],
                 )
+        self.event_links.record_queued()
 
     def on_dropped(self, tx_hash: bytes, now: float, reason: str) -> None:
         """Record that an accepted transaction was dropped, within the budget for its kind."""

@@ -1,5 +1,6 @@
 """A delayed transaction's trace names the cause, and no other."""
 
+from collections import Counter
 from typing import NamedTuple
 
 import msgspec
@@ -155,6 +156,20 @@ async def test_wait_links_to_the_events_that_overlap_it(node, is_known_before):
     assert (node.explain(Transaction(0))[2:], node.explain(Transaction(1))) == ([waited], [])
     (link,) = [span for span in node.trace(Transaction(0)) if span.attributes.get(names.WAIT_CAUSE) == "fault"]
     assert link.links[0][0] == link.attributes[names.WAIT_TRACE_ID] == hex_id(fault)
+
+
+async def test_flashblock_with_many_long_waits_records_few_spans_at_once(node):
+    transactions = [Transaction(0, number.to_bytes(20, "big")) for number in range(50)]
+    for transaction in transactions:
+        node.send(transaction)
+    node.sends.on_flashblock(901, 5, PAYLOAD, node.now + 0.1)
+    for _ in range(64):
+        node.now += 1
+        node.stream()
+        await node.sends.event_links.link(msgspec.to_builtins(Event(Kind.STALL, "proxy-0", node.now - 1, node.now)))
+    node.stream(*transactions)
+    causes = Counter(span.attributes.get(names.WAIT_CAUSE) for span in node.harness.spans())
+    assert (causes["stall"], causes["no flashblocks"], causes["failover"]) == (256, 8 * 50, 50)
 
 
 async def test_malformed_event_is_rejected(node):
