@@ -40,8 +40,15 @@ class ArgumentParser(argparse.ArgumentParser):
     """Reports a mistake briefly, with a suggestion, and without the names of Python functions."""
 
     def parse_known_args(self, args: Sequence[str] | None = None, namespace: Any = None) -> Any:  # type: ignore[override]
-        """Parse *args*, and reject those left over. Unlike in `parse_args`, a subcommand then rejects its own."""
+        """Parse *args*, and reject those left over. Unlike in `parse_args`, a subcommand then rejects its own.
+
+        argparse ends a list of arguments at the first option. The list that the default `trailing_arguments` names
+        also gets those after it.
+        """
         options, unknown = super().parse_known_args(args, namespace)
+        if (name := self.get_default("trailing_arguments")) and not any(word.startswith("-") for word in unknown):
+            setattr(options, name, [*getattr(options, name), *unknown])
+            return options, []
         if unknown:
             flag = next((word.partition("=")[0] for word in unknown if word.startswith("-")), "")
             flags = _FLAG_IN_HELP.findall(self.format_help())

@@ -57,27 +57,27 @@ MULTI_HOST_HINT = "each host keeps only its own spans; without --data-dir, all h
 OTHER_MACHINE_HINT = "run the command where it was printed, such as on the head after: ray attach cluster.yaml -p 16686"
 
 
-def configure(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
+def configure(parser: argparse.ArgumentParser, _: list[str]) -> None:
     """Add the options of ``flashblocks trace`` to *parser*."""
     parser.description = (
         f"Show where the time of a transaction, block or failover was spent. '{SUMMARY}' prints each hop's count, p50 "
         "and p99 in recent traces, the hop in which the slowest 1 % spend their extra time, and an example. "
         f"'{COMPARE}' exits with 1 if a hop got worse, and with 2 if it has too few samples or cannot read them."
     )
-    is_comparison = COMPARE in arguments  # argparse would leave optional arguments empty if an option precedes them
     parser.add_argument(
         "what",
-        nargs=None if is_comparison else "?",  # `--open` or `--jaeger` may have taken it
+        nargs="?",  # `--open` or `--jaeger` may have taken it
         metavar=f"TXHASH|BLOCK|TIME|{EVENTS}|{LAST_FAILOVER}|{SUMMARY}|{COMPARE}",
         help=f"what to show: {SUBJECTS}",
     )
     parser.add_argument(
         "runs",
-        nargs="+" if is_comparison else "*",
+        nargs="*",
         metavar="RUN|PERIOD",
         help=f"for {SUMMARY} and {EVENTS}, a period such as {PERIOD_EXAMPLES}; for {COMPARE}, BEFORE and AFTER, each "
         "a period, a saved summary or a directory with trace files (default: the last seconds; see --last)",
     )
+    parser.set_defaults(trailing_arguments="runs")
     parser.add_argument(
         "--of",
         choices=KINDS,
@@ -166,6 +166,8 @@ def _check_options(options: argparse.Namespace) -> None:
     """Raise CommandError for an argument that does not apply to the subject."""
     if options.what in (SUMMARY, COMPARE) and options.open is not None:
         raise CommandError(f"--open shows one trace, so it does not apply to {options.what}", status=2)
+    if options.what == COMPARE and not options.runs:
+        raise CommandError(f"name what to {COMPARE}: a saved summary, a directory or a period", status=2)
     if options.what == COMPARE and options.save is not None:
         raise CommandError(f"--save does not apply to {COMPARE}; use --json", status=2)
     if options.what not in (SUMMARY, COMPARE) and "last" in options:

@@ -13,6 +13,7 @@ from flashblocks.cli.times import AROUND_S, PERIOD_EXAMPLES, TIME_EXAMPLES, dura
 EVENTS = "events"
 LAST_S = 3600.0
 OWN_OPTIONS = ("at", "around", "since", "until")
+NUMBER_OR_ID = re.compile(r"\d+|[0-9a-fA-F]{32,}")  # an id such as 12d456… would also parse as days and seconds
 TIME_OF_DAY = re.compile(r"(\d{4}-\d\d-\d\d[T ])?\d\d?:\d")
 
 
@@ -42,7 +43,7 @@ def add_timeline_options(parser: argparse.ArgumentParser) -> None:
 
 def is_period(text: str) -> bool:
     """Return whether a subject is meant as a time or a period. A number is a block or a trace id, and not Unix time."""
-    if text.strip().isdigit():
+    if NUMBER_OR_ID.fullmatch(text.strip()):
         return False
     with suppress(ValueError):
         parse_period(text, time.time())

@@ -48,6 +48,23 @@ def kinds(printed):
     return [each["kind"] for each in json.loads(printed)["events"]]
 
 
+def test_options_may_stand_between_the_arguments(trace):
+    assert kinds(trace("events", "--json", "2023-11-15", "--around", "2s", "14:03", "UTC")) == ["fault", "crash"]
+
+
+def test_id_that_resembles_a_duration_is_an_id(trace):
+    assert "no trace of" in trace("12d" + "3" * 29, status=1)
+
+
+def test_value_of_an_option_is_no_subject(trace, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert "failover detect" in trace("last-failover", "--save", "compare")
+
+
+def test_comparison_needs_a_run(trace):
+    assert "name what to compare" in trace("compare", status=2)
+
+
 def test_time_lists_what_overlaps_it_in_the_local_zone_with_ids_that_open(trace):
     title, *rows, hint = trace("2023-11-15 14:03 UTC").splitlines()
     assert title == "4 events from 2023-11-15 23:01:00 JST to 2023-11-15 23:05:00 JST"
