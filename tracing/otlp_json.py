@@ -94,7 +94,8 @@ def spans_to_json(resource: Resource, spans: Sequence[SpanRecord]) -> dict[str, 
 
 def _span_json(span: SpanRecord) -> dict[str, Any]:
     obj = {
-        **_ids_json(span.ids),
+        "traceId": span.ids.trace_id.to_bytes(16).hex(),
+        "spanId": span.ids.span_id.to_bytes(8).hex(),
         "name": span.name,
         "kind": span.kind._value_ + 1,
         "startTimeUnixNano": str(span.start_ns),
@@ -105,12 +106,13 @@ def _span_json(span: SpanRecord) -> dict[str, Any]:
     if span.parent is not None:
         obj["parentSpanId"] = span.parent.span_id.to_bytes(8).hex()
     if span.links:
-        obj["links"] = list(map(_ids_json, span.links))
+        obj["links"] = _links_json(*span.links)
     return obj
 
 
-def _ids_json(span: TraceContext) -> dict[str, Any]:
-    return {"traceId": span.trace_id.to_bytes(16).hex(), "spanId": span.span_id.to_bytes(8).hex()}
+@lru_cache(1)  # a stage has the same link in all transactions of a flashblock
+def _links_json(*links: TraceContext) -> list[dict[str, Any]]:
+    return [{"traceId": link.trace_id.to_bytes(16).hex(), "spanId": link.span_id.to_bytes(8).hex()} for link in links]
 
 
 @lru_cache(ATTRIBUTE_CACHE_SIZE, typed=True)

@@ -106,7 +106,7 @@ class StageRecorder:
             if self._exemplar_seconds.get(bucket) != (second := int(time.monotonic())):
                 self._exemplar_seconds[bucket] = second
                 exemplar = {"trace_id": f"{trace.trace_id:032x}"}
-        self._histogram_of(stage).observe(max(0.0, seconds), exemplar)
+        self._histogram_of(stage).observe(seconds if seconds > 0 else 0.0, exemplar)
 
     def record_flashblock(
         self,

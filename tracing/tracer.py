@@ -211,9 +211,8 @@ class Tracer:
     ) -> None:
         if error is not None:
             attributes = {names.ERROR_TYPE: names.OTHER_ERROR, **attributes}
-        span = SpanRecord(
-            parent, recorded, name, int(start * 1e9), int(max(start, end) * 1e9), attributes, kind, error, links
-        )
+        end = end if end > start else start
+        span = SpanRecord(parent, recorded, name, int(start * 1e9), int(end * 1e9), attributes, kind, error, links)
         for queue in self._queues:
             queue.put(span)
 
