@@ -71,7 +71,7 @@ class EventLinks:
         subject = f"{event.kind}{action} {shorten(event.target, TARGET_CHARACTERS_MAX, placeholder=' …')}"
         attributes = {names.OUTCOME: event.detail} if event.detail and not action else {}
         wait = Wait(event.kind.value, subject, start, end, attributes, parse_traceparent(event.traceparent))
-        wait.record(self._tracer, delayed.root, names.WAIT_DURING)
+        wait.record(self._tracer, delayed.root, only_overlaps=True)
 
 
 def _overlaps(delayed: _Delayed, event: Event) -> bool:

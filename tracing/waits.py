@@ -23,8 +23,9 @@ class Wait(NamedTuple):
     attributes: Mapping[str, Attribute] = {}
     link: TraceContext | None = None
 
-    def record(self, tracer: Tracer, parent: TraceContext, prefix: str = names.WAIT) -> None:
-        """Record the wait as a child of `parent`."""
+    def record(self, tracer: Tracer, parent: TraceContext, *, only_overlaps: bool = False) -> None:
+        """Record the wait as a child of `parent`. A subject that `only_overlaps` need not have caused it."""
+        prefix = names.WAIT_DURING if only_overlaps else names.WAIT
         attributes = {names.STAGE: names.LABEL, names.WAIT_CAUSE: self.cause, **self.attributes}
         links = []
         if self.link is not None:
