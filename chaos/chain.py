@@ -630,6 +630,7 @@ class Chain:
         allowed = {*excused, *down_before}
         try:
             with self.fault_scope():
+                self.target.accepts_lost_hosts = not recorder.header.count
                 self.target.may_be_down = allowed
                 self._start_recording(recorder, senders)
                 self.target.may_be_down = ()  # the block's own waits make no exception
@@ -645,6 +646,7 @@ class Chain:
             raise
         finally:
             self._recorder = None
+            self.target.accepts_lost_hosts = True
             self.target.may_be_down = ()
             self.loop.run(recorder.stop())
             report.conclude()

@@ -41,6 +41,8 @@ class DrillTarget(ClusterClient):
 
     may_be_down: Collection[str] = ()
     """The groups and edge components that no wait for recovery needs. `Chain.checked` sets it as it begins and ends."""
+    accepts_lost_hosts = True
+    """False during a built-in drill, which waits for its victims also while their host reboots."""
     _omitted: Collection[str] = ()
 
     @cached_property
@@ -118,6 +120,7 @@ class DrillTarget(ClusterClient):
         For an edge component, `group` is the instance, such as ``proxy-0``, which only has to respond. Return 0 if
         the instance `may_be_down`, or if its host is lost.
         """
+        may_be_lost = may_be_lost and self.accepts_lost_hosts
         deadline = CatchUpDeadline(self, timeout_s)
         while not await deadline.has_expired():
             if group in self.may_be_down or (may_be_lost and await self.find_lost([group])):
