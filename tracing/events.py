@@ -1,6 +1,6 @@
 """Events: crashes, restarts, lost hosts, lost quorums, failovers, faults, stalls and operators' actions, as spans.
 
-Jaeger searches one service at a time, so every event's span belongs to the service `events`, whoever records it. A
+Jaeger searches one service at a time, so every event's span belongs to the service `events`, in every process. A
 failover and a fault have a trace already, to which their event is added. Every other event is a trace of one span.
 """
 
