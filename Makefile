@@ -11,7 +11,7 @@ STAMP := $(VENV)/.installed
 TESTS_STAMP := $(VENV)/.installed-for-tests
 COMPILED_STAMP := $(VENV)/.compiled
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
-COMPILE_LOCK := $(BIN)/uv pip compile --quiet --system-certs --universal --python-version 3.11 --generate-hashes --custom-compile-command "make lock" $(UPGRADE:%=--upgrade-package %)
+COMPILE_LOCK := $(BIN)/uv pip compile --quiet --system-certs --universal --python-version 3.14 --generate-hashes --custom-compile-command "make lock" $(UPGRADE:%=--upgrade-package %)
 UV_INSTALL = $(BIN)/uv pip install --quiet --system-certs --python $@/bin/python
 
 # tests/tiers/suites.py says what each tier runs. With FAIL_ON_SKIP=1, as in CI, a skipped test counts as failed.
@@ -88,7 +88,7 @@ deployment-tools: setup  ## also install Kubernetes' control plane and Docker Co
 
 $(STAMP): requirements.lock pyproject.toml
 	@test "$$(uname)" = Linux || { echo "Linux is needed; on macOS and Windows, use the container (see the Dockerfile)"; exit 1; }
-	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null || { echo "Python 3.11 to 3.14 is needed: apt install python3 python3-venv, or make PYTHON=/path/to/python3.13"; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(not (3, 14) <= sys.version_info < (3, 15))' 2>/dev/null || { echo "Python 3.11 to 3.14 is needed: apt install python3 python3-venv, or make PYTHON=/path/to/python3.13"; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "Python's venv module is missing: apt install python3-venv"; exit 1; }
 	@echo "installing into $(VENV): 450 MB, one to three minutes; later starts install nothing"
 	@# After Ctrl-C, venv prints a traceback, and leaves a part of pip that it would regard as installed.

@@ -34,7 +34,7 @@ async def collect(stream_url: str, rpc_url: str, audit: Audit) -> None:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(subscriber.run())
             tasks.create_task(_poll_sealed_blocks(rpc_url, audit))
-    except ExceptionGroup as errors:  # before Python 3.11.4, `except*` wraps what its clause raises in another group
+    except ExceptionGroup as errors:
         raise errors.exceptions[0] from None
 
 

@@ -37,10 +37,8 @@ _COMPRESSION_MAGIC = {b"\x1f\x8b": "gzip", b"\x28\xb5\x2f\xfd": "zstd"}
 _UNSUPPORTED_MAGIC = {b"PK\x03\x04": "a zip archive", b"\xfd7zXZ": "xz", b"BZh": "bzip2"}
 # Each pattern matches the text up to the next comment or trailing comma, and then that. Neither backtracks.
 _STRING = r'"(?:[^"\\]++|\\.)*+"?'
-# Before Python 3.11.5, as on Debian 12, a possessive repeat keeps what its last, failed alternative has consumed.
-# The alternative `(?!)` consumes nothing and never matches.
-_UP_TO_COMMENT = re.compile(rf'((?:[^"/]++|{_STRING}|/(?![/*])|(?!))*+)(//[^\n]*+|/\*.*?(?:\*/|\Z)|)', re.DOTALL)
-_UP_TO_TRAILING_COMMA = re.compile(rf'((?:[^",]++|{_STRING}|,(?!\s*+[\]}}])|(?!))*+)(,?)', re.DOTALL)
+_UP_TO_COMMENT = re.compile(rf'((?:[^"/]++|{_STRING}|/(?![/*]))*+)(//[^\n]*+|/\*.*?(?:\*/|\Z)|)', re.DOTALL)
+_UP_TO_TRAILING_COMMA = re.compile(rf'((?:[^",]++|{_STRING}|,(?!\s*+[\]}}]))*+)(,?)', re.DOTALL)
 _TRAILING_COMMA = re.compile(r",\s*+[\]}]")
 _NEITHER_QUOTE_NOR_BRACKET = bytes(byte for byte in range(256) if byte not in b'"[]{}')
 _DEPTH_CHANGES = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # as signed bytes
@@ -187,10 +185,8 @@ def _open_decompressor(kind: str, content: BytesIO) -> tuple[Any, tuple[type[Exc
     """Return a decompressing reader for `content`, and the exception types that it raises for corrupt data."""
     if kind == "gzip":
         return gzip.GzipFile(fileobj=content), (OSError, EOFError, zlib.error)
-    if sys.version_info >= (3, 14):
-        from compression import zstd
-    else:
-        from backports import zstd
+    from compression import zstd  # a Python that was built without libzstd lacks it
+
     return zstd.ZstdFile(content), (EOFError, zstd.ZstdError)
 
 

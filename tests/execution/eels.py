@@ -2,20 +2,34 @@
 
 import importlib
 import sys
+from types import SimpleNamespace
 from typing import Any
 
-import pytest
+from eth_keys import keys
+from eth_keys.exceptions import BadSignature
 
 RECURSION_LIMIT = 40_000  # more than EELS sets for itself
 
 
-def import_eels() -> None:
-    """Import EELS, or skip the calling test module if it is unavailable."""
-    if sys.version_info >= (3, 13):
-        pytest.skip("EELS needs coincurve, which wallycore replaces from Python 3.13 on", allow_module_level=True)
-    limit = sys.getrecursionlimit()
-    import ethereum  # noqa: F401
+def _recover(signature: bytes, digest: bytes, hasher: None) -> Any:
+    """Stand in for coincurve's `PublicKey.from_signature_and_message`, with eth-keys' arithmetic in Python."""
+    try:
+        key = keys.Signature(signature).recover_public_key_from_msg_hash(digest).to_bytes()
+    except BadSignature as error:
+        raise ValueError(error) from None
+    if not any(key):
+        raise ValueError("the point at infinity")
+    return SimpleNamespace(format=lambda compressed: b"\x04" + key)
 
+
+def import_eels() -> None:
+    """Import EELS. It needs one function of coincurve, which has no wheel for this Python."""
+    limit = sys.getrecursionlimit()
+    sys.modules["coincurve"] = SimpleNamespace(PublicKey=SimpleNamespace(from_signature_and_message=_recover))
+    try:
+        import ethereum.crypto.elliptic_curve  # noqa: F401
+    finally:
+        del sys.modules["coincurve"]  # eth-keys would prefer it to its own arithmetic
     sys.setrecursionlimit(max(limit, RECURSION_LIMIT))
 
 

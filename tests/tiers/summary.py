@@ -13,7 +13,7 @@ LINE_WIDTH = 120
 EXIT_INTERRUPTED = 130
 NOT_IN_CI = re.compile(
     r"no (op-[a-z]+|rollup-boost|anvil|jaeger|python3)\b.* on the PATH|ETHEREUM_TESTS|rust-toolchain\.toml"
-    r"|ray\[default\]|has no IPv6|gateway on the internet|EELS needs coincurve"
+    r"|ray\[default\]|has no IPv6|gateway on the internet"
 )
 """The reasons to skip a test that `--fail-on-skip` accepts: Debian or this Python lacks what it needs."""
 

@@ -12,11 +12,7 @@ import pytest
 
 from flashblocks.wire import files
 from flashblocks.wire.files import FileError, decode_text, parse_json, parse_uint, parse_unix_seconds, read_json
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
+from compression import zstd
 
 VALUE = {"a": [1, 10**22, 1.5, -3], "text": 'http://x,] \\" // é'}
 ENCODERS: dict[str, Callable[[str], bytes]] = {

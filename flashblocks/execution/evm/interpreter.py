@@ -109,7 +109,7 @@ def run_py_evm_opcode(frame: Any, opcode: int, next_pc: int, stack: list[Any]) -
     if function is None:
         raise InvalidInstruction(f"invalid opcode: {opcode_name(opcode)}")
     frame.code.program_counter = next_pc
-    # Calling the object itself would recurse in C, which Python 3.12.0 to 3.12.2 allows for under 500 nested calls.
+    # Calling the object itself would recurse in C, and 1,024 nested calls would then need a large stack.
     function.__call__(computation=frame)
     if stack and type(stack[-1]) is not int:
         stack[-1] = int.from_bytes(stack[-1], "big")  # py-evm pushes at most one word, possibly as bytes
