@@ -7,8 +7,6 @@ time as the whole cluster. With `--loops 0 --kind swap --tps 400`, the load itse
 This release's load generator drives both releases. The latencies are those of the preconfirmed transactions.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import subprocess

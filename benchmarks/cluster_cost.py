@@ -11,8 +11,6 @@ of their scheduled send time, and 99 % within a second. Shared CPUs vary in spee
 also printed in signatures: multiples of the CPU time of one signature recovery during the same measurement.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

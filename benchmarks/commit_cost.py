@@ -202,7 +202,7 @@ class StandInServer(RpcServer):
 class Group:
     """A conductor process, and the stand-ins for its op-node and rollup-boost, which share one RPC port."""
 
-    def __init__(self, cluster: "Cluster", name: str) -> None:
+    def __init__(self, cluster: Cluster, name: str) -> None:
         self.name = name
         self.directory = cluster.directory / name
         self.rpc_port, self.ws_port, self.raft_port, self.stand_in_port, self.stream_port = free_ports(5)

@@ -15,8 +15,6 @@ Up to v1.19.1 at least, op-node acts on a start only at its next event. This pro
 op-conductor does not, so this script wakes it in every run.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

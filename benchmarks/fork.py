@@ -15,7 +15,7 @@ import tempfile
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
@@ -35,8 +35,6 @@ RECEIPT_S_MAX = 60.0
 START_S_MAX = 120.0
 IDLE_S = 1.5  # before each step, so that it starts with the whole rate limit
 CAROL = 2  # index of the test account that sends transfers to itself
-
-T = TypeVar("T")
 
 
 async def send(exchange: Exchange, rpc: RpcClient, account: int, to: str, calldata: str = "0x", value: int = 0) -> None:
@@ -84,7 +82,7 @@ class Meter:
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
 
-    async def __call__(self, who: str, what: str, work: Callable[[], Awaitable[T]]) -> T:
+    async def __call__[T](self, who: str, what: str, work: Callable[[], Awaitable[T]]) -> T:
         await asyncio.sleep(IDLE_S)
         done = len(self._exchange.live.rounds)
         started_at = time.monotonic()

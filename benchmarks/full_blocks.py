@@ -13,8 +13,6 @@ them, and its own CPU time is not counted. The CPU time per swap includes what t
 Shared cores vary in speed, so it is also given in multiples of one signature recovery during the same load.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -72,7 +72,7 @@ class Durations:
         self.ms = {rank: quantiles_ms[rank] for rank in ranks if rank in quantiles_ms}
 
     @classmethod
-    def of(cls, values_ms: Sequence[float]) -> "Durations":
+    def of(cls, values_ms: Sequence[float]) -> Durations:
         return cls(len(values_ms), quantiles(values_ms))
 
     def figures(self, label: str) -> Figures:

@@ -9,8 +9,6 @@ with its size limit. Traces and logs are left out, because the whole cluster has
 Wait for the load average to fall first. Otherwise the components postpone loading the interpreter into the measurement.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

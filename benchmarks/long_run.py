@@ -8,8 +8,6 @@ do not close their connections properly. The latency is that of their payments, 
 Leadership is transferred every ten minutes, and the trace collector is away in the second and third quarter.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

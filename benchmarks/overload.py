@@ -12,8 +12,6 @@ transactions limits. Bids at twice its tip add 4 % to the load, without retries.
 are admitted, with a median preconfirmation within 500 ms.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools
@@ -123,7 +121,7 @@ class Client:
                     return await waiting
                 async with self._http.post(self._url, json=body, headers={"X-Forwarded-For": address}) as response:
                     return orjson.loads(await response.read())
-        except (TimeoutError, aiohttp.ClientError):
+        except TimeoutError, aiohttp.ClientError:
             return [{}] * len(calls)
 
 

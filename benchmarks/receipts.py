@@ -9,8 +9,6 @@ Without Node.js only web3.py is measured. `cast` and `forge` are taken from PATH
 a warm-up, and is not measured. A p99 needs `--count 300`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -9,8 +9,6 @@ next group in turn. A silence is the longest time between two new flashblocks at
 The requirements are those of `tests/hosts`: root, iproute2 and the OpenSSH server. Results depend on the machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools
@@ -61,7 +59,7 @@ class Cluster:
             while True:
                 try:
                     statuses = await asyncio.gather(*(c.call("flashblocks_status") for c in self._clients.values()))
-                except (RpcNoResponse, RpcRejected):
+                except RpcNoResponse, RpcRejected:
                     statuses = []
                 leaders = [each for each in statuses if each["active"] and each["publishing"]]
                 if leaders and all(each["health"] == "healthy" and each["raft"]["caught_up"] for each in statuses):

@@ -1,7 +1,5 @@
 """Samples of the memory, threads and open files of processes, and their trend in the second half of a run."""
 
-from __future__ import annotations
-
 import os
 import statistics
 from collections.abc import Mapping, Sequence
@@ -27,7 +25,7 @@ def take_sample(pid: int, position: float) -> Sample | None:
         status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
         heap, swap, mapped = (int(status[key].split()[0]) * 1024 / 1e6 for key in ("RssAnon", "VmSwap", "RssFile"))
         return Sample(position, heap + swap, mapped, int(status["Threads"]), len(os.listdir(f"/proc/{pid}/fd")))
-    except (OSError, KeyError):  # a zombie has no memory
+    except OSError, KeyError:  # a zombie has no memory
         return None
 
 

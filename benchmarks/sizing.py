@@ -6,8 +6,6 @@ Five groups run on this machine, first idle and then with each load. Bandwidth i
 components send to those of other hosts, as `ss` of iproute2 counts it.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import subprocess

@@ -11,8 +11,6 @@ Shared cores vary in speed, so the releases alternate after each flashblock, or 
 block is a warm-up.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """The workload of `stages.py`: a genesis with an exchange and its traders, and full blocks of their swaps."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import cycle, islice
 from typing import Any, NamedTuple

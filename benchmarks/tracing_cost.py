@@ -9,8 +9,6 @@ process: with the usual limit on traced transactions per flashblock, and as afte
 the machine affects CPU time slightly, so check the spread between rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

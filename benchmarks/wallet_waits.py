@@ -8,8 +8,6 @@ stream's longest silence, and the calls per wallet from the rpc-node and the ing
 One more row without a fault comes first, as a warm-up that is not printed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

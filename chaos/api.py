@@ -3,8 +3,6 @@
 See docs/reference/python-api.md.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import AbstractContextManager
 

@@ -1,18 +1,14 @@
 """An event loop in its own thread, on which faults and waits run while the caller's code blocks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading
 from collections.abc import Coroutine, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from flashblocks.actors.component.real_time import RealTimeLoop
 
 STOP_S_MAX = 60.0
-
-T = TypeVar("T")
 
 
 class BackgroundLoop:
@@ -28,7 +24,7 @@ class BackgroundLoop:
         """Return what `real_time.monotonic` returns to a coroutine on this loop."""
         return self._loop.time()
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine and return its result. Ctrl-C in the calling thread cancels the coroutine."""
         future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         try:

@@ -1,7 +1,5 @@
 """`Chain`, the synchronous interface to a running cluster that tests, scripts and the built-in drills share."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -14,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Literal, NamedTuple, Self, TypeVar
+from typing import Any, Literal, NamedTuple, Self
 from urllib.parse import urlencode
 
 from flashblocks.actors.cluster.endpoints import AccountEntry
@@ -62,7 +60,6 @@ TPS_DEFAULT = 10.0
 POLL_S = 0.05
 TEST_METHOD_PREFIXES = ("evm_", "anvil_", "hardhat_", "flashblocks_restoreSnapshot")
 
-T = TypeVar("T")
 Direction = Literal["both", "in", "out"]
 Expectation = StreamExpectation | Literal["goes on", "serves", "unnoticed", "halts"]
 
@@ -514,7 +511,7 @@ class Chain:
         """Return the faults that must end before a verdict: all but those that keep down what may be down."""
         return [each for each in self._faults if not each.may_stay(self._recorder, self.target.may_be_down)]
 
-    def _wait(self, wait: Callable[[], Awaitable[T]]) -> T:
+    def _wait[T](self, wait: Callable[[], Awaitable[T]]) -> T:
         """Run a wait whose limit the caller did not choose. It does not expire while a timed fault holds."""
         return self.loop.run(outlast_faults(wait, self._faults))
 

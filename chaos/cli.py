@@ -1,7 +1,5 @@
 """`flashblocks drill`: inject faults into a running or temporary cluster and check the guarantees."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import math

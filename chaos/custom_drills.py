@@ -1,7 +1,5 @@
 """Users' own drills: the `drill` decorator, and the loading of a file for `flashblocks drill run FILE.py`."""
 
-from __future__ import annotations
-
 import importlib.util
 import inspect
 import sys

@@ -1,7 +1,5 @@
 """Selection of the cluster for a drill: the named one, the only running one, or a temporary one."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """What a drill or a test expects: the stream's behaviour during the fault, its recovery time, and service levels."""
 
-from __future__ import annotations
-
 import math
 from enum import StrEnum
 from typing import NoReturn

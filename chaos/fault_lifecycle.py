@@ -1,13 +1,10 @@
 """The life of one fault: prepare, inject, observe the stream, lift, and wait for recovery."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from flashblocks.actors.component import real_time as time
 from flashblocks.chaos.checking.fault_durations import warn_of_brief_faults
@@ -22,8 +19,6 @@ from flashblocks.chaos.target import DrillError, DrillTarget, HostDown
 OBSERVE_S = 2.0
 LIFT_POLL_S = 0.05
 RETRY_S = 0.25
-
-T = TypeVar("T")
 
 
 class FaultLifecycle:
@@ -176,7 +171,7 @@ class FaultLifecycle:
         self._record(ObservationEnded(time.time(), self._number))
         recorder.check_observers()
 
-    async def _outlast_faults(self, wait: Callable[[], Awaitable[T]]) -> T:
+    async def _outlast_faults[T](self, wait: Callable[[], Awaitable[T]]) -> T:
         return await outlast_faults(wait, self._faults, blocks_caller=lambda: self._is_awaited)
 
     async def _record_leader(self, *, after: bool) -> None:
@@ -227,7 +222,7 @@ class FaultLifecycle:
             self._warn(text)
 
 
-async def outlast_faults(
+async def outlast_faults[T](
     wait: Callable[[], Awaitable[T]],
     faults: Sequence[FaultLifecycle],
     *,

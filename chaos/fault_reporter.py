@@ -1,7 +1,5 @@
 """Delivery of the spans of faults to the cluster, in the background."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The span of one fault. Every injector applies its faults through `FaultSpan.inject`."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections import defaultdict

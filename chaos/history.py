@@ -4,8 +4,6 @@ The file holds one JSON event per line, in the order observed; `at` is Unix seco
 reads nothing else, so a saved history can be evaluated again with `flashblocks drill report`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any

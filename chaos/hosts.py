@@ -1,7 +1,5 @@
 """A cluster's hosts as the chaos API shows them. On one machine, each group and the edge stand for a host."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 

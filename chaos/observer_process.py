@@ -7,8 +7,6 @@ unlike a pipe never makes it wait for its parent. It has a session of its own, o
 ends when its parent does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import site

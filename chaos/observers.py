@@ -3,8 +3,6 @@
 Every pytest run in the environment imports this module, so it imports nothing.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 

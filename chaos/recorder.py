@@ -3,8 +3,6 @@
 `flashblocks.chaos.checking.evaluation` derives the result from that history alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -1,7 +1,5 @@
 """Run one seeded drill through the public chaos API: steady state, inject, observe, restore, and again."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ evaluated at once, which also catches damage that one fault causes and a later f
 uses the running cluster or starts a temporary one.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import time

@@ -1,7 +1,5 @@
 """Memory and file descriptor usage of every cluster process during a soak test."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The cluster that a drill runs on: a cluster client that also waits for recovery and reads the chain."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Callable, Collection, Sequence

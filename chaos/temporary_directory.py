@@ -1,7 +1,5 @@
 """The directory of a drill's temporary clusters, which is removed with them however the drill ends."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import tempfile

@@ -5,8 +5,6 @@ killed. Waiters go in the order of their arrival. A process shares its turn with
 because one of them may be waiting for the other.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import secrets

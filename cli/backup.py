@@ -1,7 +1,5 @@
 """``flashblocks backup DEST``: copy a running chain from a follower, and verify the copy."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from pathlib import Path

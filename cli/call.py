@@ -1,7 +1,5 @@
 """``flashblocks call``: send one authenticated JSON-RPC call to chosen components, and print each outcome."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

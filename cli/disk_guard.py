@@ -3,16 +3,11 @@
 A thread is not enough: while one waits in the kernel for a frozen file system, its process cannot even exit.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import warnings
 from collections.abc import Callable
 from multiprocessing import Pipe
-from typing import TypeVar
-
-T = TypeVar("T")
 
 RESPONSE_S_MAX = 5.0
 
@@ -24,7 +19,7 @@ class DiskGuard:
         self.timeout_s = timeout_s
         self.has_timed_out = False
 
-    def call(self, function: Callable[[], T], fallback: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T], fallback: Callable[[], T]) -> T:
         """Return the result of *function* or, if the disk hangs, that of *fallback*, which must not use the disk."""
         if self.has_timed_out:
             return fallback()

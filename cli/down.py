@@ -1,7 +1,5 @@
 """``flashblocks down``: stop a cluster and wait until its processes and temporary files are gone."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``flashblocks drop``: remove stuck transactions from every pool and stop the ingresses resending them."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from typing import Any

@@ -1,7 +1,5 @@
 """``flashblocks env``: print the environment variables with which Ray's client and CLI reach a running cluster."""
 
-from __future__ import annotations
-
 import argparse
 import shlex
 

@@ -1,7 +1,5 @@
 """``flashblocks jaeger demo``: start a cluster with Jaeger, kill its leader under load, and link to the traces."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

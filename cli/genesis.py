@@ -1,7 +1,5 @@
 """``flashblocks genesis``: print the development chain's genesis in op-geth's format."""
 
-from __future__ import annotations
-
 import argparse
 import time
 

@@ -1,7 +1,5 @@
 """The Dockerfile's health check: ``python -m flashblocks.cli.health_check``. It runs often, so it imports little."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import sys
@@ -22,7 +20,7 @@ def check(init_command: Path = INIT_COMMAND) -> tuple[bool, str]:
     started = {state.started_at: run for run in running_clusters().values() if (state := run.read_state())}
     try:
         rpc = json.loads(started[min(started)].endpoints.read_bytes())["rpc"]  # `docker exec` may start later ones
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False, "the cluster has not started"
     return (True, "the cluster has no rpc-node") if rpc is None else _query_readiness(rpc["http"])
 

@@ -4,8 +4,6 @@
 leaves a watchdog running, which restarts Ray after an unexpected exit.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex
@@ -314,7 +312,7 @@ def _ray_options(options: argparse.Namespace) -> ray_options.RayOptions:
             resources = {str(name): float(value) for name, value in given.items()}
         except RepeatedName as error:
             raise CommandError(f"--resources: {error}", 2) from None
-        except (ValueError, AttributeError, TypeError):
+        except ValueError, AttributeError, TypeError:
             raise CommandError(f'--resources {options.resources}: expected JSON like {{"edge": 1}}', 2) from None
     elif options.head or os.environ.get(OVERRIDE_VARIABLE):
         resources = {}  # for cloud workers, the launcher sets the resources

@@ -1,7 +1,5 @@
 """``flashblocks incident``: show each conductor's events and actions around the last leader change."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

@@ -1,7 +1,5 @@
 """The duties of a command that runs as PID 1, as in a container: it handles signals, and reaps orphans."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

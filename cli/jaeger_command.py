@@ -1,7 +1,5 @@
 """``flashblocks jaeger``: install Jaeger, or show a failover in it."""
 
-from __future__ import annotations
-
 import argparse
 
 from flashblocks.actors.cluster.jaeger import JAEGER, find_jaeger

@@ -4,8 +4,6 @@ The hosts get the same tree as from a checkout, so an operator can alternate bet
 installation's own files, and so deploys whichever release is installed there at the time of `ray up`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

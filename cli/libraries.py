@@ -4,8 +4,6 @@ pyproject.toml pins each to the range that was tested, but an environment can be
 check reads the libraries' source instead of importing it, which takes milliseconds instead of a second.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from importlib import metadata

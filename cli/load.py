@@ -1,7 +1,5 @@
 """``flashblocks load``: send transactions at a fixed rate and report preconfirmation and seal latency."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time

@@ -4,8 +4,6 @@
 are loaded only when it runs.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import re

@@ -1,7 +1,5 @@
 """``flashblocks metrics``: merge all components' metrics, or list targets for Prometheus HTTP discovery."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import socket
@@ -89,7 +87,7 @@ async def collect(
             async with session.get(f"http://{address}/metrics", headers=accept) as response:
                 text: str = await response.text()
                 return text if response.status == 200 else None
-        except (TimeoutError, aiohttp.ClientError, OSError):
+        except TimeoutError, aiohttp.ClientError, OSError:
             return None
 
     addresses = list(scrape_addresses(found))

@@ -44,7 +44,7 @@ def run_operation(
     """Run *operation* on the cluster that *options* select, and print its result as JSON or with *describe*."""
     try:
         result = asyncio.run(_run(*_locate(options), name, operation))
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         error = CommandError("interrupted; run the command again to finish", INTERRUPTED_STATUS)
     except (ClusterError, CommandError) as failure:
         error = failure if isinstance(failure, CommandError) else CommandError(str(failure))

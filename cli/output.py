@@ -1,7 +1,5 @@
 """Output helpers and the error type shared by all commands."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

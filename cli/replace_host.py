@@ -1,7 +1,5 @@
 """``flashblocks replace-host``: move the components of a lost or retiring host to another host."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 

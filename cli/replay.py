@@ -1,7 +1,5 @@
 """``flashblocks replay``: re-execute recorded blocks from their witnesses and compare the block hashes."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from typing import Any

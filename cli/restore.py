@@ -1,7 +1,5 @@
 """``flashblocks restore BACKUP --data-dir DIR``: make a data directory from a backup."""
 
-from __future__ import annotations
-
 import argparse
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``flashblocks rewind``: make an earlier block the head, discarding all later blocks."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time

@@ -1,7 +1,5 @@
 """``flashblocks rollout``: restart or upgrade a running cluster without stopping the chain."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from typing import Any

@@ -4,8 +4,6 @@ All components first accept the new secrets, then use them, then reject the old 
 is interrupted, the cluster keeps working, and running the command again finishes the rotation.
 """
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 

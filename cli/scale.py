@@ -1,7 +1,5 @@
 """``flashblocks scale``: change the number of groups, proxies and rpc-nodes of a running cluster."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``flashblocks down --stop-ray``: stop Ray on the workers, and then on the head, which would restart them."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Collection
@@ -73,7 +71,7 @@ def _read_workers(launcher_config: str) -> list[str]:
     """Return the workers that the launcher file lists. On a cloud it lists none."""
     try:
         return list(json.loads(Path(launcher_config).read_bytes())["provider"]["worker_ips"])  # as `ray up` writes it
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         return []
 
 

@@ -4,8 +4,6 @@ This project's streams are read as binary frames, which include the leader epoch
 are read as JSON.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
@@ -58,7 +56,7 @@ SeenEvent = SeenFlashblock | SeenGap | SeenRewind
 
 async def follow_stream(
     urls: Sequence[str], on_error: Callable[[Exception], None] = lambda error: None
-) -> AsyncGenerator[SeenEvent, None]:
+) -> AsyncGenerator[SeenEvent]:
     """Yield stream events indefinitely from the first proxy that responds, reconnecting as needed.
 
     A proxy replays earlier rewinds to every new connection. Only those after the last flashblock seen are yielded.

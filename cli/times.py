@@ -1,7 +1,5 @@
 """Times and periods as people type them. A time without a zone is in this machine's, which TZ overrides."""
 
-from __future__ import annotations
-
 import argparse
 import math
 import re

@@ -1,7 +1,5 @@
 """``flashblocks watch``: print the public stream, one line per flashblock."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import shutil

@@ -26,7 +26,7 @@ def with_commit(release: str, root: Path) -> str:
     try:
         command = ["git", "--git-dir", str(root / ".git"), "rev-parse", "--short=8", "HEAD"]
         commit = subprocess.run(command, capture_output=True, text=True, timeout=GIT_S_MAX, check=True).stdout.strip()
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return release
     return f"{release.partition('+')[0]}+g{commit}"
 
@@ -44,7 +44,7 @@ def read_build(package: Path = Path(__file__).parent) -> tuple[str, str]:
     """Return the version and the build of *package*. Both are empty for a checkout."""
     try:
         release, build, *_ = (package / BUILD_FILE).read_text().split()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return "", ""
     return release, build
 

@@ -3,8 +3,6 @@
 Our clients apply this rule through `proxy_choice`, and other programs through `no_proxy_variables`.
 """
 
-from __future__ import annotations
-
 import socket
 import urllib.request
 from collections.abc import Iterable, Mapping, Sequence

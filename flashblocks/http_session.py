@@ -1,7 +1,5 @@
 """The `requests` session for blocking HTTP. Import it where it is first needed, because that takes 0.1 s."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Chooses the HTTP proxy for a URL, from the proxy variables and the exemptions of `http_proxy`."""
 
-from __future__ import annotations
-
 import asyncio
 import urllib.request
 from contextlib import suppress

@@ -6,8 +6,6 @@ Object identity is preserved by numbering objects, because cores match a respons
 The steps of a file can be read by every later release. The core is private state, so a replay needs the same commit.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -311,7 +309,7 @@ class _Decoder:
         self._core_objects = dict(_numbered_objects(encoded))
         try:
             core = self.decode(encoded)
-        except (AttributeError, KeyError, TypeError):
+        except AttributeError, KeyError, TypeError:
             return None
         return None if self._has_unknown_types else core
 

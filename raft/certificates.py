@@ -5,8 +5,6 @@ it sign a certificate for the member's own name and a fresh key. During a rotati
 two passwords. Certificates do not expire, so no link depends on a clock, and no private key is written to disk.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Both ends present a certificate (`certificates.py`), and no message is accepted 
 replaces PySyncObj's pickled messages and its encryption.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 from typing import Final, cast

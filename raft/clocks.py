@@ -11,8 +11,6 @@ time, but cannot side with a clock that goes wrong later.
 If no majority agrees, as with two voters whose clocks differ, it is unknown which clock is wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 

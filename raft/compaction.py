@@ -5,8 +5,6 @@ entries have been applied, so a member writes each byte about twice. The log kee
 a snapshot only if that is not much larger than the entries that it has missed.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from flashblocks.raft.journal import Journal

@@ -4,8 +4,6 @@ A member that is starved of CPU cannot distinguish a failed peer from one that i
 as in HashiCorp's Lifeguard. Its peers keep their timeouts if they are not starved, and so replace it as leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

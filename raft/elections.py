@@ -9,8 +9,6 @@ A log without stored members may have been written by fewer voters than are conf
 not have its newest entries. The first election on such a log therefore waits for the pre-votes of all voters.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from typing import Final

@@ -5,8 +5,6 @@ else is a failure: the leader's connection closed, or its heartbeats stopped. A 
 host all look like the latter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import StrEnum
 from typing import Final

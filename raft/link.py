@@ -1,7 +1,5 @@
 """A TCP connection between two members: a non-blocking socket around a `Channel`, run by the Raft thread."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -10,8 +10,6 @@ A peer is intact unless it is rejoining too.
   members must have reported, unless the member has stored the same membership.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 

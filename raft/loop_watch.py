@@ -4,8 +4,6 @@ Heartbeats come from the Raft thread, so no follower would start an election. Ev
 leadership runs on the event loop.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Sequence
 

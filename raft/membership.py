@@ -12,8 +12,6 @@ A non-voter receives the log, but counts toward no quorum, never campaigns and i
 respond to a candidate that asks: that candidate's log holds its promotion, and the election may need the vote.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 

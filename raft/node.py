@@ -5,8 +5,6 @@ three distinct outcomes: `Accepted`, `Rejected` (it never takes effect) and `Unk
 later).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -1,7 +1,5 @@
 """A check of who listens at a Raft address, before that address is written to the log."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

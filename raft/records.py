@@ -14,8 +14,6 @@ A disk can also zero a sector that was synced long ago. The first write after ea
 which says that all bytes before it were on disk. Zeros before a sync record are corruption too.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 import zlib

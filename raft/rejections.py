@@ -1,7 +1,5 @@
 """The log of the connections that a Raft member has rejected."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

@@ -21,8 +21,6 @@ One gap remains. A founder with an empty disk, whose configured peers name only 
 grown. It starts a second cluster unless another member dials it within 0.4 s.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import random

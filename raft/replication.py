@@ -5,8 +5,6 @@ snapshot chunk commit whatever the follower's log holds, and has no pre-vote. Ea
 and a log, so it is implemented and tested as a plain function or class.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any, Final, Protocol

@@ -9,8 +9,6 @@ As in etcd, a follower is in one of three states. Its link keeps the order of me
 | `SNAPSHOT` | the state in chunks, as fast as the window allows | all are acknowledged; then it probes after them |
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum, auto

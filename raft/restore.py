@@ -1,7 +1,5 @@
 """Restore a member's state from its own snapshot and journal, or from a snapshot sent by the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from flashblocks.raft.compaction import CompactionPolicy

@@ -1,7 +1,5 @@
 """Settings of a Raft node, with defaults based on measurements, validated on construction."""
 
-from __future__ import annotations
-
 import math
 import sys
 import time

@@ -3,8 +3,6 @@
 A snapshot consists of a header (the last two log entries that it covers), the state's parts, and a SHA-256 of both.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from itertools import chain

@@ -7,8 +7,6 @@ The journal's syncs wait for the same disk. That thread therefore works in small
 frees large files in steps too: where blocks are discarded, deleting 128 MB at once holds up every sync for 0.1 s.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading
@@ -17,7 +15,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final
 
 from flashblocks.raft.journal import JournalDamaged, open_if_large
 from flashblocks.raft.snapshot_format import Snapshot, SnapshotDecoder, SnapshotEncoder
@@ -39,7 +37,6 @@ WRITING: Final = 1
 WRITTEN: Final = 2
 FAILED: Final = 3
 
-_T = TypeVar("_T")
 _log = logging.getLogger(__name__)
 
 
@@ -168,7 +165,7 @@ class SnapshotStore:
                 os.fsync(descriptor)
         os.close(descriptor)
 
-    def _paced(self, steps: Iterable[_T]) -> Iterator[_T]:
+    def _paced[T](self, steps: Iterable[T]) -> Iterator[T]:
         started_at = self._clock()
         for number, step in enumerate(steps):
             if number:

@@ -1,7 +1,5 @@
 """Read the directory of a member that is not running. Unlike `Journal`, this module repairs and writes nothing."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -30,7 +28,7 @@ def replay_log(directory: Path, machine: StateMachine) -> ReplicatedState | None
     try:
         applied = _install_snapshot(directory / SNAPSHOT_FILE, machine)
         entries = _read_entries_after(directory, applied)
-    except (JournalDamaged, CorruptSegment):
+    except JournalDamaged, CorruptSegment:
         return None
     if [each.index for each in entries] != list(range(applied + 1, applied + 1 + len(entries))):
         return None

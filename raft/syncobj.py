@@ -5,12 +5,10 @@ calls `Hooks` from the private methods that it overrides. Startup fails if the i
 `consensus.py` lists the rules that are built on this.
 """
 
-from __future__ import annotations
-
 import os
 import queue
 from collections.abc import Callable, Iterable
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 from zlib import crc32
 
 import pysyncobj.syncobj as pysyncobj_module
@@ -50,8 +48,6 @@ _OTHER_PRIVATE_NAMES: Final = (
     *("doApplyCommand", "loadDumpFile", "sendAppendEntries"),
 )
 """The private names that this module uses besides the attributes of `Library`. It overrides the last three."""
-
-_T = TypeVar("_T")
 
 
 class UnsupportedLibrary(RuntimeError):
@@ -104,18 +100,18 @@ class Hooks(Interceptor, Protocol):
         """Install the snapshot that a leader has just sent."""
 
 
-class _Private(Generic[_T]):
+class _Private[T]:
     """An attribute of `Library` that reads and writes a private attribute of its SyncObj."""
 
     def __init__(self, name: str) -> None:
         self.name = name
         self._mangled = name if name.startswith("_") else _PREFIX + name
 
-    def __get__(self, library: Library, owner: type) -> _T:
-        value: _T = getattr(library.syncobj, self._mangled)
+    def __get__(self, library: Library, owner: type) -> T:
+        value: T = getattr(library.syncobj, self._mangled)
         return value
 
-    def __set__(self, library: Library, value: _T) -> None:
+    def __set__(self, library: Library, value: T) -> None:
         setattr(library.syncobj, self._mangled, value)
 
 

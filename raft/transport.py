@@ -6,8 +6,6 @@ is distinguished from a timed-out one, which allows a fast election when the lea
 Raft thread.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 import math

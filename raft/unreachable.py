@@ -1,7 +1,5 @@
 """The peers that a conductor cannot reach on one of their ports, and why."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

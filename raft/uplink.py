@@ -7,8 +7,6 @@ A late commit can have many causes. The link is blamed only while the followers 
 that a message is still arriving.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from enum import Enum, auto

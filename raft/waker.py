@@ -1,7 +1,5 @@
 """Wake the Raft thread from any other thread, safely even while the node is closing."""
 
-from __future__ import annotations
-
 import os
 import threading
 

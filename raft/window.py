@@ -5,8 +5,6 @@ That queue would delay the followers behind the same uplink, and the news of the
 what the follower has acknowledged during the last two round trips and `QUEUE_S`. It grows until the link is full.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import Final, NamedTuple

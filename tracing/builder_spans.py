@@ -3,8 +3,6 @@
 The builder decides which transactions of a flashblock are traced, and the frame carries that decision.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass

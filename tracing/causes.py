@@ -1,7 +1,5 @@
 """Read the waits in a transaction's trace, and decide which cause explains most of its time."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from flashblocks.tracing import names

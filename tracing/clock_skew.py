@@ -4,8 +4,6 @@ The leader reports its offset from the conductors' majority. No one measures the
 also checked against the order in which the hops must have happened.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

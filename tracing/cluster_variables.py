@@ -1,7 +1,5 @@
 """The OTEL_* variables that a cluster sets for its processes. Imports no SDK, so that `flashblocks up` starts fast."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 

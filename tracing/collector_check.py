@@ -1,7 +1,5 @@
 """Checks that the OTLP collector accepts spans, since a failed export otherwise shows only in the components' logs."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """The variables that send a cluster's spans to the collector of `--otlp` or `--jaeger`. Imports no SDK."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from urllib.parse import urlsplit
 

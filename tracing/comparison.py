@@ -4,8 +4,6 @@ Noise on a busy machine stretches a hop's slow end, whereas a regression moves i
 rests on the p10, and on the p90 only for a large change.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

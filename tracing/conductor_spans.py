@@ -1,7 +1,5 @@
 """The conductor's spans: the root and seal spans of blocks."""
 
-from __future__ import annotations
-
 import math
 
 import msgspec

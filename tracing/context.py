@@ -9,8 +9,6 @@ the root, even after a failover. It is the first half of the trace id, so any sp
 processes, context is sent as a W3C `traceparent`.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from hashlib import sha256
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Why a transaction was delayed, as far as the process that accepted it can tell from its sends and the stream."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple, Protocol

@@ -5,8 +5,6 @@ divided equally among the current files. Rotated files get the rest, and the old
 component wrote them. Failovers and faults have files of their own, which are never evicted.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

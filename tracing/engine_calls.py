@@ -4,8 +4,6 @@ Every flashblock frame names its payload and its trace. A call that precedes the
 forkchoice update that starts the block, is recorded once that frame arrives.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

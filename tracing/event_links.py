@@ -3,8 +3,6 @@
 An event is recorded when it has ended, which may be long after the transaction. Its link is then added to the trace.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from textwrap import shorten
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ OTEL_EXPORTER_OTLP_HEADERS, _TIMEOUT, _COMPRESSION, _CERTIFICATE, _CLIENT_KEY, _
 forms. An invalid value is logged and treated as unset (OpenTelemetry, "SDK environment variables").
 """
 
-from __future__ import annotations
-
 import importlib
 import logging
 import os

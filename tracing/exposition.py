@@ -1,7 +1,5 @@
 """Encode a component's Prometheus metrics, and merge the expositions of several components."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
@@ -48,7 +46,7 @@ def encoder_for(accept: str) -> tuple[Callable[[CollectorRegistry], bytes], str]
     """
     try:
         encode, content_type = choose_encoder(accept if accept.isascii() else "")  # the value is echoed in the response
-    except (TypeError, ValueError):  # the version is not a number
+    except TypeError, ValueError:  # the version is not a number
         encode, content_type = choose_encoder("")
     return lambda registry: encode(_WithDrops(registry)), content_type
 

@@ -1,7 +1,5 @@
 """The trace of a failover, which the new leader's conductor records: its cause and its consecutive stages."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Divide a trace's total time among its hops."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flashblocks.tracing import names

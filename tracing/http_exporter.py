@@ -3,8 +3,6 @@
 The exporter itself regards a redirect as success without following it, and ignores the response's body.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 Jaeger accepts OTLP only since 1.35, and conda-forge has 1.31. Every 1.x accepts this format.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from struct import pack
 from typing import Any

@@ -1,7 +1,5 @@
 """A limit on repeated warnings and errors, so that a lasting failure neither floods the log nor takes the CPU."""
 
-from __future__ import annotations
-
 import re
 import sys
 import time

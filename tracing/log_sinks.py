@@ -1,7 +1,5 @@
 """The queues of a process's log files, stdout and stderr. They are flushed when the process exits."""
 
-from __future__ import annotations
-
 import atexit
 import io
 import os

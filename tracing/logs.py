@@ -4,8 +4,6 @@ A component writes to `<log_dir>/<component>-<group>.jsonl`; a process that runs
 Logging only enqueues the line (`log_sinks`). Files are rotated, and one previous file is kept as `….jsonl.1`.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import sys

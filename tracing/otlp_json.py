@@ -3,8 +3,6 @@
 Jaeger's UI can open these files directly, and `flashblocks trace` reads them too.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -100,7 +98,7 @@ def _span_json(span: SpanRecord) -> dict[str, Any]:
         "kind": span.kind._value_ + 1,
         "startTimeUnixNano": str(span.start_ns),
         "endTimeUnixNano": str(span.end_ns),
-        "attributes": list(map(_attribute_json, span.attributes, span.attributes.values())),
+        "attributes": list(map(_attribute_json, span.attributes, span.attributes.values(), strict=False)),
         "status": NO_ERROR if span.error is None else {"code": StatusCode.ERROR.value, "message": span.error},
     }
     if span.parent is not None:

@@ -1,7 +1,5 @@
 """Read traces from a cluster's OTLP JSON files or from Jaeger's query API, and break down where time was spent."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -90,7 +88,7 @@ def parse_line(line: bytes) -> list[Span]:
     """Return the spans in one line of a trace file, or none if it is corrupt."""
     try:
         return list(spans_from_otlp(orjson.loads(line)))
-    except (orjson.JSONDecodeError, AttributeError, KeyError, TypeError, ValueError):
+    except orjson.JSONDecodeError, AttributeError, KeyError, TypeError, ValueError:
         return []
 
 

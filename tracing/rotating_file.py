@@ -1,7 +1,5 @@
 """The files of logs and spans. Writes can block, so they belong on the thread of a `SinkQueue`."""
 
-from __future__ import annotations
-
 import os
 import select
 import weakref

@@ -1,7 +1,5 @@
 """The rpc-node's spans: a flashblock from its arrival until it is in the `pending` block, and its transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from flashblocks.tracing import names

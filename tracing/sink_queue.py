@@ -4,17 +4,12 @@ A sink may be absent, slow, hung or full. Only the queue's own thread touches it
 sink nor sees its errors, and one sink does not hold up another.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from enum import StrEnum
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
 class Sink(StrEnum):
@@ -31,7 +26,7 @@ dropped = dict.fromkeys(Sink, 0)
 """How many lines or spans this process has dropped."""
 
 
-class SinkQueue(Generic[T]):
+class SinkQueue[T]:
     """Passes items to `deliver` in batches, on a thread that starts with the first item and sleeps while there is none.
 
     A full queue drops its oldest items. A batch is dropped if `deliver` raises. `capacity` and `batch_max` are in the

@@ -5,8 +5,6 @@ queues plain records. The queue's thread converts them to SDK spans for a collec
 directly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 

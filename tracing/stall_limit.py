@@ -1,7 +1,5 @@
 """Which stalls of a host's event loops become events, so that a paused or overloaded machine does not flood them."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import msgspec

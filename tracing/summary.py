@@ -1,7 +1,5 @@
 """Summarize the traces of a time window: each hop's percentiles, and the hop that makes the slowest traces slow."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence

@@ -4,8 +4,6 @@ Spans go to a rotating OTLP JSON file under the data directory, and to a collect
 `tracing/exporter_config.py` describes the OTEL_* variables.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import socket

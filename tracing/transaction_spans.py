@@ -4,8 +4,6 @@ Exactly one process records the root of a transaction's trace: the rpc-node that
 rpc-node was involved. The ingress can tell because the rpc-node's calls carry that trace's `traceparent`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter, OrderedDict

@@ -1,13 +1,8 @@
 """Keeps an OTEL_* variable that OpenTelemetry's SDK rejects from stopping a process."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 SELECTING_SUFFIXES = ("_ENDPOINT", "_PROTOCOL", "_EXPORTER")
 """These choose the exporter. Removing one hides the exporter's other problems, so they are suspected last."""
@@ -15,7 +10,7 @@ SELECTING_SUFFIXES = ("_ENDPOINT", "_PROTOCOL", "_EXPORTER")
 _log = logging.getLogger("opentelemetry.flashblocks")
 
 
-def ignoring_unusable_variables(create: Callable[[], T]) -> T:
+def ignoring_unusable_variables[T](create: Callable[[], T]) -> T:
     """Return `create()`, after removing from the environment each OTEL_* variable that makes it raise.
 
     The SDK's errors rarely name the variable, so the variables are removed one by one until the call succeeds.

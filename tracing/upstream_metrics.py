@@ -4,8 +4,6 @@ prometheus-client appends `_total` to every counter. Upstream's Rust exporter do
 summaries with quantiles, so this collector writes the samples itself.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Read the spans of a time window from trace files, at a cost that depends on the window and not on the files' size."""
 
-from __future__ import annotations
-
 import math
 import mmap
 import os
@@ -138,7 +136,7 @@ def _batches_newest_first(paths: Iterable[Path]) -> Iterator[tuple[float, bytes]
                     continue  # it was rotated after it was read
                 inodes.add(inode)
                 content = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue  # the file has just been rotated, or is empty
         with content:
             end = len(content)

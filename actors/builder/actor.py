@@ -4,8 +4,6 @@ It adds three things to the shared execution client: the payload source, the fla
 components, JSON text for other subscribers) and ``eth_sendBundle``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -4,8 +4,6 @@ Between two triggers a candidate grows as directed by `flashblocks.builder.pacin
 at the trigger, or as soon as it is ready.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The builder's metrics, under op-rbuilder's names. All are declared at startup."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from flashblocks.builder.actions import CancelReason, PublishAction

@@ -1,7 +1,5 @@
 """Publish flashblocks: append them to the open block and stream them to the builder's subscribers."""
 
-from __future__ import annotations
-
 import time
 
 from flashblocks.actors.builder.candidates import Candidate

@@ -3,8 +3,6 @@
 The core decides when a flashblock is built and published. `candidates` builds it, and `publisher` publishes it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

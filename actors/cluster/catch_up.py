@@ -1,7 +1,5 @@
 """A deadline for waiting on a cluster, which moves while a client is syncing or migrating its chain."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from pathlib import Path

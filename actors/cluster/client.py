@@ -1,7 +1,5 @@
 """Client of a running cluster for CLI commands and drills, based on endpoints.json and the components' HTTP APIs."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterable, Sequence
@@ -226,7 +224,7 @@ class ClusterClient:
     async def _block(self, url: str, tag: str) -> _Block | None:
         try:
             block = await self.client(url).call("eth_getBlockByNumber", tag, False, timeout_s=STATUS_S_MAX)
-        except (RpcRejected, RpcNoResponse):
+        except RpcRejected, RpcNoResponse:
             return None
         return None if block is None else _Block(int(block["number"], 16), block["hash"], int(block["timestamp"], 16))
 
@@ -234,7 +232,7 @@ class ClusterClient:
         """Return a node's block number, or None if it does not respond."""
         try:
             return int(await self.client(url).call("eth_blockNumber", timeout_s=STATUS_S_MAX), 16)
-        except (RpcRejected, RpcNoResponse):
+        except RpcRejected, RpcNoResponse:
             return None
 
     async def close(self) -> None:
@@ -257,7 +255,7 @@ async def external_binary_status(client: RpcClient, component: str) -> dict[str,
             code, _ = await client.get("/healthz")
             return {"health": code, "health_detail": UPSTREAM_HEALTH_DETAILS.get(code, "")}
         return {"number": int(await client.call("eth_blockNumber"), 16)}
-    except (RpcRejected, RpcNoResponse, TypeError, KeyError, ValueError):
+    except RpcRejected, RpcNoResponse, TypeError, KeyError, ValueError:
         return None
 
 

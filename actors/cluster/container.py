@@ -1,7 +1,5 @@
 """Whether a command runs in the project's container, and the gateway through which its host reaches it."""
 
-from __future__ import annotations
-
 import os
 import sys
 from ipaddress import IPv4Address, IPv6Address

@@ -3,8 +3,6 @@
 Readers ignore unknown keys. A new field needs a default, because a running cluster of an earlier release lacks it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -231,7 +229,7 @@ def read_endpoints(path: Path) -> Endpoints | None:
     """Return the ``endpoints.json`` at *path*, or None if it has not been written yet."""
     try:
         return decode_endpoints(path.read_bytes())
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
 
 

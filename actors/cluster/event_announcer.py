@@ -1,7 +1,5 @@
 """Sends a host's recorded events to the rpc-nodes and ingresses, which link their delayed transactions to them."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

@@ -14,8 +14,6 @@ that ``lift`` learns that the fault was cut short.
     python -P -m flashblocks.actors.cluster.fault_holder ENDPOINTS SOCKET SOCKET_FD OWNER
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

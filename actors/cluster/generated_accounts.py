@@ -1,7 +1,5 @@
 """The funded accounts of a chain on which anvil's well-known keys would be unsafe or unusable: ``accounts.json``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from secrets import token_bytes

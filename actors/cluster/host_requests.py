@@ -1,7 +1,5 @@
 """Requests that run on one host: in its agent, or in the supervisor of a single-machine cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import pkgutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which installation each component of a running cluster comes from. Rollouts change it."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Collection, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The Jaeger process of ``flashblocks up --jaeger``: finding the binary, its ports and its configuration."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

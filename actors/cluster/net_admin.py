@@ -1,7 +1,5 @@
 """The capability NET_ADMIN, which faults of links need, for root and for a user to whom it was granted."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

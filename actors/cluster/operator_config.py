@@ -4,8 +4,6 @@ The format is that tool's: ``[networks.NAME] sequencers = […]`` and one ``[seq
 are the Raft ids, so ``transfer-leader NAME ID`` accepts the ids that ``conductor_clusterMembership`` returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The component settings that ``flashblocks up --set COMPONENT.KEY=VALUE`` overrides: parsing and validation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Which job a temporary cluster belongs to. A job is a process, such as pytest or a drill, and all that it starts."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 

@@ -6,8 +6,6 @@ and the members of a group stay together. With fewer hosts than groups, the grou
 `placement_warnings` describes the consequences.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Compares a multi-host cluster with the hosts that exist now: what one loss would stop, and what is unused."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 

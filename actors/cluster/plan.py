@@ -5,8 +5,6 @@ tested without starting anything. Components are created in plan order, starting
 needs.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from argparse import ArgumentTypeError

@@ -5,8 +5,6 @@ Unix socket in Linux's abstract namespace stands for the port. Like the port, it
 one process can bind it, and the kernel releases it when its last holder exits.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Iterable

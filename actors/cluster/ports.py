@@ -5,8 +5,6 @@ cluster adds its *offset* to all ports. The rpc-nodes count from an *rpc_port* o
 No other module computes a component's ports.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Collection
 

@@ -1,7 +1,5 @@
 """Watch the components that are migrating or importing their chain, which may take longer than a start is allowed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

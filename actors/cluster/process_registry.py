@@ -1,7 +1,5 @@
 """The processes of a cluster's components and the causes of their restarts, for the supervisor and the controller."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Collection, Container, Sequence

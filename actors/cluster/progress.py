@@ -1,7 +1,5 @@
 """The progress file: cluster lifecycle events, written by the supervisor and read by the CLI."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Mapping

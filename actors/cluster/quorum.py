@@ -1,7 +1,5 @@
 """Whether a cluster has a quorum, as seen from outside: a conductor that is cut off cannot know that."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Sequence, Set
 from contextlib import suppress
@@ -27,7 +25,7 @@ async def read_voters(cluster: ClusterClient, groups: Collection[Group]) -> set[
     for group in groups:
         try:
             membership = await cluster.client(group.conductor.rpc).call("conductor_clusterMembership")
-        except (RpcRejected, RpcNoResponse):
+        except RpcRejected, RpcNoResponse:
             continue
         return {server["id"] for server in membership["servers"] if server["suffrage"] == VOTER}
     return set()

@@ -90,7 +90,7 @@ class ComponentActor:
             return None
         try:
             return asyncio.run_coroutine_threadsafe(_status_of(self._component), self._loop).result(STATUS_S_MAX)
-        except (TimeoutError, RuntimeError):
+        except TimeoutError, RuntimeError:
             return None
 
     def request(self, name: str, arguments: dict[str, Any]) -> tuple[Any, str]:
@@ -303,7 +303,7 @@ def read_pid_file(path: Path) -> tuple[int, bool] | None:
     try:
         pid, state = path.read_text().split()
         return int(pid), state == "serving"
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

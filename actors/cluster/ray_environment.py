@@ -1,7 +1,5 @@
 """Ray's environment variables, process names and sizes, usable without importing Ray."""
 
-from __future__ import annotations
-
 import importlib
 import importlib.util
 import os

@@ -3,8 +3,6 @@
 Ray limits only the size of each file, and every restart of an actor leaves five more files behind.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import stat

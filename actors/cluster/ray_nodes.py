@@ -1,7 +1,5 @@
 """The Ray nodes that `flashblocks ray start` runs on this host, and the TLS variables with which a driver joins one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

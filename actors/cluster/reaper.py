@@ -8,8 +8,6 @@ about 10 MB and cannot be broken by the code that it supervises.
     python -I -S reaper.py --lock FD --alive FD --remove PATH … -- COMMAND …
 """
 
-from __future__ import annotations
-
 import argparse
 import ctypes
 import os

@@ -4,14 +4,12 @@ Each message is a length prefix and a MessagePack array. Requests run concurrent
 if the command disconnects, so that an interrupted operation leaves no half-finished step.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import traceback
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -21,7 +19,6 @@ LENGTH_BYTES = 4
 MESSAGE_BYTES_MAX = 65 * 1024 * 1024
 
 Handler = Callable[..., Awaitable[Any]]
-T = TypeVar("T")
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
@@ -41,7 +38,7 @@ class Response(msgspec.Struct, frozen=True, array_like=True):
     error: str = ""
 
 
-def find_handler(handlers: Mapping[str, T], name: str) -> T:
+def find_handler[T](handlers: Mapping[str, T], name: str) -> T:
     """Return the handler of the request *name*. Raise `ClusterError` if this release has none."""
     if name not in handlers:
         raise ClusterError(f"the release that started the cluster does not know the request {name!r}; restart it")
@@ -129,12 +126,12 @@ async def _send(writer: asyncio.StreamWriter, message: Request | Response) -> No
     await writer.drain()
 
 
-async def _receive(reader: asyncio.StreamReader, kind: type[T]) -> T | None:
+async def _receive[T](reader: asyncio.StreamReader, kind: type[T]) -> T | None:
     """Return the next message, or None if the connection has closed or the message is invalid."""
     try:
         length = int.from_bytes(await reader.readexactly(LENGTH_BYTES), "big")
         if length > MESSAGE_BYTES_MAX:
             return None
         return msgspec.msgpack.decode(await reader.readexactly(length), type=kind)
-    except (asyncio.IncompleteReadError, ConnectionError, msgspec.DecodeError):
+    except asyncio.IncompleteReadError, ConnectionError, msgspec.DecodeError:
         return None

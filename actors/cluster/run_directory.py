@@ -5,8 +5,6 @@ flock on its ``lock`` file as long as either is alive. A directory whose lock is
 loss, unless a cleaner of ``/tmp`` has deleted the lock: the two processes are then found through ``/proc``.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import secrets
@@ -91,7 +89,7 @@ class RunDirectory:
         """Return the content of ``state.json``, or None if it is missing or incomplete."""
         try:
             return msgspec.json.decode(self.state.read_bytes(), type=RunState)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return None
 
     def is_multi_host(self) -> bool:

@@ -1,7 +1,5 @@
 """The size of a cluster: how ``flashblocks scale`` changes the options, and how the next ``up`` finds it again."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -90,7 +88,7 @@ def read_stored_size(data_dir: Path) -> StoredSize | None:
     path = data_dir / SIZE_FILE
     try:
         return msgspec.json.decode(path.read_bytes(), type=StoredSize)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except msgspec.DecodeError as error:
         raise OptionsError(f"{path} is damaged ({error}); delete it, and `up` infers the size") from None

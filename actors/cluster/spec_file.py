@@ -1,7 +1,5 @@
 """The file with a multi-host cluster's spec, for processes that need only the hosts in it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec
@@ -21,6 +19,6 @@ def read_cluster_hosts(run_dir: Path) -> list[str]:
     """Return the addresses of the hosts and the head, or none if *run_dir* is that of a single-machine cluster."""
     try:
         spec = msgspec.json.decode((run_dir / SPEC_FILE).read_bytes(), type=_Spec)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return []
     return [*spec.placement.hosts(), *filter(None, (spec.ray_address, spec.jaeger_host))]

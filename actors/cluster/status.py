@@ -1,7 +1,5 @@
 """The fields of a component's status that commands, operations and drills read."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

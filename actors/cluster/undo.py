@@ -7,8 +7,6 @@ owner's files. So neither a signal to a process group or tree nor a reader of th
     python -P -m flashblocks.actors.cluster.undo < CALL
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 import os
@@ -19,11 +17,8 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import ParamSpec
 
 from flashblocks.actors.component.start_directory import own_python, with_absolute_paths
-
-P = ParamSpec("P")
 
 # Each line replaces the cleanup, and an empty one dismisses the guard. A background job's stdin would be /dev/null.
 GUARD = """trap '' HUP TERM; exec 3<&0
@@ -38,7 +33,7 @@ class Undo:
     def __init__(self) -> None:
         self._call = ""
 
-    def arm(self, function: Callable[P, object], *arguments: P.args, **keywords: P.kwargs) -> None:
+    def arm[**P](self, function: Callable[P, object], *arguments: P.args, **keywords: P.kwargs) -> None:
         """Set the cleanup, replacing an earlier one. Call this before making the change that it undoes.
 
         The function must be at the top level of its module, take JSON values, and do no harm if the change was never
@@ -81,7 +76,7 @@ class Undo:
 
 
 @contextmanager
-def finally_run(function: Callable[P, object], *arguments: P.args, **keywords: P.kwargs) -> Iterator[None]:
+def finally_run[**P](function: Callable[P, object], *arguments: P.args, **keywords: P.kwargs) -> Iterator[None]:
     """Run a cleanup at the end of the block, or else when this process ends."""
     undo = Undo()
     undo.arm(function, *arguments, **keywords)

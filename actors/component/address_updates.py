@@ -3,8 +3,6 @@
 The supervisor or the host's agent keeps the current settings of every component in one file in the run directory.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from pathlib import Path
@@ -87,7 +85,7 @@ class AddressWatcher:
             if modified_at_ns == self._modified_at_ns:
                 return None
             by_actor = _decode(self._path.read_bytes())
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return None
         self._modified_at_ns = modified_at_ns
         current = by_actor.get(f"{self._original.get('name')}/{self._kind}")

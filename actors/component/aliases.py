@@ -5,8 +5,6 @@ followed by the flag in upper case with underscores. Values name a settings fiel
 differ.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any

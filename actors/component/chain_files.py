@@ -3,8 +3,6 @@
 The cluster stores the genesis hash so that a conductor does not have to load the execution code to compute it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from hashlib import sha256
@@ -41,7 +39,7 @@ def read_genesis_hash(given: str, genesis_path: str) -> bytes:
             chain = read_json(path)
             found = chain["genesis_hash"] if path.name == CHAIN_FILE else _nested_field(chain, "genesis", "l2", "hash")
             return to_bytes(found, 32, "genesis_hash")
-        except (OSError, ValueError, LookupError, TypeError):
+        except OSError, ValueError, LookupError, TypeError:
             continue
     raise ValueError(
         f"genesis block hash not found: pass --genesis-hash or a rollup.json, or put a {CHAIN_FILE} next to "
@@ -55,7 +53,7 @@ def read_chain_id(genesis_path: str) -> int:
         try:
             if found := parse_chain_id(read_json_outline(path)):
                 return found
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
     return 0
 
@@ -95,7 +93,7 @@ def read_block_time_s(data_dir: Path) -> int | float | None:
     """Return the block time of the chain in a cluster's data directory; None if it holds no chain."""
     try:
         found = read_json(data_dir / CHAIN_FILE)["block_time_s"]
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None
     return found if isinstance(found, int | float) else None
 
@@ -104,7 +102,7 @@ def read_start_time(genesis_path: str) -> int:
     """Return the Unix time at which the block schedule starts, from `chain.json`; 0 if absent."""
     try:
         return parse_uint(read_json(Path(genesis_path).with_name(CHAIN_FILE))["begins_at"], "begins_at")
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return 0
 
 
@@ -140,7 +138,7 @@ def read_cluster_identity(directory: Path) -> ChainIdentity:
         chain = read_json(directory / CHAIN_FILE)
         genesis_hash = data(to_bytes(chain["genesis_hash"], 32))
         return ChainIdentity(str(parse_chain_id(chain) or ""), genesis_hash, str(chain.get("run", "")))
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return UNKNOWN_CHAIN
 
 
@@ -158,7 +156,7 @@ def read_cluster_run_id(directory: Path) -> bytes:
     """Return the run id from the `chain.json` in a cluster's data directory; empty if it cannot be read."""
     try:
         return derive_run_id(read_json(directory / CHAIN_FILE))
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return b""
 
 

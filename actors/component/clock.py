@@ -4,8 +4,6 @@ After the wall clock jumps (an NTP correction, a briefly paused host), this cloc
 the two agree. Each process slews independently, so a jump that affects all of them is absorbed by all at the same rate.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """The argument parser and the help formatter shared by all commands."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Collection, Sequence

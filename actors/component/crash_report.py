@@ -5,8 +5,6 @@ database, the chain store is therefore marked for repair. Any other death may be
 was building with (`transaction_crashes`).
 """
 
-from __future__ import annotations
-
 import faulthandler
 import os
 from collections.abc import Mapping

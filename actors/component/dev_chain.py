@@ -5,8 +5,6 @@ or whose genesis lacks the key; without it, rollup-boost asks its fallback EL.
 Only actors know it: they give their cores another clock, or other times.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Any
 
@@ -23,7 +21,7 @@ def is_dev_genesis_file(path: str) -> bool:
     """Return whether the file is a development chain's genesis; False if it is missing or is something else."""
     try:
         return is_dev_genesis(read_json_outline(path))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

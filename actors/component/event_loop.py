@@ -5,8 +5,6 @@ a hundred tracebacks and sets a hundred timers for each further attempt. It has 
 module overrides the private `_accept_connection`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import math

@@ -1,7 +1,5 @@
 """How a process reports an event, such as a stall of its own event loop, to the recorder of its host."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable

@@ -14,18 +14,14 @@ controls a process through files in DIRECTORY:
 The chain store's fault points are in `actors/execution/store/fault_points.py`.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import ParamSpec
 
 from flashblocks.actors.component.fault_times import record_own_fault
 
-P = ParamSpec("P")
 FAULT_POINTS_VARIABLE = "FLASHBLOCKS_FAULT_POINTS"
 HOST_DIRECTORY = "fault-points"  # in the run directory of a host that allows faults
 BLOCK_LOOP = "block-loop"
@@ -131,7 +127,7 @@ class FaultParameter:
             self._read_at = now
             try:
                 self._value = float(self._path.read_text())
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 self._value = 0.0
         return self._value
 
@@ -151,7 +147,7 @@ def with_clock_offset(clock: Callable[[], float], offset_s: FaultParameter) -> C
     return lambda: clock() + offset_s.read()
 
 
-def with_sync_delay(sync: Callable[P, None], delay_s: FaultParameter) -> Callable[P, None]:
+def with_sync_delay[**P](sync: Callable[P, None], delay_s: FaultParameter) -> Callable[P, None]:
     """Return `sync` delayed by the current value of `delay_s`. A busy disk does not delay writes to the page cache."""
 
     def sync_slowly(*args: P.args, **kwargs: P.kwargs) -> None:

@@ -4,8 +4,6 @@ The injector writes them to the run directory, and the new leader's conductor re
 monotonic clock, so a multi-host cluster records them on every host.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 
@@ -55,5 +53,5 @@ def read_fault_times(group: str) -> list[float]:
 def _read(run_dir: Path, group: str) -> list[float]:
     try:
         return [float(word) for word in (run_dir / f"{FILE_PREFIX}{group}").read_text().split()]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []

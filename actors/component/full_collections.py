@@ -4,8 +4,6 @@ Closed connections and failed requests leave reference cycles. Python's own sche
 those cycles pile up for hours in a quiet process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

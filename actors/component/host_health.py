@@ -1,7 +1,5 @@
 """Detection of an overloaded host, a used-up CPU quota or a full disk, to explain why a component is slow."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Parsing of log level names, accepting geth's, Rust's and Python's spellings in any letter case."""
 
-from __future__ import annotations
-
 from typing import Final
 
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")

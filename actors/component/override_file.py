@@ -4,8 +4,6 @@ That group's conductor writes it into its own directory. ``flashblocks up`` copi
 then wait for that group. It is beside the Raft log, because it describes the blocks that follow this log.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

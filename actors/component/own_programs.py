@@ -1,7 +1,5 @@
 """Finds the programs of this Python environment, and names them in commands that a user will paste."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import sysconfig

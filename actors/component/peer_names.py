@@ -1,7 +1,5 @@
 """The names of a cluster's components by their URLs, for spans and logs. Settings have only the URLs."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from pathlib import Path
 
@@ -37,7 +35,7 @@ def find_peer_name(url: str) -> str | None:
     path = run_dir / ENDPOINTS_FILE
     try:
         return _read_names(path, path.stat().st_mtime_ns).get(url)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
 
 

@@ -1,7 +1,5 @@
 """Lifecycle of one component, in a standalone process or a Ray worker: create it by name, run it, shut it down."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import importlib

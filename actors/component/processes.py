@@ -1,7 +1,5 @@
 """Whether another process on this machine is running, and a wait for its exit."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
@@ -19,7 +17,7 @@ async def wait_for_exit(pid: int) -> None:
         descriptor = os.pidfd_open(pid)
     except ProcessLookupError:
         return
-    except (AttributeError, OSError):  # Python built for older kernels (such as conda-forge's), or a kernel before 5.3
+    except AttributeError, OSError:  # Python built for older kernels (such as conda-forge's), or a kernel before 5.3
         while is_alive(pid):  # noqa: ASYNC110
             await asyncio.sleep(EXIT_POLL_S)
         return
@@ -82,5 +80,5 @@ def read_parent_pid(pid: int) -> int:
 def _read_status(pid: int) -> str:
     try:
         return str(psutil.Process(pid).status())
-    except (psutil.Error, OSError, ValueError):  # ValueError: the pid is negative
+    except psutil.Error, OSError, ValueError:  # ValueError: the pid is negative
         return str(psutil.STATUS_DEAD)

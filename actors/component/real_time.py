@@ -4,21 +4,17 @@ A test may replace the functions of `time` with mocks, freezegun also replaces e
 time-machine changes the functions themselves. These clocks call the C library instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import threading
 import time as standard_time
 from collections.abc import Coroutine
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 HEARTBEAT_S = 0.1
 STEP_S_MAX = 0.25
 """The most that a `RealTimeLoop`'s clock advances between two readings. The rest of a longer step was a stall."""
-
-T = TypeVar("T")
 
 
 class _Timespec(ctypes.Structure):
@@ -73,7 +69,7 @@ def sleep(seconds: float) -> None:
     threading.Event().wait(seconds)
 
 
-def run(coroutine: Coroutine[Any, Any, T]) -> T:
+def run[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine as `asyncio.run` does, on a `RealTimeLoop`."""
     with asyncio.Runner(loop_factory=RealTimeLoop) as runner:
         return runner.run(coroutine)

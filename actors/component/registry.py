@@ -1,7 +1,5 @@
 """Registry of component names and their implementing classes, readable without importing any component."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 PROGRAM_KEY = "program"

@@ -3,8 +3,6 @@
 `flashblocks restore` does not know how many components there will be, so it writes one copy next to the genesis file.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from functools import partial

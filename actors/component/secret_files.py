@@ -5,8 +5,6 @@ suffixes `.next` and `.previous`, which exist during a rotation. It rereads the 
 `REFRESH_S` after the last reading, so a change needs no acknowledgement, not even from a process that is suspended.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import time
@@ -71,7 +69,7 @@ class _SecretFile:
         path = f"{self._path}{suffix}"
         try:
             return (self._read(Path(path)),) if os.path.exists(path) else ()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             if os.path.exists(path):
                 raise
             return ()  # removed just now

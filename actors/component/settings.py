@@ -5,13 +5,11 @@ rejects unknown keys with a suggestion, and resolves upstream names (see `aliase
 from the environment themselves.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from types import UnionType
-from typing import Annotated, Any, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -25,8 +23,6 @@ from flashblocks.actors.component.urls import strip_url
 from flashblocks.wire.forwarded_for import EXCLUDED_PREFIX, AddressAllowlist
 from flashblocks.wire.host_port import PORT_MAX, split_host_port
 from flashblocks.wire.named_values import unique_dict
-
-T = TypeVar("T", bound=msgspec.Struct)
 
 _Port = Annotated[int, msgspec.Meta(ge=0, le=PORT_MAX)]
 
@@ -51,7 +47,7 @@ def invalid_setting(field: str) -> Iterator[None]:
         raise SettingsError(f"{flag_name(field)}: {error}") from None
 
 
-def load(settings_type: type[T], values: Mapping[str, Any]) -> T:
+def load[T: msgspec.Struct](settings_type: type[T], values: Mapping[str, Any]) -> T:
     """Build a settings struct from `values`, converting strings to the field types.
 
     Raises:

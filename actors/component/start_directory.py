@@ -4,8 +4,6 @@ That directory may be deleted or renamed, so they run in `ROOT`, with absolute p
 only from `START_VARIABLE`, against which they resolve the relative paths in a user's settings and command lines.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

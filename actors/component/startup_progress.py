@@ -1,7 +1,5 @@
 """Progress of long work before a component serves, such as a migration: in its log, and in a file for the cluster."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -62,5 +60,5 @@ def read_progress(directory: Path) -> StartupProgress | None:
     """Return the progress that a process reports in `directory`, or None."""
     try:
         return msgspec.json.decode((directory / PROGRESS_FILE).read_bytes(), type=StartupProgress)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None

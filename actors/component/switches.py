@@ -4,12 +4,10 @@ Each component keeps its switches in one small JSON file in its data directory. 
 differ from their defaults, and is absent if none does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from pathlib import Path
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -30,14 +28,11 @@ class Switches(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
     """Base class of a component's switches. Every field has a default, which means "not set"."""
 
 
-S = TypeVar("S", bound=Switches)
-
-
 class SwitchNotSaved(RpcError):
     """A switch is in effect, but could not be written to disk."""
 
 
-class SwitchStore(Generic[S]):
+class SwitchStore[S: Switches]:
     """The current switches of one component, loaded from `data_dir`. An empty `data_dir` stores nothing.
 
     Raises:
@@ -85,7 +80,7 @@ class SwitchStore(Generic[S]):
             self._saved = switches
 
 
-def _load(kind: type[S], path: Path) -> S:
+def _load[S: Switches](kind: type[S], path: Path) -> S:
     try:
         return msgspec.convert(read_json(path), kind)
     except FileNotFoundError:

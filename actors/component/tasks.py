@@ -1,7 +1,5 @@
 """Background tasks of an actor: spawned at any time and cancelled together. A failing task stops the actor."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any

@@ -1,7 +1,5 @@
 """Print text for a reader at a terminal, which would otherwise break long lines inside words."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

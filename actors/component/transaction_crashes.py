@@ -3,8 +3,6 @@
 A failing disk costs only the memory of earlier processes, so these functions ignore its errors.
 """
 
-from __future__ import annotations
-
 import mmap
 import time
 from contextlib import suppress

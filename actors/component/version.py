@@ -1,7 +1,5 @@
 """The version that every component reports in its status."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

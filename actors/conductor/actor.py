@@ -3,8 +3,6 @@
 This module connects the sans-I/O logic in `flashblocks.conductor` and `flashblocks.replicated_state` to sockets.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

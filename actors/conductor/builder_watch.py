@@ -4,8 +4,6 @@ rollup-boost forwards each block once, and op-rbuilder keeps its newest blocks o
 catches up after a restart. Upstream's rollup-boost reports that, or a dead builder, up to a minute late.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

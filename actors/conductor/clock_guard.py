@@ -1,7 +1,5 @@
 """Keeps a wrong clock from leading, and from committing blocks that every later leader would have to wait for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

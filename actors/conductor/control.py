@@ -1,7 +1,5 @@
 """The I/O driver of the conductor's core: turns I/O into events and executes the resulting actions."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

@@ -1,7 +1,5 @@
 """Name the failed component, and the reason, when this leader's control loop gives up leadership."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 
@@ -65,7 +63,7 @@ class Diagnosis:
                 await client.call("eth_blockNumber", timeout_s=PROBE_S_MAX)
             else:
                 await client.get("/healthz", PROBE_S_MAX)
-        except (RpcNoResponse, RpcRejected):
+        except RpcNoResponse, RpcRejected:
             return
         self._unanswered.discard(component)
 

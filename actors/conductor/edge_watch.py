@@ -1,7 +1,5 @@
 """Probe the edge's links to this group, and have the peers probe theirs when `flashblocks.conductor.edge` asks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The Engine API calls of the commit path, at this group's rollup-boost. Each returns the event with its result."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -3,8 +3,6 @@
 An error message ends with "try again" if the same call may succeed later.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

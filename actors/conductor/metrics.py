@@ -1,7 +1,5 @@
 """The conductor's Prometheus metrics: op-conductor's names and labels, plus a few additional ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from prometheus_client import CollectorRegistry, Gauge, Histogram

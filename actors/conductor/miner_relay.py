@@ -5,8 +5,6 @@ latest call of each method to the other conductors, which do the same. The lates
 because any conductor must accept these calls, with or without a quorum.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

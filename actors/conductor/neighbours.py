@@ -1,7 +1,5 @@
 """Checks that upstream's programs in this group have the APIs and settings that the conductor needs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The conductor's JSON-RPC client for its op-node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -129,7 +127,7 @@ class OpNodeClient:
         try:
             block = self._rollup_config["genesis"]["l2"]
             return int(block["number"]), to_bytes(block["hash"], 32)
-        except (TypeError, KeyError, ValueError):
+        except TypeError, KeyError, ValueError:
             return None
 
     def payload_version(self, timestamp: int) -> int:
@@ -183,7 +181,7 @@ class OpNodeClient:
         """Return whether the op-node is sequencing, or None if it does not respond."""
         try:
             return bool(await self.client.call("admin_sequencerActive"))
-        except (RpcRejected, RpcNoResponse):
+        except RpcRejected, RpcNoResponse:
             return None
 
     async def push_block(

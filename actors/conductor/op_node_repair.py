@@ -1,7 +1,5 @@
 """Repairs of an op-node: leaving a discarded branch, and the backfill and rewind that upstream's binaries lack."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

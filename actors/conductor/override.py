@@ -1,7 +1,5 @@
 """The I/O of a leader override, whose steps `flashblocks.conductor.override` decides: the Raft log, and the logging."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

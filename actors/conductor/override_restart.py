@@ -5,8 +5,6 @@ the state at the op-node's head, as if the operator had cleared the override: th
 quorum commits its blocks as after any override.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress

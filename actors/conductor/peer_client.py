@@ -1,7 +1,5 @@
 """The clients with which a conductor calls its peers."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from functools import wraps
@@ -28,7 +26,7 @@ class PeerConnection:
         """Call a method and return its result. Raises RpcRejected or RpcNoResponse."""
         try:
             return await self._call(method, params, timeout_s)
-        except (RpcRejected, RpcOtherChain):  # a stale name may have led to another program, or to another chain
+        except RpcRejected, RpcOtherChain:  # a stale name may have led to another program, or to another chain
             await self.close_if_idle()
             raise
 

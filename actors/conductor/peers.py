@@ -1,7 +1,5 @@
 """Poll the other conductors for their groups' health, so that a suitable successor can be chosen."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping

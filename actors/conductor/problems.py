@@ -1,7 +1,5 @@
 """The entries of a conductor's `problems` that concern its group's state, the voters and its callers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import wraps

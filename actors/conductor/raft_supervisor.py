@@ -5,8 +5,6 @@ this one does not sequence. The supervisor logs the problem, waits for free spac
 process. Exiting would not help: Ray would keep restarting the process on the same full disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

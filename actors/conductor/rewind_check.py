@@ -9,8 +9,6 @@ The rewinds for an orphaned L1 origin, an invalid open block and the end of an o
 refusal would leave the chain stalled.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`conductor_rewind`: rewind the committed chain to an earlier block, for operators and development chains."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flashblocks.actors.conductor.control import ControlLoop

@@ -1,7 +1,5 @@
 """The conductor's queries of rollup-boost's health and execution mode."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

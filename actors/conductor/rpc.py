@@ -3,8 +3,6 @@
 Names, parameters, results and error messages match op-conductor's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

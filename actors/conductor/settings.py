@@ -1,7 +1,5 @@
 """The conductor's settings."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,7 +1,5 @@
 """Checks that the block after which the Raft log starts is on the op-node's chain. Otherwise no block can follow it."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

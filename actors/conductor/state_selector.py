@@ -1,7 +1,5 @@
 """Select the state in effect: Raft's replicated state, or the standalone copy during a leader override."""
 
-from __future__ import annotations
-
 from flashblocks.actors.conductor.clock_guard import ClockGuard
 from flashblocks.conductor.events import RaftStatus
 from flashblocks.conductor.successors import Voter

@@ -1,7 +1,5 @@
 """The conductor's outgoing frames, with tracing and the fault points at which a drill may kill the process."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The conductor's operator switches."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The conductor's tracing: turns state changes and leadership changes into spans."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The fallback EL and the builder are both this client, with different payload sou
 together.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """An execution client's era, which counts the chain's rewinds, and what a new era means for its pool."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 
 from flashblocks.wire.payload_id import is_earlier_era

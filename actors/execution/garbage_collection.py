@@ -6,8 +6,6 @@ generations are collected after each block, and in between only after very many 
 `FullCollections`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

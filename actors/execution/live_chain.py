@@ -7,14 +7,12 @@ State with a life cycle of its own is in `Eras` (from rewind to rewind), `OpenBl
 `StoreMaintenance` (from a failed write to the next stored block).
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
@@ -50,8 +48,6 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import StageRecorder
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.payload_id import payload_era
-
-T = TypeVar("T")
 
 BAD_BLOCKS_KEPT = 10
 MAINTENANCE_INTERVAL_S = 1.0
@@ -410,7 +406,7 @@ class LiveChain:
         """Return whether op-node has asked this client to build the head or its child."""
         return self.building_number is not None and self.building_number >= self.chain.head.number
 
-    async def run_in_chain_thread(self, work: Callable[[], T]) -> T:
+    async def run_in_chain_thread[T](self, work: Callable[[], T]) -> T:
         """Run `work` now: this chain is changed on the event loop."""
         return work()
 

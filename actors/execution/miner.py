@@ -1,7 +1,5 @@
 """The `miner_` methods of an execution client, with which an operator or op-batcher limits what goes into blocks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

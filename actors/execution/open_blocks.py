@@ -1,7 +1,5 @@
 """Which of the blocks that an execution client follows by flashblocks may still be sealed."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from flashblocks.actors.execution.eras import Eras

@@ -1,7 +1,5 @@
 """Add forwarded transactions to the pool, one batch at a time: decode them, then trust or recover their senders."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The options that the builder and the fallback EL share."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,20 +1,17 @@
 """Run step generators cooperatively, yielding to the event loop between steps."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from flashblocks.execution.chain.flashblock_executor import Steps
 from flashblocks.execution.pool.pool import LONG_RUNNING_GAS_MIN
 
 __all__ = ["StepRunner", "Steps", "as_single_step", "run_in_slices"]
 
-T = TypeVar("T")
 
 SLICE_S = 0.010  # yield to the event loop after this much work
 NICENESS = 10  # for low-priority work
@@ -29,7 +26,7 @@ def _lower_thread_priority() -> None:
 _LOW_PRIORITY_EXECUTOR = ThreadPoolExecutor(1, thread_name_prefix="behind", initializer=_lower_thread_priority)
 
 
-async def run_in_slices(steps: Steps[T], *, low_priority: bool = False) -> T:
+async def run_in_slices[T](steps: Steps[T], *, low_priority: bool = False) -> T:
     """Run a step generator and return its result, yielding to the event loop every few milliseconds.
 
     Args:
@@ -52,21 +49,21 @@ async def run_in_slices(steps: Steps[T], *, low_priority: bool = False) -> T:
             paused = loop.time()
 
 
-class _Finished(Generic[T]):
+class _Finished[T]:
     """The result of a finished generator, wrapped because StopIteration cannot propagate out of a future."""
 
     def __init__(self, result: T) -> None:
         self.result = result
 
 
-def _advance(steps: Steps[T]) -> tuple[_Finished[T] | None, int | None]:
+def _advance[T](steps: Steps[T]) -> tuple[_Finished[T] | None, int | None]:
     try:
         return None, next(steps)
     except StopIteration as finished:
         return _Finished(finished.value), None
 
 
-def as_single_step(work: Callable[[], T]) -> Steps[T]:
+def as_single_step[T](work: Callable[[], T]) -> Steps[T]:
     """Wrap a function as a step generator that never yields."""
     return work()
     yield

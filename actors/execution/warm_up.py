@@ -3,8 +3,6 @@
 A client that starts building or validating must not pay that in its first block, which has deadlines.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -3,8 +3,6 @@
 If the binary exits, the actor fails, and Ray restarts both. If the actor is killed, the kernel kills the binary.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
@@ -162,7 +160,7 @@ class ExternalBinary:
             return command
         try:
             result = subprocess.run([command[0], "--help"], capture_output=True, timeout=HELP_S_MAX, check=False)
-        except (OSError, subprocess.TimeoutExpired):
+        except OSError, subprocess.TimeoutExpired:
             return command  # starting the binary will report the problem
         help_text = (result.stdout + result.stderr).decode(errors="replace")
         unknown = tuple(f"{flag}=" for flag in self._program.if_known if flag not in help_text)

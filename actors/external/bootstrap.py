@@ -4,8 +4,6 @@ The first op-conductor starts alone and paused. This automates the steps in op-c
 up`.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

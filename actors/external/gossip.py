@@ -1,7 +1,5 @@
 """Static libp2p peering for upstream op-nodes, using identities derived from the group index."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Jaeger's memory holds a fixed number of traces and evicts the oldest, which unde
 would keep everything, but at 100 tx/s it costs a seventh of a core and 30 MB of disk a minute.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import OrderedDict

@@ -3,8 +3,6 @@
 Jaeger keeps traces only in memory. It gets the newest that fit, oldest first, and so evicts them in the usual order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

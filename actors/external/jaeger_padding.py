@@ -4,8 +4,6 @@ Jaeger's memory store counts traces, not bytes, and a block's trace is about twe
 The store is sized for transactions, and every block is followed by empty traces that make up the difference.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The output of an external binary. It passes through the log's queue, so the binary never waits for the disk."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import suppress

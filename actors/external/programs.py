@@ -9,8 +9,6 @@ Upstream conductors do not distribute blocks, so their op-nodes gossip (`{p2p_â€
 cluster and adds the others (`{founds}`, `flashblocks.actors.external.bootstrap`).
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable, Mapping, Sequence

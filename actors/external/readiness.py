@@ -1,7 +1,5 @@
 """Readiness probe for the dependencies of upstream binaries, which exit if those are down at startup."""
 
-from __future__ import annotations
-
 import asyncio
 
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
@@ -20,7 +18,7 @@ async def wait_until_ready(probe: str, platform: Platform = REAL_PLATFORM) -> No
                 try:
                     if await client.call(method):
                         return
-                except (RpcRejected, RpcNoResponse):
+                except RpcRejected, RpcNoResponse:
                     continue
             await asyncio.sleep(POLL_INTERVAL_S)
     finally:

@@ -6,8 +6,6 @@ Connections to the left address are forwarded to the right one. While the target
 the binary were down.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable
@@ -34,7 +32,7 @@ async def serve(listen: str, target: str, *, is_allowed: Callable[[str], bool] =
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
                 target_reader, target_writer = await asyncio.open_connection(*split_host_port(target))
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             writer.transport.abort()
             return
         readers = {reader, target_reader}

@@ -1,7 +1,5 @@
 """The fallback EL, in op-geth's role: validates the builder's flashblocks, and builds when the builder is down."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated, Any
 

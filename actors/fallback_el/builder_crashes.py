@@ -4,8 +4,6 @@ The fallback EL takes over at once, with the same transactions and the same EVM.
 it leaves such a transaction to the builders, which include it or drop it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

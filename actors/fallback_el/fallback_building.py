@@ -1,7 +1,5 @@
 """Fallback building: the fallback EL builds flashblocks from its own pool, on top of those it has followed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

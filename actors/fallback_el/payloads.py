@@ -1,7 +1,5 @@
 """The fallback EL's payload source: the forced transactions, then the best-paying ones until getPayload is called."""
 
-from __future__ import annotations
-
 import asyncio
 
 from flashblocks.actors.execution.engine_api.payload_source import UnknownPayload

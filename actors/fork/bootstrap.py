@@ -1,7 +1,5 @@
 """Prepare a fork of a live chain: pin a block, fetch the state that every block needs, and build the genesis."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Run queries against a live chain's RPC endpoints. `flashblocks.fork.queries` and `.pacing` make the decisions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from pathlib import Path

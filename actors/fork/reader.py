@@ -4,8 +4,6 @@ A process finds its configuration in `fork.json` next to its genesis file. Only 
 its URLs may contain API keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

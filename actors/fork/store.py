@@ -3,8 +3,6 @@
 Entries are immutable, so writing one again writes the same value. SQLite serializes concurrent writers.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
@@ -55,7 +53,7 @@ def cached_blocks(root: Path) -> list[PinnedBlock]:
         try:
             block = orjson.loads(path.read_bytes())
             found.append((path.stat().st_mtime, parse_pinned_block(int(block["chainId"], 16), block)))
-        except (OSError, ValueError, KeyError, WireError):
+        except OSError, ValueError, KeyError, WireError:
             continue  # skip an incomplete or corrupt cache entry
     return [block for _, block in sorted(found, key=lambda one: one[0])]
 
@@ -126,7 +124,7 @@ class SharedPacer:
             row = self._lock().execute("SELECT state FROM pacers WHERE endpoints = ?", (self._key,)).fetchone()
             if row is not None:
                 self.latest = msgspec.msgpack.decode(row[0], type=Pacer)
-        except (sqlite3.Error, OSError):
+        except sqlite3.Error, OSError:
             self.close()
         except msgspec.DecodeError:
             pass  # written by another release, and replaced below

@@ -1,7 +1,5 @@
 """HTTP to a fork's endpoints. A public one is reached through the proxy of HTTP_PROXY, HTTPS_PROXY and NO_PROXY."""
 
-from __future__ import annotations
-
 import os
 import time
 from email.utils import parsedate_to_datetime
@@ -79,5 +77,5 @@ def _parse_retry_after(header: str) -> float:
             if header.replace(".", "", 1).isdecimal()
             else max(0.0, parsedate_to_datetime(header).timestamp() - time.time())
         )
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0.0

@@ -5,8 +5,6 @@ and to learn what runs there. The spec is also stored in the data directory, so 
 The agent's only decision is to recreate a controller that `ray.kill` removed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib
@@ -279,14 +277,14 @@ class HostAgent:
         for directory in directories or (self._run_dir, self._data_dir):
             try:
                 found.append(msgspec.json.decode((directory / SPEC_FILE).read_bytes(), type=ClusterSpec))
-            except (OSError, msgspec.DecodeError):
+            except OSError, msgspec.DecodeError:
                 continue
         return newest_spec(found, self._marker)
 
     def _read_state(self) -> RunState | None:
         try:
             return msgspec.json.decode((self._run_dir / STATE_FILE).read_bytes(), type=RunState)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return None
 
 

@@ -3,8 +3,6 @@
 EC2 applies ``node_config`` only to a new instance. Without them, the next edit of the head would replace it.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 from pathlib import Path
@@ -18,7 +16,7 @@ def protect_head(config_path: Path) -> str:
         config = json.loads(config_path.read_bytes())  # as `ray up` writes it
         node_config = config["available_node_types"][config["head_node_type"]]["node_config"]
         provider = config["provider"]
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         return ""  # Ray reports a file that it cannot use
     wanted = [name for name in PROTECTIONS if node_config.get(name)]
     if provider.get("type") != "aws" or not wanted:

@@ -3,8 +3,6 @@
 A host is one that has an agent. Ray on the head knows them, so the relay needs neither the controller nor a file.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager, closing, suppress

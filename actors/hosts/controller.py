@@ -8,8 +8,6 @@ only makes ``endpoints.json`` stale. It restarts a running component only when a
 Its Ray actor name, log file, progress events and JSON keys use the name "keeper".
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """HTTP client that fetches ``endpoints.json`` from the controller of a multi-host cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

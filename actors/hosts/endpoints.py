@@ -1,7 +1,5 @@
 """Builds ``endpoints.json`` for a multi-host cluster, including the list of ports to open in a firewall."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any

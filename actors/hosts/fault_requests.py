@@ -1,7 +1,5 @@
 """The way of a fault's requests from its injector through Ray to the holders on the hosts."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import socket

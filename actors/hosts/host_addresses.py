@@ -1,7 +1,5 @@
 """This host's IP addresses, and those of other hosts' names."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 

@@ -1,7 +1,5 @@
 """The events of lost hosts. The controller notices them, and an agent notices the loss of the controller's own."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass

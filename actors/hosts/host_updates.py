@@ -3,8 +3,6 @@
 The relay runs them, so they work with agents and a controller of any release.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -37,7 +35,7 @@ def read_head_setup(name: str, pythons: Sequence[str]) -> Any:
     if ray_cluster.own_address() in heads:  # its Ray has just restarted, and may be slow to run a task
         try:
             return _make_setup_reader()(pythons)
-        except (OSError, RuntimeError):  # this user has no usable home directory, as in some containers
+        except OSError, RuntimeError:  # this user has no usable home directory, as in some containers
             return None
     return next(iter(read_setups(name, heads, pythons).values()), None)
 

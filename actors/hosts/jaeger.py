@@ -5,8 +5,6 @@ A new Jaeger is empty, until the hosts' agents have sent it their traces again.
 Jaeger listens on loopback, and `CollectorRelay` passes it the hosts' spans.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """Give the head's new Jaeger the earlier blocks and transactions of every host."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

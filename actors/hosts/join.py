@@ -6,8 +6,6 @@
 with ``state.json`` and finally ``endpoints.json``. It leaves no process running on the local machine.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Sequence

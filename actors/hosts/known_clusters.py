@@ -1,7 +1,5 @@
 """The multi-host clusters that this host has taken part in, so that it can find them after a reboot and without Ray."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

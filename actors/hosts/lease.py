@@ -1,7 +1,5 @@
 """The controller's lease, which lets one operation at a time change a multi-host cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Decides which hosts ``flashblocks up --wait`` still waits for."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from flashblocks.actors.cluster.placement import EDGE, Host

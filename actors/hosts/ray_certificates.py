@@ -4,8 +4,6 @@ The token determines a certificate authority (HKDF-SHA256; P-256, because gRPC d
 derives it, and has it sign a certificate for the host's own addresses and a fresh key. Certificates do not expire.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable
 from ipaddress import ip_address

@@ -5,8 +5,6 @@ gives every node: a host that returns gets its actors back, and they never move 
 share a placement group (STRICT_PACK).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -15,7 +13,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import ray
@@ -43,8 +41,6 @@ from flashblocks.actors.hosts.agent import HostAgent, delivered_file_name
 from flashblocks.actors.hosts.host_addresses import resolve
 from flashblocks.actors.hosts.spec import CONTROLLER_NAME, ClusterSpec
 from flashblocks.actors.local.ray_cluster import component_job_config
-
-T = TypeVar("T")
 
 PIN_AMOUNT = 0.001  # resource amount that pins an actor to a node, small enough never to run out
 ACTOR_CONCURRENCY = 2  # lets an actor respond to `info` while `stop` is waiting
@@ -503,7 +499,7 @@ def check_collector_from(addresses: Collection[str], variables: Mapping[str, str
     return ask_hosts(addresses, check, variables, timeout_s, max_calls=1)  # no actor inherits that environment
 
 
-def ask_hosts(
+def ask_hosts[T](
     addresses: Collection[str], read: Callable[[T], Any], argument: T, timeout_s: float, max_calls: int = 0
 ) -> dict[str, Any]:
     """Run *read* as a task on each of the hosts *addresses*, and return the results that arrive in time."""

@@ -3,8 +3,6 @@
 `actors/hosts/ray_watchdog.py` runs the command and keeps Ray running.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Finds out whether Ray's connections are encrypted, without sending the token."""
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import socket

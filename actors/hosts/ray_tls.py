@@ -5,8 +5,6 @@ at every start of Ray, and never goes back from TLS to plain with the same head.
 that choice and their own certificates.
 """
 
-from __future__ import annotations
-
 import shlex
 import ssl
 from collections.abc import Mapping
@@ -118,7 +116,7 @@ class NodeTls:
     def _read_record(self) -> ModeRecord | None:
         try:
             return msgspec.json.decode(self._record.read_bytes(), type=ModeRecord)
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             return None
 
     @staticmethod

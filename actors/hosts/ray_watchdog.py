@@ -9,8 +9,6 @@ and restarts Ray. The exception is a head without GCS storage, which would not r
 stop all actors. Its GCS is left running for as long as it lives.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

@@ -5,8 +5,6 @@
 A reboot clears them. An agent restores the directory of its own host, but the head has no agent.
 """
 
-from __future__ import annotations
-
 import msgspec
 import orjson
 

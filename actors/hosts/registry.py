@@ -3,8 +3,6 @@
 The registry does no I/O: it takes reports and returns events. Components on an unreachable host count as not running.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -6,8 +6,6 @@ It holds the controller's lease for the operation HOLDER, and exits when the com
 With an empty HOLDER, it takes no lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

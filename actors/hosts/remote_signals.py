@@ -9,8 +9,6 @@ It reads lines of "ADDRESS PID SIGNAL [GROUP]" and prints "1" or "0" for each. E
 With the ADDRESS "-", that is all. It also runs a `FaultForwarder` at SOCKET.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

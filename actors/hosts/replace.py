@@ -4,8 +4,6 @@ The next version of the spec goes to the agents, from which the running componen
 of any release restarts when a host reports a newer spec, and adopts it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

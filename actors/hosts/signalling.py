@@ -1,7 +1,5 @@
 """Send signals to a cluster's processes, on this machine or on the remote hosts of a multi-host cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

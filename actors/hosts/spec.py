@@ -4,8 +4,6 @@ Ports, addresses and settings are pure functions of the spec, so a controller th
 the cluster.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path

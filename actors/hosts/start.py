@@ -4,8 +4,6 @@ The interface matches `actors/local/start.py`, so ``flashblocks up`` handles bot
 calls run in subprocesses: `join.py`, `teardown.py` and `rediscover.py` in this package.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable, Collection, Mapping

@@ -5,8 +5,6 @@
 The WORKERs are those of the launcher file. Prints one JSON object with the hosts that have stopped, and the others.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -6,8 +6,6 @@ Prints one JSON object with the number of actors stopped, the hosts cleaned, the
 other clusters.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ authoritative. Once the chain has been rewound, a client may be on a discarded b
 whose hashes the stream has announced.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Sequence

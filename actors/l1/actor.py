@@ -1,7 +1,5 @@
 """The simulated L1 node: serves the Ethereum RPC methods that op-node and a batcher need, from `flashblocks.l1`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

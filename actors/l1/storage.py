@@ -3,8 +3,6 @@
 The index is only a cache. If it is missing, damaged or from another L1, it is built again from the transactions.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 

@@ -1,10 +1,8 @@
 """A list of clients, one per URL, whose URLs can change while the component runs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 
 class Closeable(Protocol):
@@ -14,10 +12,7 @@ class Closeable(Protocol):
         """Close the connections."""
 
 
-Client = TypeVar("Client", bound=Closeable)
-
-
-class ClientList(Generic[Client]):
+class ClientList[Client: Closeable]:
     """The clients that `connect` creates for `urls`, in order. An iteration is not affected by `set_urls`."""
 
     def __init__(self, urls: Iterable[str], connect: Callable[[str], Client]) -> None:

@@ -7,13 +7,9 @@ If that timer runs late twice in a row, the process is starved of CPU, and so ar
 deadlines are then extended, because a call that times out and is retried would only add to their work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 SCAN_INTERVAL_S_MIN = 0.01  # limits the number of scans when many deadlines expire in quick succession
 ALIGNMENT_S = 0.5
@@ -31,7 +27,7 @@ class Deadlines:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._last_stall_s = 0.0
 
-    async def wait(self, future: asyncio.Future[T], due: float) -> T:
+    async def wait[T](self, future: asyncio.Future[T], due: float) -> T:
         """Await `future`, failing it with TimeoutError if it is still pending at `due` (event loop time)."""
         self._due[future] = due
         loop = future.get_loop()

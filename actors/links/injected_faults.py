@@ -1,7 +1,5 @@
 """The log line and the metric of each network fault that an rpc-node or a proxy injects for a client."""
 
-from __future__ import annotations
-
 from prometheus_client import CollectorRegistry, Counter
 
 from flashblocks.tracing.logs import Logger

@@ -3,8 +3,6 @@
 asyncio's IPv6 sockets never accept IPv4, so `::` takes two sockets, and no client has an IPv4-mapped address.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

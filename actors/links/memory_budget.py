@@ -4,8 +4,6 @@ At the limit, the largest connection of the address that uses the most is aborte
 clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

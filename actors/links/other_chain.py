@@ -1,7 +1,5 @@
 """The log of a client whose server turns out to belong to another chain."""
 
-from __future__ import annotations
-
 import logging
 
 from flashblocks.wire.chain_identity import ChainIdentity

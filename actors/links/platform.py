@@ -5,8 +5,6 @@ simulated network. Apart from that, actors use only asyncio. Clocks that only fe
 housekeeping are read directly.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Read a flashblock stream exactly as it arrives, without repairing gaps or dropping duplicates."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
@@ -41,7 +39,7 @@ async def stream_messages(
     on_link: Callable[[bool], None] = lambda up: None,
     on_error: Callable[[Exception], None] = lambda error: None,
     platform: Platform = REAL_PLATFORM,
-) -> AsyncGenerator[StreamMessage, None]:
+) -> AsyncGenerator[StreamMessage]:
     """Yield a stream's flashblocks, gaps and rewinds, moving to another URL when a connection is lost or stalls.
 
     An undecodable message is yielded as a WireError.

@@ -1,7 +1,5 @@
 """The life cycle of each actor of a single-machine cluster, as its pid file and its process show it."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import traceback

@@ -1,7 +1,5 @@
 """The nftables tables of link faults. Each is named after the pid of the process that holds it."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

@@ -1,7 +1,5 @@
 """Gives a user's shell or process access to the Ray instance of a running cluster. Ray is imported on first use."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, MutableMapping
 from contextlib import ExitStack

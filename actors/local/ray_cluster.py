@@ -1,7 +1,5 @@
 """All Ray calls of a single-machine cluster: start Ray, create the actors, connect to them, shut Ray down."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

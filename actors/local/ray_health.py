@@ -1,7 +1,5 @@
 """The health of Ray's essential processes on a single machine: the raylet and the GCS."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

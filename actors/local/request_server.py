@@ -1,7 +1,5 @@
 """The supervisor's server for the requests of operations, on a socket in the private run directory."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from pathlib import Path

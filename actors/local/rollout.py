@@ -1,7 +1,5 @@
 """The supervisor's part of a rollout: restarts components on request, from the installation that the request names."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Protects the files of a running single-machine cluster from cleaners of the temporary directory."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import stat

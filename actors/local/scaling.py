@@ -1,7 +1,5 @@
 """The plan, ports and files of a single-machine cluster whose size changes. The supervisor manages the actors."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

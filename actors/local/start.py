@@ -5,8 +5,6 @@ in the run directory. The supervisor monitors the starter through a liveness pip
 ``detach`` means that the starter died, and stops the cluster.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

@@ -10,8 +10,6 @@ or when its starter dies without detaching.
 processes, and `ActorMonitor` follows the actors.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -4,8 +4,6 @@ This module wires up the core in `flashblocks.op_node`. The op-node queries its 
 building, commits every payload before inserting it, and imports the payloads that the conductor sends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from typing import Any

@@ -12,8 +12,6 @@ majority of the op-nodes has been asked for the next one's deposits.
 the time drops them too, instead of spreading them again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """Execute the op-node core's actions as calls to the engine, the conductor and peers, and report results as events."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -320,7 +318,7 @@ class OpNodeDriver:
     async def _read_label(self, tag: str) -> L2BlockRef | None:
         try:
             return await self._read_block_ref(tag)
-        except (EngineRejected, WireError):
+        except EngineRejected, WireError:
             return None  # the client has no block with this label yet
 
     async def _read_block_ref(self, tag: str) -> L2BlockRef | None:

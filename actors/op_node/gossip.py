@@ -1,7 +1,5 @@
 """Send committed blocks to the other op-nodes. Needed with upstream's op-conductor, which does not distribute them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from typing import Any

@@ -3,8 +3,6 @@
 The file is only a cache. Without it, the checkpoints come from a peer or are computed in the background.
 """
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections.abc import Callable, Collection

@@ -1,7 +1,5 @@
 """op-node's RPC methods: `admin_*`, `optimism_*` and `opp2p_*` as upstream, plus our `flashblocks_*` methods."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import Any

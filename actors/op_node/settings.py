@@ -1,7 +1,5 @@
 """Settings of op-node."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

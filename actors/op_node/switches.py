@@ -1,7 +1,5 @@
 """The op-node's operator switches."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from flashblocks.actors.component.switches import Switches

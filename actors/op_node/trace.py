@@ -1,7 +1,5 @@
 """op-node's spans: sequencer steps and payload imports, each recorded in the trace of its block."""
 
-from __future__ import annotations
-
 import time
 
 from opentelemetry.trace import SpanKind

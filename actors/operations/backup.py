@@ -1,7 +1,5 @@
 """Back up a running chain: copy a follower's store and the files that define the chain, and verify the copy."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import shutil

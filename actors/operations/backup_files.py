@@ -6,8 +6,6 @@
 No Raft data is included: it names the members, and a restored cluster may have others.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Iterator

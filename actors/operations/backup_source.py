@@ -5,8 +5,6 @@ database while they are being copied, so its file grows and never shrinks again.
 command stops reading, and reads ahead into a temporary file if the command is slow.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal
@@ -134,7 +132,7 @@ def _has_space(directory: Path) -> bool:
     return shutil.disk_usage(directory).free > READ_AHEAD_FREE_BYTES_MIN
 
 
-def _read_snapshot(snapshot: DatabaseSnapshot) -> Generator[bytes, None, None]:
+def _read_snapshot(snapshot: DatabaseSnapshot) -> Generator[bytes]:
     """Yield the snapshot's content, then close it."""
     reading, writing = os.pipe()
 

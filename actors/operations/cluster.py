@@ -1,7 +1,5 @@
 """A running cluster as an operation sees it: its components, its hosts, and the process that manages them."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import socket

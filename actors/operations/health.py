@@ -1,7 +1,5 @@
 """The checks between the steps of an operation: whether a step would cost the quorum, and whether a group is back."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Set
 

@@ -1,7 +1,5 @@
 """Waits until `ray up` has given every host the head's installation. `ray up` returns when only the head has it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 

@@ -1,12 +1,10 @@
 """Read the trace files and logs of every host of a multi-host cluster, through the hosts' agents."""
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -19,8 +17,6 @@ from flashblocks.tracing.reader import Span
 from flashblocks.tracing.window import Window
 
 EVENTS_S_MAX = 10.0  # includes the connection to Ray
-
-T = TypeVar("T")
 
 
 class HostTraces:
@@ -56,7 +52,7 @@ class HostTraces:
         failed = [f"{host} sent no files: {reason}" for host, reason in sorted(self.failures.items())]
         return [*failed, *(f"{host} {note}" for host, files in periods.items() for note in files.notes)]
 
-    def _ask_all(
+    def _ask_all[T](
         self, request: str, arguments: dict[str, Any], kind: type[T], timeout_s: float = REQUEST_S_MAX
     ) -> dict[str, T]:
         """Return the response of each host that responds."""

@@ -5,8 +5,6 @@
 Loads every component and prints the `Installation` as JSON. Other releases read that, so fields may only be added.
 """
 
-from __future__ import annotations
-
 import os
 import pkgutil
 import subprocess

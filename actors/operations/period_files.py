@@ -1,7 +1,5 @@
 """The part of one host's logs and trace files that covers a period, bounded so that it fits into one message."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ The other components learn the new addresses while they run; `Rollout` restarts 
 the cluster with the target, so another run finishes an interrupted one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

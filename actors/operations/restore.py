@@ -1,7 +1,5 @@
 """Restore a backup into a new data directory, on this machine or on every host of a Ray cluster."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import time

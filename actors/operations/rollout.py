@@ -4,8 +4,6 @@ The next step is chosen from what the cluster reports, never from a stored posit
 and can be run again after an interruption.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

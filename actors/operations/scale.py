@@ -7,8 +7,6 @@ The stored size counts the groups that are being added or removed as `joining_gr
 away from the Raft membership, so a conductor that falls back on its configured peers cannot form a second quorum.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Set
 from functools import partial

@@ -4,8 +4,6 @@ Every host enters a phase, and its processes have had time to follow, before any
 read from the secrets' files, so a second run finishes an interrupted rotation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """An agent's responses with the trace files and logs of its host. `host_traces` sends the requests."""
 
-from __future__ import annotations
-
 import zlib
 from typing import Any
 

@@ -3,8 +3,6 @@
 The conductor's RPC, like op-conductor's, also transfers to a paused member, which does not sequence.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress
@@ -61,7 +59,7 @@ async def _obstacle(cluster: ClusterClient, group: Group) -> str:
     """Return why the conductor of *group* would not start its sequencer, or "" if it would."""
     try:
         return "" if await cluster.client(group.conductor.rpc).call("conductor_active") else PAUSED
-    except (RpcRejected, RpcNoResponse):
+    except RpcRejected, RpcNoResponse:
         return "does not respond"
 
 

@@ -1,7 +1,5 @@
 """The ingress's admin methods, which list the outbox and remove stuck transactions from it and from every pool."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -4,8 +4,6 @@ If the sender's account is cached or an rpc-node has checked it, the only waits 
 the journal's sync. No task or timer is created per transaction on that path: it would cost more than all the checks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterable, Sequence

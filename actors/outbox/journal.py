@@ -5,8 +5,6 @@ intact ones after it are found by their checksums. The file is compacted when mo
 after a failed write or sync.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """The recently sealed transactions on disk, so that a restarted ingress can still resend them after a rewind."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

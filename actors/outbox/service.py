@@ -4,8 +4,6 @@ The logic is in `flashblocks.ingress`. This module writes the journal, and sends
 execution client, over a link that also signals their restarts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math
@@ -13,7 +11,6 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import cache, partial
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 from prometheus_client import CollectorRegistry, Counter, Gauge
@@ -62,8 +59,6 @@ OTHER_POOLS_S_MAX = 0.3
 POOL_READ_ATTEMPTS_MAX = 3  # each time that its link comes up; a read holds up the forwarding to that pool
 NOT_TAKEN_OVER = Rejection(SERVER_ERROR, "the transaction was dropped here, or another one has its nonce")
 RELAYING_POOLS = Caller("0.0.0.0")  # they share the rate limit of one client
-
-JournalT = TypeVar("JournalT", OutboxJournal, SealedJournal)
 
 
 class OutboxService:
@@ -465,7 +460,9 @@ class OutboxService:
         elif journal.needs_compaction():
             self.compact_journal()
 
-    def _write(self, journal: JournalT | None, write: Callable[[JournalT], None]) -> None:
+    def _write[JournalT: (OutboxJournal, SealedJournal)](
+        self, journal: JournalT | None, write: Callable[[JournalT], None]
+    ) -> None:
         """Write to a journal. After a failure, its syncs fail until it has been rewritten."""
         if journal is None:
             return
@@ -572,7 +569,7 @@ class OutboxService:
             return self._execute_actions(self.outbox.on_response(self._now(), url, {}))
         try:
             outcomes = await self.pools[url].watch(target.forward(transactions, self._chain.era))
-        except (RpcNoResponse, RpcRejected):
+        except RpcNoResponse, RpcRejected:
             outcomes = None
         self._pool_responded.set()
         if self.targets.by_url.get(url) is not target:  # it was removed meanwhile

@@ -1,7 +1,5 @@
 """Client for one target pool: uses a persistent link, or batches of `eth_sendRawTransaction` without one."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque
@@ -131,7 +129,7 @@ class PoolTarget:
                     raise RpcNoResponse(f"{self.url}: only the link can carry the era")
                 else:
                     results = await self._forward_over_rpc(transactions)
-            except (RpcNoResponse, RpcRejected):
+            except RpcNoResponse, RpcRejected:
                 self.responded = False
                 raise
         self.responded = True

@@ -1,7 +1,5 @@
 """Reconnecting subscription to the builder's flashblocks, received as internal frames or as public JSON."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Pass the builder's unfinished flashblocks to the fallback EL, so that little is left to validate at the trigger."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from flashblocks.actors.component.tasks import Tasks

@@ -1,7 +1,5 @@
 """Whether rollup-boost serves a development chain. It has no genesis, so it asks its fallback EL."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected

@@ -4,8 +4,6 @@ Our own clients execute flashblocks one at a time (`/flashblocks/v1/apply`). A t
 validates the block so far with `engine_newPayload`, as the Flashblocks specification prescribes.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
@@ -118,7 +116,7 @@ class UpstreamClient:
             flashblocks = tuple(
                 (frame, decode_body(frame.body)) for frame in frames if isinstance(frame, FlashblockFrame)
             )
-        except (RpcRejected, RpcNoResponse, WireError, ValueError, TypeError):
+        except RpcRejected, RpcNoResponse, WireError, ValueError, TypeError:
             return ()
         fits = all(
             (frame.payload_id, frame.index) == (payload_id, index) for index, (frame, _) in enumerate(flashblocks)

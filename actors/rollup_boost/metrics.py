@@ -1,7 +1,5 @@
 """rollup-boost's metrics, which use upstream's names and are all exported from startup."""
 
-from __future__ import annotations
-
 from flashblocks.tracing.upstream_metrics import UpstreamMetrics
 
 METRICS_PREFIX = "rollup_boost_"

@@ -1,7 +1,5 @@
 """rollup-boost's operator switches, and the delivery of `miner_*` settings to its two execution clients."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final

@@ -5,8 +5,6 @@ Afterwards it removes the transactions from its standby and its own table, so th
 `pending` nonce no longer counts them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Sequence
 from typing import Any

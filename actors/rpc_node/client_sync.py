@@ -1,7 +1,5 @@
 """What the rpc-node reads from execution clients: their heads, sealed blocks and flashblock execution results."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
@@ -99,7 +97,7 @@ class ClientSync:
         calls = [("eth_getBlockByNumber", (name, False)) for name in ("latest", *names)]
         try:
             latest, *others = map(_parse_block_ref, await call_batch(self._peers.client(url), calls))
-        except (RpcNoResponse, RpcRejected):
+        except RpcNoResponse, RpcRejected:
             latest = None
         if latest is None:
             self._peers.deprioritize(url)
@@ -177,7 +175,7 @@ class ClientSync:
                 if await self._fetch_from(url, request) or await self._leave_deep_fork(url, request):
                     self._backfill_timeout_s = RESPONSE_S_MAX
                     return
-            except (RpcNoResponse, RpcRejected):
+            except RpcNoResponse, RpcRejected:
                 self._peers.deprioritize(url)
             except (WireError, ExecutionError) as error:
                 self._log.warning("backfill returned invalid data", url=url, error=str(error))
@@ -310,5 +308,5 @@ def _parse_block_ref(response: BatchResponse | None) -> BlockRef | None:
     block: Any = response[0] if response is not None else None
     try:
         return BlockRef(to_int(block["number"]), to_bytes(block["hash"], 32))
-    except (WireError, TypeError, KeyError):
+    except WireError, TypeError, KeyError:
         return None

@@ -1,7 +1,5 @@
 """The errors with which a `diverged` rpc-node answers, because its blocks are no longer the chain's."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 

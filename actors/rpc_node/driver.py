@@ -5,13 +5,10 @@ ticks. Its actions go into one queue, which one task executes in order: `LocalCh
 head, and `UpdatePublisher` then notifies subscriptions and waiting senders.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeVar
 
 import msgspec
 from prometheus_client import CollectorRegistry
@@ -46,8 +43,6 @@ from flashblocks.wire.keys import Secret
 from flashblocks.wire.lineage import Lineage
 from flashblocks.wire.payload_id import payload_era
 from flashblocks.wire.transactions import UNKNOWN_ERA
-
-T = TypeVar("T")
 
 TICK_S = 0.02  # while there is a gap
 IDLE_TICK_S = 0.2
@@ -277,7 +272,7 @@ class PendingDriver:
         """Return False: an rpc-node builds no blocks."""
         return False
 
-    async def run_in_chain_thread(self, work: Callable[[], T]) -> T:
+    async def run_in_chain_thread[T](self, work: Callable[[], T]) -> T:
         """Run `work` in the thread that changes the chain."""
         return await self._local.run_in_chain_thread(work)
 

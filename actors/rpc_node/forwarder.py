@@ -3,8 +3,6 @@
 A transaction may reach several of them. That does no harm, because its nonce lets the chain include it only once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from functools import partial

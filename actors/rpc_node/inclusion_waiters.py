@@ -1,7 +1,5 @@
 """RPC calls that wait for a transaction's inclusion, and the limits on their number."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterable, Iterator

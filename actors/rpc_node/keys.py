@@ -1,7 +1,5 @@
 """Signing with unlocked accounts, for tools that ask the node to sign: the ten public development accounts."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager

@@ -4,8 +4,6 @@ It may lag behind the chain: a rewind that is applied twice only costs the impor
 ahead, so the chain is synced first, and the file counts only while the block log is at least as long as it was then.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,12 +1,9 @@
 """The rpc-node's own copy of the chain, and the thread that executes transactions and modifies it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 from flashblocks.actors.execution.store.chain_loader import Genesis, open_chain
 from flashblocks.actors.execution.warm_up import load_interpreter_when_idle, warm_up
@@ -27,8 +24,6 @@ from flashblocks.rpc_node.protected_blocks import ProtectedBlocks
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.flashblock import Flashblock
 from flashblocks.wire.lineage import Lineage
-
-T = TypeVar("T")
 
 CACHED_TRANSACTIONS_MAX = 10_000  # high, because clients query this node for receipts and logs of older blocks
 PROTECTED_FILE = "protected"
@@ -228,7 +223,7 @@ class LocalChain:
         if known is not None and self.chain.state(block_hash) is None and states is not None:
             self.chain.restore_state(known, run_to_completion(states.rewind_steps(self.chain, known)))
 
-    async def run_in_chain_thread(self, work: Callable[[], T]) -> T:
+    async def run_in_chain_thread[T](self, work: Callable[[], T]) -> T:
         """Run `work` in the thread that executes blocks and changes the chain."""
         job = self._submitted_jobs = self._submitted_jobs + 1
 
@@ -244,7 +239,7 @@ class LocalChain:
     def _is_idle(self) -> bool:
         return self._finished_job == self._submitted_jobs
 
-    async def _run(self, work: Callable[[], T], *, is_brief: bool) -> T:
+    async def _run[T](self, work: Callable[[], T], *, is_brief: bool) -> T:
         if is_brief:
             await asyncio.sleep(0)  # a backlog of brief jobs must not block the event loop
         return work() if is_brief and self._is_idle else await self.run_in_chain_thread(work)

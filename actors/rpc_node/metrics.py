@@ -1,7 +1,5 @@
 """Metrics of the rpc-node's driver, under the upstream Flashblocks node's names where it has an equivalent."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

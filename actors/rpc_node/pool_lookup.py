@@ -1,7 +1,5 @@
 """Lookup of accepted transactions that are not yet sealed, by hash and by nonce, whichever node accepted them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The rpc-node's connections to the websocket-proxies."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial

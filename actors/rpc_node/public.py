@@ -1,7 +1,5 @@
 """`/public`: the rpc-node as a public endpoint, which treats all callers alike and, on request, fails as those do."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Container, Mapping
 from functools import partial
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The pending block that the rpc-node serves, and the notification of listeners about chain updates."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

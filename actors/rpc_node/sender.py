@@ -1,7 +1,5 @@
 """The rpc-node's methods for sending transactions and waiting for their receipts."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Container, Iterator, Sequence

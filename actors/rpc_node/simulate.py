@@ -1,7 +1,5 @@
 """The `eth_simulateV1` method, which only the rpc-node serves."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flashblocks.actors.execution.rpc.call_executor import CallExecutor

@@ -3,8 +3,6 @@
 It is the ingress's `OutboxService`, and reads the node's own chain. It has no timer and no link until it is needed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`eth_subscribe` over WebSocket and polled filters over HTTP. Both run emitters on the node's chain updates."""
 
-from __future__ import annotations
-
 import secrets
 from collections import Counter
 from collections.abc import Awaitable, Callable, Container

@@ -1,7 +1,5 @@
 """Filling in of missing transaction fields, for `eth_fillTransaction` and for the node's unlocked accounts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -5,8 +5,6 @@ each with its own connections. Behind a trusted proxy, the address is the forwar
 are not tracked, so none of their reads waits.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Container
 

@@ -3,8 +3,6 @@
 Its memory is bounded. It keeps counts, recent findings, and a few seconds of stream around each rule's last finding.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Feed an audit from a network's flashblock stream and from its sealed blocks, polled over JSON-RPC."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

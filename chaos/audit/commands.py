@@ -1,7 +1,5 @@
 """Run the user's `--fault` and `--recover` commands so that nothing that happens to the terminal reaches them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """A drill on any chain: it knows only a stream, an RPC node, and the user's commands that inject and undo a fault."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

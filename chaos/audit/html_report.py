@@ -1,7 +1,5 @@
 """Render an audit as a self-contained HTML page, in the style of the drill report."""
 
-from __future__ import annotations
-
 import time
 from html import escape
 from importlib.resources import files

@@ -1,7 +1,5 @@
 """Audit statistics in bounded memory: latency histograms and a timeline that coarsens as it grows."""
 
-from __future__ import annotations
-
 import math
 
 import msgspec

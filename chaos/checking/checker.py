@@ -12,8 +12,6 @@ Each rule covers a guarantee in docs/design/architecture.md (see `RULES_BY_GUARA
 Every command that gives a verdict uses these rules. What was not observed is never a violation, but a doubt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence, Set
 
 import msgspec

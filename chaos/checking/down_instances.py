@@ -1,7 +1,5 @@
 """The groups and edge components that a run went on without, and what the checker could therefore not observe."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import takewhile
 from typing import NamedTuple

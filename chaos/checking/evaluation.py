@@ -3,8 +3,6 @@
 Evaluation is a pure function, so a saved history gives the same result later and on any machine.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence, Set
 from fnmatch import fnmatchcase

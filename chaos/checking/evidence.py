@@ -1,7 +1,5 @@
 """Whether a run has enough evidence for a pass. A run without violations is inconclusive while it has a doubt."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final, Literal
 

@@ -1,7 +1,5 @@
 """The cause that each drill's failover trace must name, and the check that it does and that it covers the gap."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from fnmatch import fnmatchcase

@@ -1,7 +1,5 @@
 """How long each fault of a history was in effect, and the doubt about one that ended before it could act."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -3,8 +3,6 @@
 A sealed block survives every fault, so a fault of the leader tests preconfirmations only while some are unsealed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from itertools import groupby, pairwise

@@ -1,7 +1,5 @@
 """The traces that a result names: each failover, the block of the longest silence, and the slowest transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TypedDict
 

@@ -6,8 +6,6 @@ a block repeats its indices; the transactions of every version count.
 Results are compared in a block whose transactions are all in their places, since any other change shifts the gas.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set

@@ -1,7 +1,5 @@
 """When the recorded faults of a history held so many conductors that the others had no quorum."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from flashblocks.chaos.checking.down_instances import find_absent_groups

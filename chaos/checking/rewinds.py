@@ -4,8 +4,6 @@ A rewind discards what is above its target and older than its epoch. Streams wit
 are an rpc-node's responses, unless the history says which rewinds the node had received.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 

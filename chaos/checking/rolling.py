@@ -4,8 +4,6 @@ Events are kept by block. `update` checks the blocks that have new events, with 
 More evidence never makes the checker withdraw a violation, so each is reported as soon as it is found.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from itertools import chain, count, islice

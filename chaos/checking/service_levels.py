@@ -1,7 +1,5 @@
 """The service levels that the load's users had during a run, and whether those are within a test's limits."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import NamedTuple

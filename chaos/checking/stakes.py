@@ -4,8 +4,6 @@ A sealed block survives a failover in any design, so a run in which nothing was 
 that preconfirmations are kept.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise

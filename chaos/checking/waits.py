@@ -1,7 +1,5 @@
 """How long the load's transactions waited, from when they were due until their sender had a preconfirmation."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Sequence

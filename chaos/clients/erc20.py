@@ -1,7 +1,5 @@
 """A minimal ERC-20 token in EVM assembly for load tests. It uses real storage and events and needs no compiler."""
 
-from __future__ import annotations
-
 from flashblocks.execution.evm.assembler import assemble, selector
 from flashblocks.wire.keccak import keccak256
 

@@ -3,8 +3,6 @@
 The contracts' Vyper sources are in `contracts/`, beside their compiled form, so that a load needs no compiler.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cache

@@ -1,7 +1,5 @@
 """Add up the gas that a load's own transactions used, in blocks that may hold other senders' too."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Container, Sequence
 from itertools import groupby
@@ -52,7 +50,7 @@ class GasMeter:
         for _ in range(ATTEMPTS_MAX):
             try:
                 receipt = await self._rpc.call("eth_getTransactionReceipt", transaction)
-            except (RpcNoResponse, RpcRejected):
+            except RpcNoResponse, RpcRejected:
                 receipt = None
             if receipt is not None:
                 after = int(receipt["cumulativeGasUsed"], 16)

@@ -11,8 +11,6 @@ Other packages import from this module. A run has these parts, each in a module 
 3. `build_report` sums up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -4,8 +4,6 @@ A test or an operator may rewind a development chain, drop transactions, or chan
 must confirm each such cause. A transaction that disappears without one is still expected, and fails the verdict.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The checker's verdict on a load that is not part of a drill. Its memory does not grow with the load's duration."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """What becomes of a load's events. The purpose of the load decides, and each purpose has a class."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Coroutine, Sequence

@@ -1,7 +1,5 @@
 """What a load sends, where it sends it, and why it may be impossible."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Prepare a chain for a load: fetch the nonces, and deploy and fund what the mix needs."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -1,7 +1,5 @@
 """The report of a load that has ended."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

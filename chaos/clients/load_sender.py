@@ -1,7 +1,5 @@
 """Sign a load's transactions, and send each at its due time."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

@@ -1,7 +1,5 @@
 """Follow a load's transactions through the stream and the sealed blocks, and measure their latencies."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from array import array

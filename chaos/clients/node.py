@@ -1,7 +1,5 @@
 """How the load and the observers reach a node: without showing a provider's key, and without changing its chain."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The results of transactions, from a stream and from a node, in the form in which the checker compares them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import sha256
 

@@ -1,7 +1,5 @@
 """Prepare a load for any node: read the user's keys, choose fees, and state what the load can cost."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import closing, suppress

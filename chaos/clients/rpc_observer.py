@@ -1,7 +1,5 @@
 """Observer of one rpc-node: records its `pending` block several times a second, and its invalidations."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any
@@ -76,7 +74,7 @@ class RpcObserver:
                     self._record(ConnectionChanged(self._clock(), self.name, True))
                     async for message in websocket:
                         self._record_invalidation(orjson.loads(message))
-            except (OSError, ConnectionClosed, InvalidHandshake, TimeoutError):
+            except OSError, ConnectionClosed, InvalidHandshake, TimeoutError:
                 pass
             self._record(ConnectionChanged(self._clock(), self.name, False))
             await asyncio.sleep(RETRY_S)

@@ -1,7 +1,5 @@
 """Funded accounts that sign load transactions, each tracking its own nonce."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -5,8 +5,6 @@ frames, which carry the leader epoch. It starts at the stream's current position
 where it left off, unless the stream may be another program's.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from contextlib import aclosing, suppress

@@ -1,7 +1,5 @@
 """The drills of `flashblocks backup`: take one under load, restore it, and compare it with the running chain."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from pathlib import Path

@@ -3,8 +3,6 @@
 `flashblocks drill list` prints this table. `chaos/runner.py` runs a drill and `chaos/checking/` evaluates it.
 """
 
-from __future__ import annotations
-
 import fnmatch
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Runs an operation's own command as a fault, optionally killing the leader halfway, and the drills of rollouts."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

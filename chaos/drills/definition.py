@@ -1,7 +1,5 @@
 """The definition of a drill: the fault it injects, its target, and the expected behaviour of the stream."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The drill for a development chain: kill the leader's group while a client calls the test methods without a pause."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from secrets import token_hex

@@ -1,7 +1,5 @@
 """Drills modelled on incidents: past outages of large chains, bad traffic, client floods and Ray failures."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

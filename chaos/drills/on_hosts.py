@@ -1,7 +1,5 @@
 """Drills whose faults act on their victims' files and processes. On multiple hosts, each host applies its own part."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

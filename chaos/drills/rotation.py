@@ -1,7 +1,5 @@
 """The drills of `flashblocks rotate-secrets`, which also check that the old secrets no longer work."""
 
-from __future__ import annotations
-
 from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 from flashblocks.chaos.drills.commands import OperationFault

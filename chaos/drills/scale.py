@@ -1,7 +1,5 @@
 """The drills of `flashblocks scale`: grow the cluster, let the new group lead, and shrink the cluster again."""
 
-from __future__ import annotations
-
 import asyncio
 
 from flashblocks.actors.cluster.ports import GROUPS_MAX, PROXIES_MAX, RPC_NODES_MAX

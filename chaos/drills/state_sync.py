@@ -1,7 +1,5 @@
 """Drills for state sync: an emptied group joins pruned peers, also when its clients or their peers crash meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable
@@ -76,7 +74,7 @@ async def wait_until_pruned(target: DrillTarget, timeout_s: float) -> None:
     async def has_pruned(url: str) -> bool:
         try:
             block = await target.client(url).call("eth_getBlockByNumber", "earliest", False)
-        except (RpcRejected, RpcNoResponse):
+        except RpcRejected, RpcNoResponse:
             return False
         return block is not None and int(block["number"], 16) > first
 

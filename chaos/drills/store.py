@@ -1,7 +1,5 @@
 """Drills for the chain store: a damaged database, and a crash in a checkpoint, in pruning or in a migration."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A flood of invalid requests: transactions that must be rejected and malformed RPC calls."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -3,8 +3,6 @@
 All faults on an interface share the queue discipline, and the last one removes it.
 """
 
-from __future__ import annotations
-
 import fcntl
 import itertools
 import json

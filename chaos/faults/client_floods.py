@@ -4,8 +4,6 @@ The clients connect from their own loopback address (127.0.0.66), so per-address
 clients on 127.0.0.1. Concurrency and duration are bounded, and responses are discarded.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

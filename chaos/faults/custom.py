@@ -1,7 +1,5 @@
 """A fault that the user's own functions inject and lift, as at a switch or with a cloud's API."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

@@ -1,7 +1,5 @@
 """Faults triggered at a process's built-in fault points: a crash, a blocked event loop, diverging builder state."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 
@@ -133,7 +131,7 @@ def fault_point_directory(pid: int) -> Path | None:
     """Return the directory in which a process's fault points are armed, or None if it was started without one."""
     try:
         return Path(psutil.Process(pid).environ()[FAULT_POINTS_VARIABLE])
-    except (psutil.Error, KeyError):
+    except psutil.Error, KeyError:
         return None
 
 

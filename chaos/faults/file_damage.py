@@ -3,8 +3,6 @@
 The processes are stopped while their files are damaged and are then killed, so they restart on the damaged files.
 """
 
-from __future__ import annotations
-
 import shutil
 import signal
 from collections.abc import Callable, Sequence

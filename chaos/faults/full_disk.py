@@ -1,7 +1,5 @@
 """Full disk fault: fill a group's real, size-limited file system to the last byte, then free it again."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

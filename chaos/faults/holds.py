@@ -4,8 +4,6 @@ The faults may belong to different processes, such as a test and the live page. 
 in a file of the cluster's run directory, its hold.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import pkgutil

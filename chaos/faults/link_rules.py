@@ -9,8 +9,6 @@ instance that the fault spares, as on one machine. The client's host then lists 
 processes in a set, and holds each new connection's SYN until it has looked up the process that sent it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import itertools

@@ -1,7 +1,5 @@
 """The kernel's interfaces that link faults need and `nft` lacks: packet queues, and the owner of a connection."""
 
-from __future__ import annotations
-
 import collections
 import os
 import select

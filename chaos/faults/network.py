@@ -1,7 +1,5 @@
 """Partitions and slow links between groups and edge components. Each affected host applies them with `LinkRules`."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Faults that each affected host applies itself, in a process that also ends them: see `fault_holder`."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -1,7 +1,5 @@
 """Faults caused by ill-timed operator actions: pausing conductors, disabling a builder, overriding, rewinding."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Reproductions of outages on large chains (an unready new leader, failing transactions) and Ray process failures."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
@@ -109,7 +107,7 @@ class FailingTransactions(Fault):
         while time.monotonic() < deadline:
             try:
                 receipt = await self._client.call("eth_getTransactionReceipt", transaction, timeout_s=5.0)
-            except (RpcRejected, RpcNoResponse):
+            except RpcRejected, RpcNoResponse:
                 receipt = None
             if receipt is not None:
                 return dict(receipt)
@@ -137,7 +135,7 @@ class FailingTransactions(Fault):
             try:
                 await self.prepare()
                 return
-            except (RpcRejected, RpcNoResponse):
+            except RpcRejected, RpcNoResponse:
                 await asyncio.sleep(FAILING_PAUSE_S)
 
 

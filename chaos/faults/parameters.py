@@ -1,7 +1,5 @@
 """Faults that temporarily change a parameter in all processes of a group: wall clock offset or disk latency."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

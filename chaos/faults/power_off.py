@@ -3,8 +3,6 @@
 Ray, its agent and SSH keep running, so that the host can end the fault itself, and may also run the test or the head.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Collection, Sequence
 

@@ -3,8 +3,6 @@
 Network, disk and data faults have their own modules and also derive from `Fault`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

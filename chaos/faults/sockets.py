@@ -1,7 +1,5 @@
 """The TCP sockets of a cluster's processes on this machine."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import ipaddress

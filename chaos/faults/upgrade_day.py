@@ -1,7 +1,5 @@
 """Network upgrade drill: roll out the schedule to all groups but one, and kill leaders around the activation."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

@@ -1,7 +1,5 @@
 """The checks after each step: the chain advances and keeps its blocks and preconfirmations, and all nodes agree."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

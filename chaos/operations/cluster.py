@@ -1,7 +1,5 @@
 """The drill's temporary cluster: how each kind of chain is created, and what the drill reads from it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

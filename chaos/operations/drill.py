@@ -1,7 +1,5 @@
 """Runs a seed's steps under load, and reports how to reproduce a failure."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

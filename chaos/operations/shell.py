@@ -1,7 +1,5 @@
 """Runs `flashblocks` commands as an operator would, interrupts them on request, and keeps a transcript."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shlex

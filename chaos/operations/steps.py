@@ -1,7 +1,5 @@
 """The steps of the drill. Each runs an operator's commands, and checks that they did what they said or nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Copies the logs and traces of a period from the hosts of a multi-host cluster."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Render drill results as a self-contained HTML page with verdicts, timings and timeline charts."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from html import escape

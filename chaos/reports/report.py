@@ -1,7 +1,5 @@
 """The report that `Chain.checked` yields."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flashblocks.actors.component import real_time as time

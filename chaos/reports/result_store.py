@@ -1,7 +1,5 @@
 """Storage of drill output: histories, results, the cluster's logs and traces, and the combined report."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from collections.abc import Sequence

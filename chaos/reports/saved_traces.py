@@ -4,8 +4,6 @@ A report names traces, but a temporary cluster has gone by the time it is read. 
 and 100 KB for a block, are therefore kept in the user's cache, where ``flashblocks trace ID`` finds them.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

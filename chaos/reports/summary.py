@@ -1,7 +1,5 @@
 """Format the drill catalogue and drill results as text tables, and the catalogue as JSON."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Inline SVG charts of a drill's history: leaders, faults, each subscriber's flashblocks, and stream pauses."""
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

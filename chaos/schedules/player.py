@@ -1,7 +1,5 @@
 """Plays a schedule on a `Chain`, and records what each role meant."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """`Schedule`, a list of timed faults that is drawn from a seed or read from a file."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Searches for the fewest steps of a schedule that still fail."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from typing import Final

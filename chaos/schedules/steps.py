@@ -3,8 +3,6 @@
 `chain` is a `Chain` throughout this package, which `Chain` imports.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Annotated, Any, ClassVar, Final, Literal, Self
 

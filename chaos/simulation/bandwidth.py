@@ -1,7 +1,5 @@
 """A network link with a rate. The connections that share it take turns, as TCP's do."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """`flashblocks drill simulate`: run many seeds in parallel, report failures, and replay a single seed."""
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """A complete simulated cluster in one process: build it, run a fault schedule, heal it, and check its history."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import logging

@@ -3,8 +3,6 @@
 The final chain cannot tell whether a response was right when it was given. This record can.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial

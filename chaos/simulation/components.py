@@ -1,7 +1,5 @@
 """Factories that run the unmodified production components on the simulated platform, with fake addresses."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The data directory of a simulated component: real files that survive a kill, and only in part a power loss."""
 
-from __future__ import annotations
-
 import errno
 import math
 import os
@@ -14,14 +12,12 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 from flashblocks.actors.outbox.journal import OutboxJournal
 from flashblocks.chaos.simulation.kernel import Override, Process, current_process, running_process
 from flashblocks.execution.chain.database import DATABASE_FILE
 from flashblocks.execution.chain.persistence import ChainPersistence
-
-T = TypeVar("T")
 
 SECTOR_BYTES: Final = 512
 
@@ -117,7 +113,7 @@ class DataDirectory:
         self.is_damaged = False
         """Whether a sector has been damaged. The Raft node clears this once it has read all of its files."""
 
-    def open(self, process: Process, create: Callable[[], T]) -> T:
+    def open[T](self, process: Process, create: Callable[[], T]) -> T:
         """Make this the directory of a new process, and return the component that `create` makes in it."""
         process.disk = self
         try:

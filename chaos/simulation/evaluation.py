@@ -30,8 +30,6 @@ The simulator's rules make these allowances:
 - "stale epoch" allows a flashblock that was committed before a claim to arrive after it, by a different path.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The production builders, fallback ELs, rpc-nodes and ingress in a simulated cluster, with the real EVM."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Iterator

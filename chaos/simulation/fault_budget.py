@@ -8,8 +8,6 @@ The simulator restricts its faults only in these ways, of which `override.py` ap
   returning quorum can reach it. No member changes and no invalid block is sealed meanwhile.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from flashblocks.actors.conductor.actor import RAFT_DIRECTORY

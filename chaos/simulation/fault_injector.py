@@ -1,7 +1,5 @@
 """Injection and removal of faults in the processes and network of a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter

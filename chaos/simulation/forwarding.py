@@ -1,7 +1,5 @@
 """Transaction links on the in-memory network: the production client and endpoint, over a simulated WebSocket."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Faults of a simulated host that leave its processes running, or restart them on a changed disk: disks and clocks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -6,8 +6,6 @@ dead process's events are dropped, a stopped (SIGSTOP) process's events are defe
 slow process's events are delayed while it is busy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import math
@@ -269,16 +267,14 @@ class VirtualClock(asyncio.AbstractEventLoop):
         """Create a future bound to this loop."""
         return asyncio.Future(loop=self)
 
-    def create_task(self, coro: Any, *, name: str | None = None, context: Context | None = None) -> asyncio.Task[Any]:
+    def create_task(self, coro: Any, *, name: str | None = None, **options: Any) -> asyncio.Task[Any]:
         """Create a task in the current process. In a dead process, return a cancelled future instead."""
         if self.current_process is not None and not self.current_process.alive:
             coro.close()
             ended: Any = self.create_future()
             ended.cancel()
             return ended  # type: ignore[no-any-return]
-        task: asyncio.Task[Any] = _OrderedTask(
-            next(self._task_numbers), coro, loop=self, name=name or "", context=context
-        )
+        task: asyncio.Task[Any] = _OrderedTask(next(self._task_numbers), coro, loop=self, name=name or "", **options)
         if self.current_process is not None:
             self.current_process.track_task(task)
         return task
@@ -453,7 +449,7 @@ def _discard_tasks(tasks: list[asyncio.Task[Any]]) -> None:
         task._log_destroy_pending = False  # type: ignore[attr-defined]
         try:
             work.close()
-        except* (RuntimeError, ValueError, GeneratorExit):
+        except* RuntimeError, ValueError, GeneratorExit:
             pass  # the task awaited during cleanup, killed its own process, or was in an empty task group
 
 

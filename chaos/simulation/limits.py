@@ -3,8 +3,6 @@
 The components read them as constants, because no operator should change them, and all members must agree on some.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from flashblocks.actors.execution.rpc import view

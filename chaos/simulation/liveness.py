@@ -7,8 +7,6 @@ The phase begins once there is a leader, the operator has finished, and every lo
 for any group to catch up. A run with an explicit schedule has no such phase.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final

@@ -4,8 +4,6 @@ The mechanisms overlap: the state machine rejects what a publisher would let thr
 lacks every defence against one mistake, like a system designed without that idea.
 """
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from typing import Any, Final

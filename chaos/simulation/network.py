@@ -6,8 +6,6 @@ path is cut, and breaks after LINK_SILENCE_S without contact. One end of a cut p
 in place of its host.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """A subscriber that records what every proxy and conductor of a simulated cluster streams, for the checker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache, partial
 

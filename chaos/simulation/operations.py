@@ -1,7 +1,5 @@
 """An operator of a simulated cluster, who changes it through RPC methods and by replacing disks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
@@ -79,7 +77,7 @@ class Operator:
         """Call a group's conductor, and return whether the call is known to have succeeded."""
         try:
             await self._conductors[group].call(method, *params)
-        except (RpcRejected, RpcNoResponse):
+        except RpcRejected, RpcNoResponse:
             return False
         return True
 

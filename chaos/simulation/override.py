@@ -4,8 +4,6 @@ Every safety rule stays in force. So the faults that may accompany an override a
 that the quorum commits its blocks: the standalone conductor survives, and no quorum forms without it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from itertools import permutations

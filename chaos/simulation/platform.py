@@ -3,8 +3,6 @@
 Addresses have the form `slot:port`, with an optional scheme and path. Frames are passed as objects, without encoding.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

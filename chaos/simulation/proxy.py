@@ -1,7 +1,5 @@
 """The public port of a simulated websocket-proxy: `flashblocks.actors.websocket_proxy.subscribers` without sockets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Raft's production transport on the in-memory network. Only the socket and its TLS are replaced."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import count

@@ -1,7 +1,5 @@
 """The production Raft node, with PySyncObj and the journal, whose thread is a series of events on the virtual clock."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

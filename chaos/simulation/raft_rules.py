@@ -1,7 +1,5 @@
 """The rules of Raft, membership and rewinds that no subscriber can judge. They are checked inside the conductors."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Container
 from functools import partial

@@ -1,7 +1,5 @@
 """The time that the liveness rules allow for resets of upstream's op-node, which builds nothing during one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

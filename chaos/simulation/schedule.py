@@ -1,7 +1,5 @@
 """Fault schedules: lists of timed faults that are generated from a seed and can be replayed exactly."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from random import Random

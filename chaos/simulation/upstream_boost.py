@@ -8,8 +8,6 @@ With `--external-state-root`, it returns the block that the client builds from t
 Every request and response of the Engine API is limited to 10 MiB, and every call of a client to one second.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from contextlib import suppress

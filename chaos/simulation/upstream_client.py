@@ -3,8 +3,6 @@
 `tests/upstream/test_contract.py` compares them with the real programs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ It has upstream's defaults, and `tests/upstream/test_contract.py` compares it wi
 blocks that a test puts on L1, and L1 finalizes none. It stands for v1.16.11, or for v1.19.1 without `has_req_resp`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Sequence

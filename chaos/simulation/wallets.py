@@ -4,8 +4,6 @@ A wallet keeps no nonce of its own: before each transaction it asks an rpc-node 
 libraries do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Container, Iterator, Sequence

@@ -1,7 +1,5 @@
 """``flashblocks audit`` with ``--fault`` or ``--key-file``: a drill on any chain."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import math

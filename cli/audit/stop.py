@@ -1,7 +1,5 @@
 """What stops an audit early: Ctrl-C, SIGTERM, a closed terminal, or a closed pipe."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Iterator

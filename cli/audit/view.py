@@ -1,7 +1,5 @@
 """Terminal rendering for ``flashblocks audit``."""
 
-from __future__ import annotations
-
 import time
 
 from rich.console import Group, RenderableType

@@ -3,8 +3,6 @@
 The conda client and its downloads stay in a staging directory. Jaeger is one static binary, so one rename installs it.
 """
 
-from __future__ import annotations
-
 import fcntl
 import importlib.util
 import os

@@ -1,7 +1,5 @@
 """The live page component: serves the page and streams cluster events to browsers. It is not on the data path."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

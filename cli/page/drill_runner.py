@@ -1,7 +1,5 @@
 """Runs drills and load for the live page, each as a `flashblocks` subprocess."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

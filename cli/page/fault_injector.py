@@ -1,7 +1,5 @@
 """Fault injection for the page's buttons. Faults are named as in `flashblocks drill` and lifted automatically."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

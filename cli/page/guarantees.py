@@ -1,7 +1,5 @@
 """Live status of the cluster's guarantees. The checker of the drills and the audit decides 1 to 6."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from typing import Final

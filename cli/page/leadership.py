@@ -1,7 +1,5 @@
 """Which group leads and whether there is a quorum, according to the conductors' statuses."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence, Set
 from typing import Final, NamedTuple
 

@@ -4,8 +4,6 @@ Cheap sources (the public stream, process states in /proc) are read continuously
 costs more and is polled less often.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re
@@ -112,7 +110,7 @@ class GuaranteePoller:
                 resets = self._guarantees.resets
                 try:
                     await observer.read()
-                except (RpcRejected, RpcNoResponse):
+                except RpcRejected, RpcNoResponse:
                     self._guarantees.record(ConnectionChanged(self._clock(), node.name, False))
                 if reads and resets == self._guarantees.resets and self._guarantees.newest > self._guarantees.first:
                     self._guarantees.record(reads[0])
@@ -367,7 +365,7 @@ def process_state(pid: int) -> str:
         return HEALTHY
     try:
         status = psutil.Process(pid).status()
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return DOWN
     return {psutil.STATUS_STOPPED: HUNG, psutil.STATUS_ZOMBIE: DOWN}.get(status, HEALTHY)
 

@@ -1,7 +1,5 @@
 """Converts a saved drill history to live page events: flashblocks, faults, and the final verdict."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Serves the page's HTML, CSS and JavaScript modules unmodified from the installed package."""
 
-from __future__ import annotations
-
 from importlib.resources import files
 
 from aiohttp import web

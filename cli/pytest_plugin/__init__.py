@@ -227,7 +227,7 @@ def _chooses_kind_of_chain(words: list[str]) -> bool:
     up.configure(parser, words)
     try:
         options, _ = parser.parse_known_args(_expand_option_files(words))
-    except (SystemExit, CommandError):
+    except SystemExit, CommandError:
         return False  # `up` reports the mistake
     return bool(
         options.rewindable is not None

@@ -78,7 +78,7 @@ class CleanupPlugin(ChainObserver):
             chain.wait_for_survivors()
 
     @pytest.hookimpl(hookwrapper=True)  # pytest 7 may come with a pluggy that lacks `wrapper`
-    def pytest_fixture_setup(self, request: pytest.FixtureRequest) -> Generator[None, Result[Any], None]:
+    def pytest_fixture_setup(self, request: pytest.FixtureRequest) -> Generator[None, Result[Any]]:
         """Undo a fixture's faults after its teardown. Finalizers run in reverse order, and that is one of them."""
         scope = self._enter()
         request.addfinalizer(partial(self._leave, scope))
@@ -87,7 +87,7 @@ class CleanupPlugin(ChainObserver):
         request.addfinalizer(partial(self._running.append, scope))
 
     @pytest.hookimpl(hookwrapper=True)
-    def pytest_runtest_call(self) -> Generator[None, Result[None], None]:
+    def pytest_runtest_call(self) -> Generator[None, Result[None]]:
         """Undo a test's faults before its fixtures are torn down."""
         scope = self._enter()
         outcome = yield
@@ -100,7 +100,7 @@ class CleanupPlugin(ChainObserver):
             outcome.force_exception(error)
 
     @pytest.hookimpl(hookwrapper=True)
-    def pytest_runtest_teardown(self) -> Generator[None, Result[None], None]:
+    def pytest_runtest_teardown(self) -> Generator[None, Result[None]]:
         """Disconnect from Ray after a test's teardown, which may still use the test's actors."""
         yield
         self._disconnect_if_unused()

@@ -140,7 +140,7 @@ class EvidencePlugin(ChainObserver):
         self._forget_test()
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)  # the outermost wrapper sees the outcome after `xfail`
-    def pytest_runtest_makereport(self, item: pytest.Item) -> Generator[None, Result[pytest.TestReport], None]:
+    def pytest_runtest_makereport(self, item: pytest.Item) -> Generator[None, Result[pytest.TestReport]]:
         """Note a failure in any phase, and add the evidence and the warnings to the report of the last."""
         outcome = yield
         if outcome.excinfo is not None:  # another plugin has failed, which pytest reports

@@ -78,7 +78,7 @@ class TurnPlugin(ChainObserver):
             self._attached = None
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)  # outside pytest-timeout's timer
-    def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None, Result[Any], None]:
+    def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None, Result[Any]]:
         """Hand over the turns that no fixture holds, once their clusters have recovered."""
         self._item = item
         outcome = yield
@@ -90,7 +90,7 @@ class TurnPlugin(ChainObserver):
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(
         self, fixturedef: pytest.FixtureDef[Any], request: pytest.FixtureRequest
-    ) -> Generator[None, Result[Any], None]:
+    ) -> Generator[None, Result[Any]]:
         """Let a fixture hold the turn of each chain that it uses."""
         fixture = object()
         self._held_by[fixture] = set()

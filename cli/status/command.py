@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -31,7 +31,6 @@ from flashblocks.cli.status.cluster_warnings import (
 if TYPE_CHECKING:
     from flashblocks.cli.status.snapshot import Snapshot
 
-T = TypeVar("T")
 
 UNHEALTHY_STATUS = 3
 MULTI_HOST_KEYS = ("hosts", "keeper", "listens", "remarks", "ray_address")
@@ -83,7 +82,7 @@ def run(options: argparse.Namespace) -> int:
         *describe_differing_switches(snapshot),
     ]
 
-    def with_data_dir(function: Callable[[str], T]) -> T:
+    def with_data_dir[T](function: Callable[[str], T]) -> T:
         return disk.call(lambda: function(endpoints.data_dir), lambda: function(os.devnull))
 
     def blocker_in(data_dir: str) -> Blocker:

@@ -1,7 +1,5 @@
 """The state of each component in a snapshot, as a word for tables and as a sentence that needs no legend."""
 
-from __future__ import annotations
-
 from flashblocks.actors.cluster.endpoints import Process
 from flashblocks.actors.cluster.process_registry import OUT_OF_MEMORY
 from flashblocks.actors.cluster.status import Status

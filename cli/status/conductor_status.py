@@ -1,7 +1,5 @@
 """``flashblocks status --conductor``: the status of conductors that `up` has not started."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 
@@ -20,7 +18,7 @@ async def query_status(client: RpcClient) -> Status | None:
     """Return a conductor's status, or None if it does not give one."""
     try:
         return parse_status(await client.call("flashblocks_status"))
-    except (RpcRejected, RpcNoResponse):
+    except RpcRejected, RpcNoResponse:
         return None
 
 

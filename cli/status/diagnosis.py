@@ -1,7 +1,5 @@
 """Finds the component that keeps a chain from advancing, and that component's own reason, for ``up`` and ``status``."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """How far groups are behind the chain and the chain is behind the clock, for ``status``, ``up`` and the live view."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable
@@ -107,7 +105,7 @@ async def describe_catch_up(
 async def _head_timestamp(op_node: RpcClient) -> int | None:
     try:
         return int((await op_node.call("optimism_syncStatus"))["unsafe_l2"]["timestamp"])
-    except (RpcRejected, RpcNoResponse, TypeError, KeyError, ValueError):
+    except RpcRejected, RpcNoResponse, TypeError, KeyError, ValueError:
         return None
 
 

@@ -1,7 +1,5 @@
 """A snapshot of a cluster: the status of every component, queried concurrently over HTTP."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

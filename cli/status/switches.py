@@ -1,7 +1,5 @@
 """Describes the operator switches in a cluster snapshot, and a chain that they have halted."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from itertools import product

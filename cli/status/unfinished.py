@@ -1,7 +1,5 @@
 """The operations that were started on a cluster and not finished, for ``up`` and ``status``."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Mapping

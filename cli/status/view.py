@@ -1,7 +1,5 @@
 """Terminal tables and the live view: the leader, chain progress and each component's health."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """``flashblocks trace compare``: read two runs or periods, and print which hops got worse."""
 
-from __future__ import annotations
-
 import argparse
 import math
 import time

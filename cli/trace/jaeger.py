@@ -1,7 +1,5 @@
 """Client for Jaeger's query APIs: `/api/v3` (OTLP, since Jaeger 2.12) and `/api/traces` (until 2.20)."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import time

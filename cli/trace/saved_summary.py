@@ -1,7 +1,5 @@
 """A summary in a file: the JSON of ``trace summary``, to which ``--save`` adds its example traces as OTLP."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """``flashblocks trace summary``: choose the time window, and format its summary as a table."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from collections.abc import Collection, Iterable, Iterator

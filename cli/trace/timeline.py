@@ -1,7 +1,5 @@
 """``flashblocks trace events``: what happened in a period, one line for each event."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

@@ -1,7 +1,5 @@
 """The arguments of ``flashblocks trace events``. Imports little, so that ``--help`` is fast."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import time

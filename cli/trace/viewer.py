@@ -1,7 +1,5 @@
 """``flashblocks trace --open``: run a Jaeger that has one trace, and the traces around it, until Ctrl-C."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 import time

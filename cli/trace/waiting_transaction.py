@@ -1,7 +1,5 @@
 """Find out where a transaction without a trace is waiting, and why."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flashblocks.actors.cluster.client import ClusterClient
@@ -20,7 +18,7 @@ async def explain_wait(cluster: RunDirectory, tx_hash: str) -> str | None:
                 transaction = await rpc.call("eth_getTransactionByHash", tx_hash)
                 if transaction is not None and transaction["blockNumber"] is None:
                     return await _find_obstacle(client, rpc, transaction)
-            except (RpcNoResponse, RpcRejected):
+            except RpcNoResponse, RpcRejected:
                 continue
         return None
     finally:

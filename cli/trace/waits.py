@@ -1,7 +1,5 @@
 """The lines below a transaction's waterfall, which say why it was delayed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from flashblocks.tracing import names

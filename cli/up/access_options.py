@@ -1,7 +1,5 @@
 """The options of ``flashblocks up`` that decide who reaches a cluster, and the notices that report the outcome."""
 
-from __future__ import annotations
-
 import argparse
 
 from flashblocks.actors.cluster.container import default_gateways

@@ -1,7 +1,5 @@
 """``flashblocks up``: start a cluster, print its progress, then show a live view until Ctrl-C."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os
@@ -433,7 +431,7 @@ def run(options: argparse.Namespace) -> int:
         status = 1
         try:
             status = asyncio.run(cancel_on_signal(_run_cluster(cluster, options, command_at, resumed, started)))
-        except (KeyboardInterrupt, asyncio.CancelledError):
+        except KeyboardInterrupt, asyncio.CancelledError:
             print_notice("stopping the cluster …")
             status = INTERRUPTED_STATUS if options.detach else 0
         finally:

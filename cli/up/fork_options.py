@@ -1,7 +1,5 @@
 """``flashblocks up --fork``: parses the fork options, forks the live chain and prints a summary."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time

@@ -1,7 +1,5 @@
 """Progress lines for ``flashblocks up --fork`` while it reads from a slow or failing endpoint."""
 
-from __future__ import annotations
-
 import time
 
 from flashblocks.actors.fork.endpoints import Observer

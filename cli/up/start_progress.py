@@ -1,7 +1,5 @@
 """Reads a starting cluster's progress events and formats them for the terminal."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The summary that ``flashblocks up`` ends with. It fits 80 columns, and leaves half of 24 rows to the live view."""
 
-from __future__ import annotations
-
 import socket
 
 from flashblocks.actors.cluster.container import is_in_container

@@ -14,7 +14,7 @@ while indexed_up_to < deposits[-1]["blockNumber"]:
     try:
         block = w3.eth.get_block(indexed_up_to + 1)
         logs = w3.eth.get_logs({"address": WETH, "blockHash": block["hash"].to_0x_hex()})
-    except (BlockNotFound, Web3RPCError):
+    except BlockNotFound, Web3RPCError:
         time.sleep(POLL_S)
         continue
     found |= {log["transactionHash"] for log in logs}

@@ -28,11 +28,11 @@ class Size(NamedTuple):
     gas: int
     data_bytes: int
 
-    def is_between(self, low: "Size", high: "Size") -> bool:
+    def is_between(self, low: Size, high: Size) -> bool:
         """Return whether the gas or the data exceeds that of `low`, but not that of `high`."""
         return low.gas < self.gas <= high.gas or low.data_bytes < self.data_bytes <= high.data_bytes
 
-    def union(self, other: "Size") -> "Size":
+    def union(self, other: Size) -> Size:
         """Return the smallest size in which both fit."""
         return Size(max(self.gas, other.gas), max(self.data_bytes, other.data_bytes))
 
@@ -49,7 +49,7 @@ class Candidate(msgspec.Struct, frozen=True):
     client: str = ""  # the IP address from which it came
 
     @classmethod
-    def of(cls, tx: Transaction, client: str = "") -> "Candidate":
+    def of(cls, tx: Transaction, client: str = "") -> Candidate:
         """Describe a transaction."""
         fees = tx.max_priority_fee_per_gas, tx.max_fee_per_gas
         return cls(tx.hash, tx.sender, tx.nonce, *fees, Size(tx.gas_limit, len(tx.data)), client)

@@ -7,7 +7,7 @@ module adds the nonces, because a transaction behind a rejected one could not be
 import math
 from collections import deque
 from collections.abc import Iterator, Sequence
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from flashblocks.admission.backlog import NO_TIP, Backlog, Candidate
 from flashblocks.admission.overload import Overload
@@ -21,15 +21,13 @@ HELD_TRANSACTIONS_MAX = 1_024
 REJECTION_TTL_S = 10.0
 REJECTIONS_REMEMBERED_MAX = 10_000
 
-T = TypeVar("T")
 
-
-class _Held(NamedTuple, Generic[T]):
+class _Held[T](NamedTuple):
     until: float
     ticket: T
 
 
-class Admission(Generic[T]):
+class Admission[T]:
     """The state behind the rules. `T` is the caller's ticket for a held transaction.
 
     Times are in seconds, and fees in wei per gas. Report the end of every admitted transaction with `on_included` or

@@ -2,12 +2,9 @@
 
 from collections import OrderedDict
 from collections.abc import Iterator, Mapping
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class TransactionIndex(Generic[T]):
+class TransactionIndex[T]:
     """One entry for each transaction, by hash and by sender and nonce. Iteration is in order of arrival."""
 
     def __init__(self) -> None:

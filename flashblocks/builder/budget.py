@@ -43,11 +43,11 @@ class BlockLimits:
     tip_wei_min: int = 0  # the lowest effective tip per gas that is included
     flashblock_bytes: int = FLASHBLOCK_BYTES_MAX
 
-    def with_da_size(self, per_transaction: int, per_block: int) -> "BlockLimits":
+    def with_da_size(self, per_transaction: int, per_block: int) -> BlockLimits:
         """Apply ``miner_setMaxDASize(maxTx, maxBlock)``, in bytes. 0 means unlimited."""
         return replace(self, da_bytes_per_transaction=per_transaction or None, da_bytes_per_block=per_block or None)
 
-    def with_gas_limit(self, gas_limit: int | None) -> "BlockLimits":
+    def with_gas_limit(self, gas_limit: int | None) -> BlockLimits:
         """Apply ``miner_setGasLimit``: it throttles filling and never raises the block's own limit."""
         return self if gas_limit is None else replace(self, gas_limit=min(self.gas_limit, gas_limit))
 
@@ -59,7 +59,7 @@ class BlockUsage(msgspec.Struct, frozen=True):
     da_bytes: int = 0
     uncompressed_bytes: int = 0
 
-    def plus(self, gas: int, da_bytes: int, uncompressed_bytes: int) -> "BlockUsage":
+    def plus(self, gas: int, da_bytes: int, uncompressed_bytes: int) -> BlockUsage:
         """Return the usage after one more transaction."""
         return BlockUsage(self.gas + gas, self.da_bytes + da_bytes, self.uncompressed_bytes + uncompressed_bytes)
 
@@ -73,7 +73,7 @@ class FlashblockBudget:
     da_bytes: int | None
     da_footprint_gas: int | None
 
-    def minus_bytes(self, size_bytes: int) -> "FlashblockBudget":
+    def minus_bytes(self, size_bytes: int) -> FlashblockBudget:
         """Return this budget with the flashblock's size limit reduced by ``size_bytes``."""
         remaining = self.limits.flashblock_bytes - size_bytes
         return replace(self, limits=replace(self.limits, flashblock_bytes=remaining))

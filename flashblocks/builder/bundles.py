@@ -103,7 +103,7 @@ def parse_bundle(obj: Any, head_number: int, head_timestamp: int) -> Bundle:
     )
 
 
-def add_bundle(bundle: Bundle, bundles: "BundlePool", pool: TransactionPool) -> bytes:
+def add_bundle(bundle: Bundle, bundles: BundlePool, pool: TransactionPool) -> bytes:
     """Add a bundle whose transaction passes the pool's stateless checks, and return its hash. Raises RpcError."""
     try:
         pool.validate_stateless(bundle.transaction)

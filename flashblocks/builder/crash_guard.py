@@ -9,15 +9,12 @@ because an unrelated kill is likely to hit it.
 from collections.abc import Callable, Container, Sequence
 from mmap import mmap
 from struct import Struct
-from typing import TypeVar
 
 import msgspec
 
 from flashblocks.execution.chain.store import StoreError
 from flashblocks.execution.errors import MissingState
 from flashblocks.execution.primitives.transaction import Transaction
-
-T = TypeVar("T")
 
 CRASHES_MAX = 2
 KILLS_MAX = 5
@@ -94,7 +91,7 @@ class CrashGuard:
         self._on_change = on_change
         self._running: list[bytes] = []  # the entries of each call of `run_marked`; threads may overlap
 
-    def run_marked(self, transactions: Sequence[Transaction], work: Callable[[], T], *, may_wait: bool = False) -> T:
+    def run_marked[T](self, transactions: Sequence[Transaction], work: Callable[[], T], *, may_wait: bool = False) -> T:
         """Return `work()`, and attribute a crash meanwhile to `transactions`. Exceptions propagate.
 
         Args:
@@ -106,7 +103,7 @@ class CrashGuard:
         self._write_marker()
         try:
             return work()
-        except (StoreError, MissingState):
+        except StoreError, MissingState:
             raise  # not the transaction's fault
         except BaseException as error:  # a panic in a Rust extension is not an Exception
             record_failure(self.records, _encode_marker(entries), f"{type(error).__name__}: {error}")

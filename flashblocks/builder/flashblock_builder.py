@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
 
 import msgspec
 
@@ -27,8 +26,6 @@ from flashblocks.execution.primitives.receipt import Receipt
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.wire.flashblock import Flashblock, encode_body
 from flashblocks.wire.sizes import ENTRY_CONTENT_BYTES_MAX
-
-T = TypeVar("T")
 
 # Upper bounds on encoded sizes in a flashblock: a receipt without logs, a log without topics and data, a topic.
 RECEIPT_BYTES = 64
@@ -363,7 +360,7 @@ class FlashblockBuilder:
         self._extends_candidate = True
         return candidate
 
-    def run_marked(self, work: Callable[[], T]) -> T:
+    def run_marked[T](self, work: Callable[[], T]) -> T:
         """Return ``work()``, and attribute a crash meanwhile to the transactions from the pools included so far."""
         return self._guard.run_marked([ranked.transaction for ranked in self.packer.included], work)
 

@@ -1,7 +1,5 @@
 """Actions: the outputs of the conductor's core, which its actor executes."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 import msgspec

@@ -8,8 +8,6 @@ successor on top of another flashblock. The others are pipelined. Once one of th
 machine rejects the rest, so a new attempt continues from the committed state.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -1,7 +1,5 @@
 """How large a block upstream's programs can pass on. Their limits are on JSON bodies, and no flag changes them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import accumulate
 from typing import Final

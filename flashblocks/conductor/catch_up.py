@@ -3,8 +3,6 @@
 op-conductor retains only the latest block and can close only a one-block gap (ethereum-optimism/optimism#22094).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

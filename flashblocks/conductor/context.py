@@ -1,17 +1,13 @@
 """The inputs and outputs of one step of the conductor's core, and the matching of results to requests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from flashblocks.conductor.actions import Action
 from flashblocks.conductor.events import RaftStatus
 from flashblocks.conductor.successors import PeerReports
 
 NEVER: Final = float("inf")
-
-RequestT = TypeVar("RequestT", bound=Action)
 
 
 class StepContext:
@@ -52,7 +48,7 @@ class StepContext:
         self.next_tick_at = min(self.next_tick_at, at_s)
 
 
-class RequestSlot(Generic[RequestT]):
+class RequestSlot[RequestT: Action]:
     """At most one request in flight, whose result its sender is waiting for.
 
     A result event carries the action that requested it. The slot compares that action by identity, because equal

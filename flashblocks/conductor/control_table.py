@@ -8,8 +8,6 @@ operation at a time, and retries with backoff. The extensions are:
 - a paused or stopped conductor does not sequence, so it transfers any leadership that it receives.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final
 

@@ -16,8 +16,6 @@ polls and detect timeouts (unresponsive components, the watchdog).
 Every command for the Raft log is built in this package, and leaves it as a `ProposeAction`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from functools import partial

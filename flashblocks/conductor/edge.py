@@ -4,8 +4,6 @@ A probe counts the proxies or ingresses that answer a ping on one port of a grou
 because the edge may be down. The group is cut off only if a peer counts more, both before and after a probe here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum

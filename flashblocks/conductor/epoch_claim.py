@@ -8,8 +8,6 @@ peer may be one until it reports otherwise. A leader that could sequence waits b
 leader loses nothing by waiting, so it waits until it has them all, or until an operator needs its epoch.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from flashblocks.conductor.actions import ProposeAction, TransferLeadershipAction

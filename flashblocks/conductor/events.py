@@ -1,7 +1,5 @@
 """Events: the inputs of the conductor's core. A result event carries the action that requested it."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 import msgspec

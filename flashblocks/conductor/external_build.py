@@ -6,8 +6,6 @@ block if it has the same base and begins with all committed transactions, with t
 adds becomes the next flashblock. The roots of the last committed flashblock therefore cover the receipts of all others.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import lru_cache
 from typing import Final

@@ -1,7 +1,5 @@
 """Every fault that a group can have, and what it means. `observations.find_faults` says which ones it has."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from enum import Enum, IntEnum, auto
 from typing import Final, NamedTuple

@@ -3,11 +3,9 @@
 The public stream is fed only by state changes, so every published flashblock is committed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import reduce
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -53,8 +51,6 @@ from flashblocks.wire.frames import (
 from flashblocks.wire.payload_id import is_earlier_era, payload_era
 
 APPEND_S_MAX: Final = 2.0
-
-PublicFrame = TypeVar("PublicFrame", FlashblockFrame, SealedFrame)
 
 
 class FlashblockRouter:
@@ -227,7 +223,7 @@ class FlashblockRouter:
         frame = self._mark(publish.frame)
         self._context.emit(publish if frame is publish.frame else msgspec.structs.replace(publish, frame=frame))
 
-    def _mark(self, frame: PublicFrame) -> PublicFrame:
+    def _mark[PublicFrame: (FlashblockFrame, SealedFrame)](self, frame: PublicFrame) -> PublicFrame:
         """Mark a frame of an override, so that its readers can announce a rewind if a quorum replaces it."""
         raft_status = self._context.raft_status
         standalone = raft_status.standalone_chain if raft_status.overridden else None

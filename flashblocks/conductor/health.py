@@ -1,7 +1,5 @@
 """What a conductor reports of its group's health, and the thresholds of its checks."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final
 

@@ -4,8 +4,6 @@ A closed socket is reported immediately; polling only detects components that ha
 interval. A follower, which is not on the critical path, polls as rarely as its response timeout allows.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from flashblocks.conductor.actions import QueryOpNodeAction, QueryRollupBoostAction, RecordHealthCheckAction

@@ -3,8 +3,6 @@
 Every conductor sees the same claims and commits, so a new leader knows how its predecessors did without asking them.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from enum import Enum, auto

@@ -9,8 +9,6 @@ A sequencer that has inserted its block itself is left alone. It may be waiting 
 discard that build. Or `--sequencer.max-safe-lag` may have stalled it, and a start would override that limit.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from flashblocks.conductor.actions import RestartSequencerAction

@@ -4,8 +4,6 @@ The conductor's health (`lagging` in `flashblocks status`), its readiness to lea
 the head's hash with the replicated state, and use `is_in_sync` for the lag, whatever the block time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum
 from typing import Final

@@ -5,8 +5,6 @@ attributed to the chain if the replicated state has no newer block, and to this 
 committed head.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from typing import Final

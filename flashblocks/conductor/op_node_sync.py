@@ -20,8 +20,6 @@ op-node does not notice if its engine is moved, and repeats no update. So a pass
 for as long as a derived block is not committed. At other times, the next block brings the engine back.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final

@@ -1,7 +1,5 @@
 """Run the operations that the control table prescribes: start the sequencer, stop it, and transfer leadership."""
 
-from __future__ import annotations
-
 import math
 from enum import Enum, auto
 from typing import Final

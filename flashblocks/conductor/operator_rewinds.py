@@ -1,7 +1,5 @@
 """The rewinds that an operator or a development chain asks for."""
 
-from __future__ import annotations
-
 from flashblocks.conductor.actions import CompleteOperatorRequestAction, ProposeAction
 from flashblocks.conductor.context import StepContext
 from flashblocks.conductor.events import ProposalResultEvent, RewindRequestedEvent

@@ -11,8 +11,6 @@ A sequencer may import the pushed blocks and leave them again between two polls.
 on the same block although its engine is ahead: the second has started from the engine's head.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

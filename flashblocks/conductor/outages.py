@@ -1,7 +1,5 @@
 """Tell the end of an outage, during which an operator may have overridden a peer, from an ordinary failover."""
 
-from __future__ import annotations
-
 from typing import Final
 
 OUTAGE_S_MIN: Final = 1.0

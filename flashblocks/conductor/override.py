@@ -14,8 +14,6 @@ standalone blocks are committed under this node's claim (`rejoin`). If another n
     any -> OFF                                          a quorum has committed something else
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum, auto
 

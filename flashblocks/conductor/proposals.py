@@ -1,7 +1,5 @@
 """Build state machine commands from flashblocks and payloads, and map rejections to op-node error messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """Rules of the public stream: only committed flashblocks are published, in order, and only by the epoch's owner."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

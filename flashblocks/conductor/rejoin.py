@@ -7,8 +7,6 @@ standalone blocks, so a rewind removes the difference first.
 Blocks that the quorum keeps refusing, such as those from the future, are withdrawn by a rewind to the committed head.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

@@ -5,8 +5,6 @@ meaning and trigger here: the leader's op-node reports a safe head on a differen
 common ancestor and adopts the op-node's blocks.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from flashblocks.conductor.actions import FindCommonAncestorAction, ProposeAction

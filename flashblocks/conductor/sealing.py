@@ -18,8 +18,6 @@ committed transactions is built for the comparison.
 A `SealingStrategy` supplies the rules that depend on the kind of rollup-boost.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from enum import Enum, auto

@@ -16,8 +16,6 @@ Once a builder's flashblocks have been withdrawn, its next ones wait for the pay
 block. It would otherwise repeat its error in every attempt at that height, and the chain would stand still.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The peers' reports, and their ranking as successors: a healthy, in-sync voter with a builder comes first."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping

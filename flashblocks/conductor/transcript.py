@@ -1,7 +1,5 @@
 """Format conductors' stories as a readable transcript of the events and actions around a leader change."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Whether a leader gives up leadership, and to whom. docs/design/leadership.md explains the rules."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from enum import Enum

@@ -3,8 +3,6 @@
 It reports 206 after any block that the builder was not asked for, and 503 until its next check of the fallback EL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ A leader has two deadlines: `deadline` for its next commit, and `trial_deadline`
 core reports what happened, and only this module decides what that means for them.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -130,7 +130,7 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
         raise ValueError(f"cannot execute a block from before Ecotone (timestamp {timestamp})")
 
     @staticmethod
-    def with_times(chain_id: int, times: Mapping[str, int | None], **constants: int) -> "ChainSpec":
+    def with_times(chain_id: int, times: Mapping[str, int | None], **constants: int) -> ChainSpec:
         """Build a spec from the given fork times (keys of FORK_TIMES), defaulting to the chain's known times."""
         known = dict(zip(FORK_TIMES, KNOWN_FORK_TIMES.get(chain_id, ()), strict=False))
         known["denim_time"] = KNOWN_DENIM_TIMES.get(chain_id)
@@ -139,7 +139,7 @@ class ChainSpec(msgspec.Struct, frozen=True, kw_only=True):
         return ChainSpec(chain_id=chain_id, **chosen, **constants)  # type: ignore[arg-type]
 
     @staticmethod
-    def from_genesis(genesis: dict[str, Any]) -> "ChainSpec":
+    def from_genesis(genesis: dict[str, Any]) -> ChainSpec:
         """Read the spec from an op-geth or op-reth genesis.
 
         Raises:

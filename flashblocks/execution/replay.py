@@ -45,7 +45,7 @@ class ReplayResult(msgspec.Struct, frozen=True):
     error: str | None = None  # why the block could not be rebuilt
 
     @staticmethod
-    def failed(file: str, error: str) -> "ReplayResult":
+    def failed(file: str, error: str) -> ReplayResult:
         """Return the result for a file that could not be replayed."""
         return ReplayResult(file, False, 0, 0.0, 0.0, b"", b"", error)
 

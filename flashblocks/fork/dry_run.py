@@ -1,7 +1,5 @@
 """Dry-run transactions to discover which fork state they need."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
@@ -103,5 +101,5 @@ def _execute(
     for transaction in transactions:
         try:
             block.append(transaction, deadline=deadline, clock=clock)
-        except (InvalidTransaction, OutOfTime):
+        except InvalidTransaction, OutOfTime:
             continue

@@ -1,7 +1,5 @@
 """What a process has learned about one fork endpoint. None of it is final: every restriction expires."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

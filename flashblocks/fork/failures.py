@@ -4,8 +4,6 @@ Providers agree on few error codes. Failures are recognized by the messages of g
 the large providers, most specific first.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ All other state is imported when a transaction touches it. The state that the pr
 present from the start, so a block is dry-run on the fetched state until nothing is missing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 

@@ -9,8 +9,6 @@ in doubling steps while all of it is used and answered. If it answered only a fe
 strictly than its rate, as nginx does, so its calls are then spread evenly over the second.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

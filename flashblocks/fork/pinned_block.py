@@ -1,7 +1,5 @@
 """The live chain's block that a fork continues from: its header, L1 attributes and active hard forks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

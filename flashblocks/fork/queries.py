@@ -4,8 +4,6 @@ A query proceeds in attempts. Each sends the calls that are still unanswered to 
 attempts without progress count. Backoff belongs to the query, so one query's failure delays no other.
 """
 
-from __future__ import annotations
-
 import abc
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Final

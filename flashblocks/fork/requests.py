@@ -4,8 +4,6 @@ Four methods suffice, and every endpoint supports them. The calls of one round g
 accepts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -130,7 +128,7 @@ def _proof_values(wanted: Sequence[tuple[StateKey, str]], proof: Any) -> list[An
             else proof["balance" if method == "eth_getBalance" else "nonce"]
             for _, method in wanted
         ]
-    except (KeyError, TypeError, StopIteration):
+    except KeyError, TypeError, StopIteration:
         raise WireError("the result of eth_getProof is incomplete") from None
 
 
@@ -178,7 +176,7 @@ def parse_access_hint(response: Any) -> list[StateKey]:
             address = to_bytes(account, 20, "address")
             keys.append(StateKey(address))
             keys += [StateKey(address, int.from_bytes(to_bytes(slot, 32, "slot"), "big")) for slot in slots]
-    except (WireError, KeyError, TypeError, AttributeError):
+    except WireError, KeyError, TypeError, AttributeError:
         return []
     return keys
 

@@ -1,7 +1,5 @@
 """The in-memory cache of fetched fork state, used for reads and to discover which state a transaction needs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

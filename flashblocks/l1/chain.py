@@ -4,8 +4,6 @@ Empty blocks depend only on the genesis time, so the chain is stored as the tran
 the deposit portal is simulated: every other transaction succeeds, balances are ignored, and the state never changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import accumulate
 from typing import Final, Protocol

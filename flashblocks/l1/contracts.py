@@ -1,7 +1,5 @@
 """Simulation of the two L1 contracts that a rollup reads: OptimismPortal (deposits) and SystemConfig."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS

@@ -4,8 +4,6 @@ Our op-node computes the headers of an empty chain locally. The L1 component ser
 op-nodes.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS

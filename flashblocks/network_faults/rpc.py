@@ -1,7 +1,5 @@
 """Faults in the JSON-RPC calls of one client. Each call passes `before`, then the node, then `after`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 

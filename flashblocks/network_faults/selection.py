@@ -1,7 +1,5 @@
 """Which faults a client has asked for in its URL, and the seeded draws that decide when each occurs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from difflib import get_close_matches

@@ -1,7 +1,5 @@
 """Faults in the flashblock stream of one subscriber."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from flashblocks.network_faults.selection import Draws, Selection

@@ -4,8 +4,6 @@ A `Request` is an action with a result, which the actor reports as a `RequestSuc
 A `SequencerStep` is a request from the sequencer loop; its `job` number lets the loop ignore stale results.
 """
 
-from __future__ import annotations
-
 from flashblocks.core_types import BaseAction
 from flashblocks.op_node.events import PayloadReceivedEvent
 from flashblocks.op_node.payload_queue import PayloadDisposition

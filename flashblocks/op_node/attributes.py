@@ -1,7 +1,5 @@
 """Payload attributes of the next block: deposits, gas limit, fee parameters and timestamp."""
 
-from __future__ import annotations
-
 from flashblocks.op_node.deposits import L1Info, encode_l1_info, encode_user_deposit
 from flashblocks.op_node.l1 import SimulatedL1
 from flashblocks.op_node.origin import Origin

@@ -8,8 +8,6 @@ rewind (`rewinds`) suspends both until it is done.
 Every event ends in `_advance`, which emits the actions that have become possible (level-triggered).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 Sources: OP specs, protocol/deposits.md and the L1-attributes pages of Ecotone, Isthmus and Jovian.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

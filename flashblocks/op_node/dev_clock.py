@@ -5,8 +5,6 @@ ends it sooner. They are equal until a request or a rewind shifts the clock. The
 sets its clock by the heads that it imports.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -7,8 +7,6 @@ report for a job that has been dropped is ignored.
 A block is inserted only after it is committed, so a sequencer that loses leadership has nothing to roll back.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from enum import Enum
 from typing import Final

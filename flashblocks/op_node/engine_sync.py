@@ -4,8 +4,6 @@ The execution clients then fetch what they lack from their peers, in bulk. Impor
 several calls per block, which is barely faster than a chain of 200 ms blocks grows.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final
 

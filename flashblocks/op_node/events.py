@@ -4,8 +4,6 @@ Every request ends in a `RequestSucceededEvent` or a `RequestFailedEvent`. `toke
 `RespondAction`; 0 means that there is none. Times are in seconds.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from flashblocks.core_types import BaseAction, BaseEvent

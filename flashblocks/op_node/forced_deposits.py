@@ -4,8 +4,6 @@ They come from no L1 block, so they are only possible on a chain without a real 
 that starts the next block includes them, and each op-node removes those that it sees in a block.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from flashblocks.execution.state.fork_import import is_import_deposit

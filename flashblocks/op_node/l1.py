@@ -4,8 +4,6 @@ Every op-node of a cluster computes the same L1 without communication. Only user
 to a future L1 block, so that they reach all op-nodes before any of them uses that block.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """L1 origin selection for the next L2 block (OP specs, protocol/derivation; op-node's origin selector)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """A follower's queue of committed payloads. Accepts reordered and duplicate payloads and yields them in chain order."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final
 

@@ -3,8 +3,6 @@
 The JSON format is that of upstream's `optimism_syncStatus`, where numbers are plain integers, not hex quantities.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -4,8 +4,6 @@ A call that times out has not failed: the engine is still working on it. Repeati
 head, would make the engine undo and redo that work. The head is therefore polled until the rewind is done.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final

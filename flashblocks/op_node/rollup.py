@@ -1,7 +1,5 @@
 """The rollup configuration, read from a genesis file (geth's format with OP fields) or a rollup.json."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

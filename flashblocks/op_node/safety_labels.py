@@ -5,8 +5,6 @@ assumes that batches are posted, so both labels depend only on the depth of the 
 as soon as they are committed.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -1,7 +1,5 @@
 """When to start and when to seal a block (op-node, rollup/sequencing/sequencer.go). Times are Unix seconds."""
 
-from __future__ import annotations
-
 from typing import Final
 
 SEALING_DURATION_S: Final = 0.050

@@ -1,7 +1,5 @@
 """The sequencer's clock, which gives each block a timestamp and the time at which it is due."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from flashblocks.op_node.references import L2BlockRef

@@ -1,7 +1,5 @@
 """Bounded log of a cluster's recent events, which still knows the current state after old events are evicted."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

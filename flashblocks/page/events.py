@@ -1,7 +1,5 @@
 """Events shown on the live page, live or replayed. Each is a JSON object tagged by `kind`; `at` is Unix seconds."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -5,8 +5,6 @@ accepted it. A state change is reported on every node once the command has taken
 because a command is sent to every node, four times per flashblock.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

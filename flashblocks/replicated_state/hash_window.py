@@ -4,8 +4,6 @@ A conductor's story keeps hundreds of successive states. With a tuple of up to 4
 over 100 MB of memory, and ten times as much in an incident file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Final

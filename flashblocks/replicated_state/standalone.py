@@ -6,8 +6,6 @@ state machine rules and uses the newest leader epoch in that log, so any later l
 machine, it does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -13,8 +13,6 @@ The visible state is one frozen `ReplicatedState` that each command replaces. Ot
 without a lock, and a snapshot can be written while further commands are applied.
 """
 
-from __future__ import annotations
-
 import hashlib
 from itertools import accumulate
 from typing import Final

@@ -72,7 +72,7 @@ class PeerHealth:
         elif self.has_seen_fresh_head and age_s_max > 0:
             self.stale_reason = f"head is {age_s:.0f} s old"
 
-    def without_chain_age(self, since_s: float) -> "PeerHealth":
+    def without_chain_age(self, since_s: float) -> PeerHealth:
         """Return these inputs without the head's age if the client was at the chain's head at `since_s` or later."""
         follows_chain = self.at_chain_head_s is not None and self.at_chain_head_s >= since_s
         return replace(self, stale_reason="") if follows_chain else self

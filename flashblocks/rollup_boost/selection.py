@@ -20,7 +20,7 @@ class ExecutionMode(enum.Enum):
         return {ExecutionMode.ENABLED: 3, ExecutionMode.DRY_RUN: 2, ExecutionMode.DISABLED: 1}[self]
 
     @classmethod
-    def parse(cls, text: str) -> "ExecutionMode":
+    def parse(cls, text: str) -> ExecutionMode:
         """Parse a mode as written on the command line (dry-run) or in the debug API (dry_run). Raises ValueError."""
         return cls(text.strip().lower().replace("-", "_"))
 

@@ -7,8 +7,6 @@ receipt from it. For that client, state reads at `latest` use the open block imm
 number, logs and proofs at `latest` wait until it is sealed.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """Snapshots for `evm_snapshot` and `evm_revert`. They nest, and each can be reverted to once."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

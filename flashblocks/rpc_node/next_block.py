@@ -1,7 +1,5 @@
 """The block that a transaction sent now will be in. Calls, estimates, `pending` and sends all take it from here."""
 
-from __future__ import annotations
-
 import msgspec
 
 from flashblocks.execution.block.fees import next_base_fee

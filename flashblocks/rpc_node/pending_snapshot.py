@@ -30,7 +30,7 @@ class PendingSnapshot:
         "transactions",
     )
 
-    def __init__(self, followed: FollowedBlock, index: int, before: "PendingSnapshot | None" = None) -> None:
+    def __init__(self, followed: FollowedBlock, index: int, before: PendingSnapshot | None = None) -> None:
         sealed = followed.assembled(index)
         self.payload_id: bytes = followed.payload_id
         self.index: int = index

@@ -1,7 +1,5 @@
 """The time that a client has requested for a development chain's next block, held until it sends or mines."""
 
-from __future__ import annotations
-
 import msgspec
 
 from flashblocks.execution.rpc.serialization import RpcBlock

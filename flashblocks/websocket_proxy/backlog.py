@@ -4,9 +4,7 @@ The backlog keeps the open block and the blocks before it, bounded in blocks and
 """
 
 from collections import deque
-from typing import Generic, NamedTuple, TypeVar
-
-Item = TypeVar("Item")
+from typing import NamedTuple
 
 REWIND_RETENTION_FACTOR = 8
 """The first block after a rewind's target is kept this many times as long.
@@ -15,14 +13,14 @@ A subscriber that missed the rewind resumes there, however short its absence was
 """
 
 
-class CatchUp(NamedTuple, Generic[Item]):
+class CatchUp[Item](NamedTuple):
     """The items that a new subscriber gets first. `missing` is its requested position, if that is no longer kept."""
 
     items: list[Item]
     missing: tuple[int, int] | None = None
 
 
-class Backlog(Generic[Item]):
+class Backlog[Item]:
     """The most recent flashblocks of the stream, in order. The open block is always kept in full."""
 
     def __init__(self, *, blocks_max: int, bytes_max: int, flashblocks_min: int = 0) -> None:

@@ -1,7 +1,5 @@
 """Which chain a proxy follows if it has no genesis, and so knows only what its upstreams name."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

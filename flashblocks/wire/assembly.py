@@ -1,7 +1,5 @@
 """Assemble a block from its flashblocks, and recover its payload attributes from the first flashblock."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import takewhile
 

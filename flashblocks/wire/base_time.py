@@ -4,8 +4,6 @@ A header timestamp has whole seconds only. The millisecond part is in the block'
 in all such blocks except for its source hash and its last two bytes. Rules, selectors and encoding follow Denim.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -2,13 +2,10 @@
 
 from collections import OrderedDict
 from copy import copy
-from typing import Any, Self, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
+from typing import Any, Self
 
 
-class BoundedDict(OrderedDict[K, V]):
+class BoundedDict[K, V](OrderedDict[K, V]):
     """A dictionary that evicts its oldest entry when it exceeds `size_max` entries. Reads run no Python code.
 
     Neither reading nor replacing a value renews an entry. To evict the least recently used one, call `move_to_end`.

@@ -15,8 +15,6 @@ A proxy that knows no genesis follows the chain that most of its upstreams name.
 follows a new genesis, but never another chain id.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import Final

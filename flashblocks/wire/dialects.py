@@ -5,8 +5,6 @@ carries a hash that belongs to no block. Base's stream names the predecessor of 
 boundaries, and so does ours.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Literal
 

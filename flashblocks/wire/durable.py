@@ -1,7 +1,5 @@
 """Atomic replacement of a file, for everything in a data directory that must survive a power loss."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Hashes, roots and addresses are raw bytes and amounts are ints. Hex appears only in `to_json` and `from_json`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

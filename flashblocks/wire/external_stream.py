@@ -4,8 +4,6 @@ These streams have no leader epoch. Messages are decoded lazily: forwarding need
 digest of the transactions. The rest, mostly receipts, which make up most of the bytes, is decoded on first access.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
 from hashlib import sha256
 

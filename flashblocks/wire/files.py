@@ -5,13 +5,10 @@ commas that editors and JavaScript tools leave, and integers of any size. Errors
 never quote the content, which may be a secret. Time and memory grow linearly with the size, which is limited.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import math
 import re
-import sys
 import zlib
 from collections.abc import Iterable
 from io import BytesIO

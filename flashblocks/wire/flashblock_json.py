@@ -4,8 +4,6 @@ All values are hex strings except `index` and `metadata.block_number`. `base` an
 absent, never null.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The live chain that a fork continues, as in the `forked` entry of its genesis."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

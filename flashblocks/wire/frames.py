@@ -4,8 +4,6 @@ A flashblock's body is forwarded without being decoded; the frame repeats the fi
 ignores additional trailing fields, so a later release may append some.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgpack

@@ -1,7 +1,5 @@
 """Read a large genesis file without decoding its accounts, which would take seconds and gigabytes."""
 
-from __future__ import annotations
-
 import hashlib
 import mmap
 import os
@@ -40,7 +38,7 @@ def read_outline(path: Path | str) -> GenesisOutline | None:
         content = mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE, mmap.PROT_READ)
     try:
         fields = msgspec.json.decode(content, type=dict[str, msgspec.Raw])
-    except (ValueError, msgspec.DecodeError, RecursionError):
+    except ValueError, msgspec.DecodeError, RecursionError:
         return None
     if [name for name in fields if name.casefold() == "alloc"] != ["alloc"]:
         return None

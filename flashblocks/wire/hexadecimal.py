@@ -1,7 +1,5 @@
 """Hex encoding of Ethereum JSON-RPC (execution-apis): QUANTITY without leading zeros, DATA with two digits per byte."""
 
-from __future__ import annotations
-
 import reprlib
 from binascii import unhexlify
 from collections.abc import Mapping

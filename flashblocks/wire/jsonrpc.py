@@ -1,7 +1,5 @@
 """JSON-RPC 2.0 messages (jsonrpc.org) and Ethereum's error codes (EIP-1474)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

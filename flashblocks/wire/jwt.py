@@ -1,7 +1,5 @@
 """Engine API bearer tokens (execution-apis, engine/authentication.md): HS256, with `iat` within one minute."""
 
-from __future__ import annotations
-
 import contextlib
 from functools import lru_cache
 from hashlib import sha256

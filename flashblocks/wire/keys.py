@@ -1,7 +1,5 @@
 """Secrets that can be rotated while they are in use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

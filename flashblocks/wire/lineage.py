@@ -1,7 +1,5 @@
 """What a reader of the stream knows about the committed chain. See docs/design/rewinds.md."""
 
-from __future__ import annotations
-
 import msgspec
 
 from flashblocks.wire.frames import RewindFrame, SealedFrame, merge_rewind

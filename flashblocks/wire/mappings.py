@@ -1,7 +1,5 @@
 """Detect a file system without shared memory mappings, such as many shared folders and FUSE mounts. LMDB needs them."""
 
-from __future__ import annotations
-
 import errno
 import mmap
 import tempfile

@@ -2,9 +2,6 @@
 
 import re
 from collections.abc import Iterable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _PLAIN_NAME = re.compile(r"[\w.-]{1,66}")
 
@@ -13,7 +10,7 @@ class RepeatedName(ValueError):
     """A name occurs more than once."""
 
 
-def unique_dict(pairs: Iterable[tuple[str, T]]) -> dict[str, T]:
+def unique_dict[T](pairs: Iterable[tuple[str, T]]) -> dict[str, T]:
     """Return `dict(pairs)`, or raise RepeatedName. Its message has no value, and no name that may be part of a URL."""
     found: dict[str, T] = {}
     for name, value in pairs:

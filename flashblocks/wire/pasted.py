@@ -1,7 +1,5 @@
 """Hashes, addresses and block numbers as people paste them. JSON-RPC uses the strict parsers of `hexadecimal`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 

@@ -4,8 +4,6 @@ The era is passed in the non-standard attribute `era`. On a development chain, i
 rewinds the clients, which then empty their pools.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from flashblocks.wire.engine import PAYLOAD_ID_BYTES, PayloadAttributes

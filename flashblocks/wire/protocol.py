@@ -5,8 +5,6 @@ releases can run in one cluster. It may use what is new only where the negotiate
 with a default may be appended to a frame or to a flashblock's body without that, because receivers ignore it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -9,8 +9,6 @@ Blocks on demand also extend the Engine API. Upstream's binaries support none of
 - `sealed: true` in the response to `engine_getPayload` means that committing the flashblock has sealed the block.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The secrets in a URL: sending its credentials, and keeping them out of any text."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ assert only eventual outcomes or pass the idle clock's `platform=`. With `world=
 and the in-memory network.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

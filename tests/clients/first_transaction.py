@@ -5,8 +5,6 @@
 Prints one JSON object. The exit status is 0 only if every check passed.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 import sys

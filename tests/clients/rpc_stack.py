@@ -1,14 +1,11 @@
 """A real-time sequencer, an ingress and an rpc-node on a background thread, for tests with blocking clients."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 from flashblocks.actors.ingress.actor import Ingress
 from flashblocks.actors.ingress.actor import Settings as IngressSettings
@@ -16,7 +13,6 @@ from flashblocks.actors.rpc_node.actor import RpcNode
 from tests.actors.op_node.single_sequencer import LOG, SingleSequencer, following_rpc_node
 from tests.support.waiting import until
 
-T = TypeVar("T")
 START_S_MAX = 30.0
 FLASHBLOCK_S = 0.2
 
@@ -53,7 +49,7 @@ class RpcStack:
         if self._error is not None:
             raise RuntimeError("the RPC stack failed") from self._error
 
-    def run_on_loop(self, work: Callable[[], T]) -> T:
+    def run_on_loop[T](self, work: Callable[[], T]) -> T:
         """Run `work` on the stack's event loop and wait for its result."""
         assert self._loop is not None
 

@@ -100,7 +100,7 @@ class Image:
         variables: Mapping[str, str] = {},
         volumes: Mapping[str, Path] = {},
         user: str = "",
-    ) -> Iterator["Container"]:
+    ) -> Iterator[Container]:
         """Run `command` as PID 1 of a new container. `hosts` has addresses by name, and `volumes` sources by target."""
         user = user or self.config["User"]
         as_user = [

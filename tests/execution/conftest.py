@@ -37,7 +37,7 @@ class Chain:
     l1: dict[str, int] = field(default_factory=dict)
 
     @staticmethod
-    def new(accounts: dict[bytes, Account] | None = None, **genesis: Any) -> "Chain":
+    def new(accounts: dict[bytes, Account] | None = None, **genesis: Any) -> Chain:
         spec, block, state = load_genesis(default_genesis(timestamp=GENESIS_TIME_S, **genesis))
         header = block.header
         if accounts:

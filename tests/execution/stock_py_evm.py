@@ -112,7 +112,7 @@ class StockDeposit(rlp.Serializable, SignedTransactionMethods, SignedTransaction
         """Not implemented: the typed transaction wrapper computes the hash."""
         raise NotImplementedError
 
-    def make_receipt(self, status: bytes, gas_used: int, log_entries: Iterable[Any]) -> "StockDepositReceipt":
+    def make_receipt(self, status: bytes, gas_used: int, log_entries: Iterable[Any]) -> StockDepositReceipt:
         """Create the receipt. The VM fills in its deposit nonce."""
         return StockDepositReceipt(status, gas_used, [Log(a, t, d) for a, t, d in log_entries])
 

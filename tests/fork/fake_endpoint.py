@@ -66,7 +66,7 @@ class FakeEndpoint:
         self._pause: EndpointPause | None = None
 
     @staticmethod
-    def from_fixture(fixture: BlockFixture, **more: Any) -> "FakeEndpoint":
+    def from_fixture(fixture: BlockFixture, **more: Any) -> FakeEndpoint:
         """Create an endpoint that serves the state before a recorded block."""
         state = WorldState.from_witness(fixture.parent.state_root, fixture.witness)
         return FakeEndpoint(fixture.spec.chain_id, fixture.parent, state, read_l1_info(state), **more)
@@ -75,7 +75,7 @@ class FakeEndpoint:
         self._pause = EndpointPause()
         return self._pause
 
-    async def __aenter__(self) -> "FakeEndpoint":
+    async def __aenter__(self) -> FakeEndpoint:
         app = web.Application(client_max_size=1 << 26)
         app.router.add_post("/{key:.*}", self._post)
         self._runner = web.AppRunner(app)

@@ -1,7 +1,5 @@
 """One fuzzer per kind of listener. Each uses the given `Random`, and raises `FuzzFailure` on a bad response."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Sequence
@@ -208,7 +206,7 @@ async def _send_raw(port: int, sent: bytes, random: Random) -> bytes:
         writer.write(sent[half:])
         async with asyncio.timeout(PAUSE_S):
             answer = await reader.read(65_536)
-    except (TimeoutError, ConnectionError):
+    except TimeoutError, ConnectionError:
         pass
     finally:
         if random.random() < 0.5:
@@ -263,7 +261,7 @@ async def fuzz_streams(attacker: Attacker, port: int, random: Random, count: int
                 if random.random() < 0.5:  # also send bytes that are not a WebSocket frame
                     opened._writer.transport.write(random.randbytes(50))
                     opened._writer.transport.close()  # the server could no longer parse a close frame
-        except (aiohttp.ClientError, ConnectionError):
+        except aiohttp.ClientError, ConnectionError:
             pass
         yield
 
@@ -338,7 +336,7 @@ async def fuzz_raft(port: int, password: bytes, context: bytes, random: Random, 
                 writer.write(b"".join(channel.encrypt(message)))
             async with asyncio.timeout(PAUSE_S):
                 await reader.read(65_536)
-        except (TimeoutError, OSError, EOFError, ChannelError):
+        except TimeoutError, OSError, EOFError, ChannelError:
             pass
         finally:
             writer.transport.abort()

@@ -1,7 +1,5 @@
 """Generators of malformed input from a seeded `Random`: JSON values, headers, requests and corrupted bytes."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Sequence
 from random import Random

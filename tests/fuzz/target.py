@@ -1,7 +1,5 @@
 """The process under fuzzing, as the tests see it: liveness, memory use and log contents."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Whatever a peer sends to any listener, the process survives, its memory is bounded, and other clients are served."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -6,8 +6,6 @@ Once all components are serving, it prints one JSON line with the ports and thei
 does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect

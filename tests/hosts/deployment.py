@@ -1,7 +1,5 @@
 """Deploys a cluster to simulated hosts as an operator would, from `ray up` with cluster.yaml to `ray down`."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

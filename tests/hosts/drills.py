@@ -1,7 +1,5 @@
 """Runs a drill against a multi-host deployment from outside the hosts, and checks the recorded history."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Host and network faults for the drill runner."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Collection

@@ -4,8 +4,6 @@ The rest of the file system is read-only, so hosts cannot share a file by accide
 simulates a power loss. A host also dies when the test process does.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -4,8 +4,6 @@
 server and client, util-linux and /dev/net/tun; `missing_requirement()` reports what is absent.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Test API for the network between hosts: attach, partition, delay, narrow and heal. See `switch_process`."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Bare Raft members, one per host, for measuring how latency affects commits and elections."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

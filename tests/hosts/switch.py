@@ -4,8 +4,6 @@ The switch does no I/O. The caller (`switch_process`) owns the devices and suppl
 randomness. A `Condition` applies to one direction between two ports; without one, frames pass immediately.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Iterable, Mapping

@@ -4,8 +4,6 @@
 is one JSON command or response. When the socket closes, the process exits and its devices disappear.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """The chain resumes after all hosts lose power, while one sequencer host and the controller's are still down."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence
@@ -25,7 +23,7 @@ async def head_number(url: str) -> int:
     client = RpcClient(url, timeout_s=RESPONSE_S_MAX)
     try:
         return int(str(await client.call("eth_blockNumber")), 16)
-    except (RpcNoResponse, RpcRejected):
+    except RpcNoResponse, RpcRejected:
         return -1
     finally:
         await client.close()

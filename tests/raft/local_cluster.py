@@ -1,7 +1,5 @@
 """Run bare Raft members as local processes that tests and benchmarks can start, kill, pause and query."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

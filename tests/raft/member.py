@@ -6,8 +6,6 @@ reports as JSON lines to stdout: {"ready"}, {"acked": [number, index, digest, ep
 It exits when stdin closes. Times are CLOCK_MONOTONIC seconds, comparable between processes on one machine.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -381,7 +381,7 @@ def test_simulation_detects_mutated_consensus(mutate, tmp_path, monkeypatch):
             mutate(context)
             try:
                 simulate(tmp_path / str(seed), seed, context)
-            except (AssertionError, JournalDamaged):
+            except AssertionError, JournalDamaged:
                 return
     pytest.fail("300 fault schedules did not detect the mutant")
 

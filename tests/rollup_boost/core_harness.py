@@ -1,7 +1,7 @@
 """Test harness for the rollup-boost core, with shortcuts for common events."""
 
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 
 from flashblocks.rollup_boost.actions import Action, ApplyFlashblockAction, IncrementCounterAction
 from flashblocks.rollup_boost.config import CoreConfig
@@ -20,7 +20,6 @@ from flashblocks.rollup_boost.events import (
 from flashblocks.wire.assembly import assemble
 from flashblocks.wire.payload_id import payload_id, with_payload_era
 
-ActionT = TypeVar("ActionT", bound=Action)
 T0 = 1_700_000_000.0
 EL = EngineTarget.FALLBACK_EL
 BUILDER = EngineTarget.BUILDER
@@ -99,7 +98,7 @@ class CoreHarness:
         return assemble([self.samples.flashblock(index, salt) for index, salt in enumerate(salts)])
 
 
-def of_type(actions: list[Action], kind: type[ActionT]) -> list[ActionT]:
+def of_type[ActionT: Action](actions: list[Action], kind: type[ActionT]) -> list[ActionT]:
     return [action for action in actions if isinstance(action, kind)]
 
 

@@ -15,7 +15,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any
 
 from flashblocks.actors.links.platform import Platform
 from flashblocks.chaos.simulation.data_directory import DataDirectory
@@ -23,8 +23,6 @@ from flashblocks.chaos.simulation.kernel import Process, VirtualClock
 from flashblocks.chaos.simulation.network import ComponentSlot, Network
 from flashblocks.chaos.simulation.platform import create_platform
 from flashblocks.chaos.simulation.raft_node import raft_overrides
-
-T = TypeVar("T")
 
 LOCALHOST = "127.0.0.1"
 START_UNIX_S = 1_710_000_000
@@ -57,7 +55,7 @@ class World:
         """Sleep until the virtual Unix time `unix_s`."""
         await asyncio.sleep(unix_s - self.time())
 
-    async def start(self, component: T) -> T:
+    async def start[T](self, component: T) -> T:
         """Start and run a component that was created with `platform`. It is closed when the test ends."""
         started: Any = component
         self.cleanup.push_async_callback(started.close)
@@ -81,7 +79,7 @@ class World:
         slot.start()
         return slot
 
-    def run(self, body: Awaitable[T]) -> T:
+    def run[T](self, body: Awaitable[T]) -> T:
         """Run `body` to its end and return its result; fail if it takes more than TEST_S_MAX virtual seconds."""
         task = self.process.spawn(self._run_and_clean_up(body))
         try:
@@ -93,7 +91,7 @@ class World:
         finally:
             self.clock.shut_down()
 
-    async def _run_and_clean_up(self, body: Awaitable[T]) -> T:
+    async def _run_and_clean_up[T](self, body: Awaitable[T]) -> T:
         async with self.cleanup:
             return await body
 

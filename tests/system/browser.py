@@ -1,7 +1,5 @@
 """Headless Chromium driven over the DevTools protocol, recording every page error and network request."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools

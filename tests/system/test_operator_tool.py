@@ -3,7 +3,6 @@
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -12,7 +11,6 @@ from tests.system.operator_tool import Network, Rejected, Sequencer
 
 pytestmark = [pytest.mark.extended, pytest.mark.cluster, pytest.mark.timeout(300)]
 
-T = TypeVar("T")
 WAIT_S_MAX = 60.0
 HALT_CHECK_S = 3.0
 """The chain counts as halted if it produces no block in this time. The block time is two seconds."""
@@ -23,7 +21,7 @@ def network(cluster: Cluster) -> Network:
     return Network(Path(cluster.endpoints["data_dir"]) / "op-conductor-ops.toml", NAME)
 
 
-def eventually(poll: Callable[[], T | None], what: str) -> T:
+def eventually[T](poll: Callable[[], T | None], what: str) -> T:
     deadline = time.monotonic() + WAIT_S_MAX
     while (found := poll()) is None:
         assert time.monotonic() < deadline, what

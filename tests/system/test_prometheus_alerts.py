@@ -32,7 +32,7 @@ def query(expression):
     try:
         response = requests.get("http://127.0.0.1:9090/api/v1/query", {"query": expression}, timeout=5)
         return response.json()["data"]["result"]
-    except (requests.RequestException, KeyError):
+    except requests.RequestException, KeyError:
         return []
 
 

@@ -27,7 +27,7 @@ READ_EVERY_TEST_FILE = ("tests/test_layout.py", "tests/tiers/test_suites.py", "t
 def run_git(*words: str) -> str:
     try:
         return os.fsdecode(subprocess.check_output(["git", *words]))
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         sys.exit("the release tier needs git and a clone of the repository")
 
 

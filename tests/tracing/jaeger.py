@@ -1,7 +1,5 @@
 """Runs the `jaeger` on the PATH (2.19 or newer) for tests, with the configuration of `flashblocks up --jaeger`."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

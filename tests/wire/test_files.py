@@ -2,9 +2,9 @@
 
 import gzip
 import json
-import sys
 import tracemalloc
 from collections.abc import Callable
+from compression import zstd
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +12,6 @@ import pytest
 
 from flashblocks.wire import files
 from flashblocks.wire.files import FileError, decode_text, parse_json, parse_uint, parse_unix_seconds, read_json
-from compression import zstd
 
 VALUE = {"a": [1, 10**22, 1.5, -3], "text": 'http://x,] \\" // é'}
 ENCODERS: dict[str, Callable[[str], bytes]] = {

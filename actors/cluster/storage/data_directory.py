@@ -1,7 +1,5 @@
 """A cluster's persistent data directory: genesis, secrets, logs and one subdirectory per component."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

@@ -3,8 +3,6 @@
 The components read their options from the directory, so those are written before it is known whether they work.
 """
 
-from __future__ import annotations
-
 import os
 import time
 import weakref

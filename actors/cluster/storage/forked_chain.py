@@ -1,7 +1,5 @@
 """Files of a forked chain in the data directory: genesis, upstream endpoints and generated accounts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which paths of a data directory are ours. A command that undoes its work must leave other programs' files alone."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Collection
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Checks that run before a cluster starts: data directory lock, disk space, binaries and host address."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

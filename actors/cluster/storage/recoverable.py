@@ -8,8 +8,6 @@
 - If all logs are empty, the first leader commits the blocks of its own fallback EL. Any voter may be that leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

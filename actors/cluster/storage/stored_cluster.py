@@ -5,8 +5,6 @@ a development chain. Earlier releases wrote ``size.json`` only when scaling, so 
 components' directories.
 """
 
-from __future__ import annotations
-
 import os
 import tomllib
 from collections.abc import Collection, Sequence
@@ -102,7 +100,7 @@ def _instances(data_dir: Path, prefix: str, component: str) -> set[int]:
 def _groups_of_last_start(data_dir: Path) -> int:
     try:
         return len(tomllib.loads((data_dir / OPERATOR_CONFIG_FILE).read_text())["sequencers"])
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         return 0
 
 

@@ -4,8 +4,6 @@
 doubt.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -87,7 +85,7 @@ def read_stored_history(data_dir: Path, with_logs: bool) -> StoredHistory | None
         restored = read_restored_head(genesis_path)
         stores = _read_stores(data_dir)
         logs = _read_logs(data_dir) if with_logs else {}
-    except (StoreError, ValueError):
+    except StoreError, ValueError:
         return None
     return StoredHistory(
         chain=chain,

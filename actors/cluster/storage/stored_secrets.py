@@ -4,8 +4,6 @@ The files are the rotation's only state. Components follow them (`actors/compone
 one phase can talk to a process in the next, so the cluster works, and restarts, wherever a rotation stops.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress

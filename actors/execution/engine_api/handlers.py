@@ -5,8 +5,6 @@ protocol/exec-engine). `POST /flashblocks/v1/apply` and `POST /flashblocks/v1/pa
 validates a flashblock frame and returns the result, the second returns a payload as flashblocks.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Any, NoReturn
 

@@ -1,18 +1,14 @@
 """Long polling for work that may outlast a timeout: the caller repeats its request until the result is ready."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 POLL_WAIT_S_MAX = 0.4  # our callers time out after one second
 RESULT_TTL_S = 5.0  # how long an unclaimed result is kept
 
 
-class LongPollTasks(Generic[T]):
+class LongPollTasks[T]:
     """Running tasks by key. Polling a key again joins its running task or returns its result."""
 
     def __init__(self) -> None:

@@ -1,7 +1,5 @@
 """The interface of an execution client's payload source, the only part in which builder and fallback EL differ."""
 
-from __future__ import annotations
-
 from typing import Protocol, runtime_checkable
 
 from flashblocks.execution.primitives.header import Header

@@ -1,7 +1,5 @@
 """Spans for an execution client's Engine API calls, recorded in the trace of the block that they concern."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from functools import wraps

@@ -1,7 +1,5 @@
 """Cross-check the EVM in idle time by re-executing some blocks with an independent implementation."""
 
-from __future__ import annotations
-
 import os
 import time
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Report where slow Python code replaces the wasm EVM or a wasm precompile."""
 
-from __future__ import annotations
-
 from prometheus_client import CollectorRegistry, Counter
 
 from flashblocks.execution.evm import backend, portable

@@ -1,7 +1,5 @@
 """Load the precompiles' compiled code at startup, so that no transaction has to."""
 
-from __future__ import annotations
-
 import tempfile
 from contextlib import suppress
 from functools import cache

@@ -1,7 +1,5 @@
 """Discover and fetch the fork state that transactions touch, by dry-running them until nothing is missing."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Sequence

@@ -5,8 +5,6 @@ touches in as few round trips as possible, and makes it eligible again. The fetc
 deposit before the transaction.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Only a few threads are active at a time. The others queue, and a thread that has
 one-millisecond call therefore waits a few slices at most, whatever else is running. No caller can occupy all threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading
@@ -13,7 +11,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Container
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 from flashblocks.actors.component.options import CALL_WAIT_S_DEFAULT
 from flashblocks.actors.execution.rpc.call_queue import CallQueue, QueuedCall
@@ -29,8 +26,6 @@ CONCURRENT_CALLS_PER_CALLER = 12
 TIME_SLICE_S = 0.020
 GIL_SWITCH_S = 0.001  # how long an executing thread may block the event loop
 LOOP_WAIT_S_MAX = 0.1  # after each time slice of a congested executor
-
-T = TypeVar("T")
 
 
 class CallExecutor:
@@ -69,7 +64,7 @@ class CallExecutor:
         """Whether no call is running or queued."""
         return not self.queue.call_count
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         """Run `work` in a thread and return its result. Raises RpcError if the node is too busy."""
         call = await self.queue.enter(CALLER.get().client_ip(self._trusted_proxies))
         running = asyncio.get_running_loop().run_in_executor(self._threads, self._scheduler.run, call, work)
@@ -84,7 +79,7 @@ class CallExecutor:
             raise
         return running.result()
 
-    async def run_steps(self, steps: Steps[T]) -> T:
+    async def run_steps[T](self, steps: Steps[T]) -> T:
         """Like `run`, for a step generator. Other threads may be scheduled between its steps."""
 
         def finish() -> T:
@@ -132,7 +127,7 @@ class _RoundRobinScheduler:
         self._queue: deque[threading.Lock] = deque()
         self._slice = threading.local()
 
-    def run(self, call: QueuedCall, work: Callable[[], T]) -> T:
+    def run[T](self, call: QueuedCall, work: Callable[[], T]) -> T:
         self._slice.call = call
         self._acquire()
         try:

@@ -10,8 +10,6 @@ A WebSocket message waits from its arrival, and waits for a fork's endpoint do n
 running log query finish.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math
@@ -19,7 +17,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import TypeVar
 
 from flashblocks.actors.component.options import CALL_WAIT_S_DEFAULT
 from flashblocks.actors.links.jsonrpc.abandoned_reads import (
@@ -29,8 +26,6 @@ from flashblocks.actors.links.jsonrpc.abandoned_reads import (
     is_read_abandoned,
 )
 from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
-
-T = TypeVar("T")
 
 BACKLOG_S = 4.0  # shorter than the timeouts of client libraries
 OVERLOAD_S = 5.0  # longer than the delays between their retries
@@ -98,7 +93,7 @@ class CallQueue:
         request.waiting_since = None
         return call
 
-    async def run(self, address: str, work: Callable[[], Awaitable[T]]) -> T:
+    async def run[T](self, address: str, work: Callable[[], Awaitable[T]]) -> T:
         """Wait for a turn, and then return the result of `work`, which runs on the event loop."""
         call = await self.enter(address)
         has_failed = True
@@ -142,7 +137,7 @@ class CallQueue:
                 raise RpcError(LIMIT_EXCEEDED, BUSY_MESSAGE)
             if is_read_abandoned():
                 raise RpcError(LIMIT_EXCEEDED, DISCONNECTED_MESSAGE)
-        except (RpcError, asyncio.CancelledError):
+        except RpcError, asyncio.CancelledError:
             call.must_stop = True
             self.leave(call, has_failed=True)
             raise

@@ -1,11 +1,9 @@
 """`eth_call` and related methods, which execute a message without a transaction in a block's own environment."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -32,8 +30,6 @@ from flashblocks.execution.rpc.serialization import access_list_json
 from flashblocks.execution.state.world import WorldState
 from flashblocks.wire.hexadecimal import data, quantity
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
-
-T = TypeVar("T")
 
 INLINE_S_MAX = 0.01
 
@@ -143,7 +139,7 @@ class RpcCalls:
             raise RpcError(SERVER_ERROR, str(error)) from None
 
 
-async def run_with_timeout(
+async def run_with_timeout[T](
     executor: CallExecutor, timeout_s: float, work: Callable[[float, Callable[[], float]], T]
 ) -> T:
     """Run `work(deadline, clock)` in a worker thread. On timeout, raise RpcError with geth's message."""

@@ -1,7 +1,5 @@
 """The `debug_getRaw…` methods, for sealed blocks and for the open block so far."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ Tracing runs in worker threads. The operator's limits on time and size apply to 
 `timeout` to each traced transaction. The first request takes a second longer, while py-evm is imported.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any

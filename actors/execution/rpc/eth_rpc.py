@@ -4,8 +4,6 @@ Here `pending` is the latest block, except that a nonce counts the open block an
 serves a pending state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any

@@ -4,12 +4,10 @@ A method runs unchanged on a state that treats unknown keys as empty and records
 the method runs again, until a run finds nothing missing.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from flashblocks.actors.execution.fork.discovery import (
     DISCOVERY_ROUNDS_MAX,
@@ -45,9 +43,6 @@ class HasMethods(Protocol):
         """Return the handlers by RPC method name."""
 
 
-T = TypeVar("T", bound=HasMethods)
-
-
 class ForkStateLoader:
     """Makes read-only RPC handlers fetch missing fork state on demand. Without a reader it changes nothing."""
 
@@ -60,7 +55,7 @@ class ForkStateLoader:
             return state
         return state.with_fork_source(_RECORDER.get() or self._reader.cache)
 
-    def wrap_methods(self, handlers: T) -> T:
+    def wrap_methods[T: HasMethods](self, handlers: T) -> T:
         """Wrap the handlers in place so that they fetch the state they need, also when other handlers call them."""
         if self._reader is not None:
             for method in set(handlers.methods().values()):

@@ -1,16 +1,12 @@
 """Formatting of results whose size grows with a block: where it runs, and the room that it needs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from flashblocks.actors.execution.time_slicing import StepRunner, Steps
 from flashblocks.actors.links.jsonrpc.response_budget import SMALL_BYTES_MAX, claim_room
 from flashblocks.execution.primitives.receipt import LogTotals
 from flashblocks.execution.rpc.serialization import RpcBlock, logs_json_bytes_min, receipt_json
-
-T = TypeVar("T")
 
 INLINE_TRANSACTIONS_MAX = 32
 
@@ -20,7 +16,7 @@ def is_small(block: RpcBlock, size_bytes: int) -> bool:
     return block.transaction_count <= INLINE_TRANSACTIONS_MAX and size_bytes <= SMALL_BYTES_MAX
 
 
-async def format_block(run: StepRunner, block: RpcBlock, size_bytes: int, steps: Steps[T]) -> T:
+async def format_block[T](run: StepRunner, block: RpcBlock, size_bytes: int, steps: Steps[T]) -> T:
     """Return a result of about `size_bytes` of JSON. Raises NoRoomError.
 
     A small one is formatted inline, and any other through `run`, where it is scheduled fairly with other calls.
@@ -44,7 +40,7 @@ def format_receipt(block: RpcBlock, index: int) -> dict[str, Any]:
     return receipt_json(block, index)
 
 
-def collect_in_steps(items: Iterable[T]) -> Steps[list[T]]:
+def collect_in_steps[T](items: Iterable[T]) -> Steps[list[T]]:
     """Return the items as a list, with one step for each."""
     collected = []
     for item in items:

@@ -1,7 +1,5 @@
 """Rebuild pruned states in worker threads. Concurrent requests for the same state share one rebuild."""
 
-from __future__ import annotations
-
 import asyncio
 
 from flashblocks.actors.execution.rpc.call_executor import CallExecutor

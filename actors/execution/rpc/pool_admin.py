@@ -1,7 +1,5 @@
 """The `admin_` methods of an execution client, which drop or export its pooled transactions and bundles."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -4,8 +4,6 @@ Nothing that the live chain did after the forked block is served, so a hash is f
 placed it at or before that block.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

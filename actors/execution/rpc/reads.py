@@ -3,8 +3,6 @@
 Execution clients and the rpc-node share these handlers. Their chain views decide what `pending` means.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Resolve the block numbers, hashes and tags of RPC requests to blocks and states."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any

@@ -4,8 +4,6 @@ Damage must not prevent a restart. A damaged database is rebuilt from the block 
 moved aside for diagnosis, and its content is fetched from other clients.
 """
 
-from __future__ import annotations
-
 import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor

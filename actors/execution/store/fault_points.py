@@ -3,8 +3,6 @@
 A drill arms one with a file in the client's data directory, so that it also reaches a process that has yet to start.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flashblocks.actors.component.fault_points import crash_if_exists, has_fault_points

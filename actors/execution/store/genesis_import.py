@@ -1,7 +1,5 @@
 """Load a client's genesis. A large one is imported once, into a database file that all clients on the host then use."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """The upkeep of a running execution client's store: checkpoints, fsync, its health, and rebuilding old states."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

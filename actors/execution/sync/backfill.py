@@ -3,8 +3,6 @@
 A client that is far behind first syncs the state, and backfills only the blocks after it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -4,15 +4,13 @@ The logic is in `state_download`, `sync_pivot` and `history_download` of `flashb
 decides when to sync, chooses the peers and retries.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from flashblocks.actors.execution.sync.sync_server import (
     BLOCKS_METHOD,
@@ -38,8 +36,6 @@ from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import WireError, data, quantity
 from flashblocks.wire.jwt import bearer_header
 from flashblocks.wire.keys import Secret
-
-T = TypeVar("T")
 
 FAR_BLOCKS_MIN = 512
 FAR_BLOCKS_MAX = 8_192
@@ -68,7 +64,7 @@ class SyncingClient(Protocol):
     def is_sequencing(self) -> bool:
         """Return whether the client is building blocks."""
 
-    async def run_in_chain_thread(self, work: Callable[[], T]) -> T:
+    async def run_in_chain_thread[T](self, work: Callable[[], T]) -> T:
         """Run `work` in the thread that changes the chain."""
 
     async def jump_to(self, pivot: Header, install: Callable[[], HeadChange]) -> None:
@@ -267,7 +263,9 @@ class StateSync:
                 self._log.warning("peer does not serve state sync", url=url, error=str(info))
         return {url: info for *_, url, info in sorted(ranked)}
 
-    async def _call(self, url: str, kind: type[T], method: str, *params: str, timeout_s: float = RESPONSE_S_MAX) -> T:
+    async def _call[T](
+        self, url: str, kind: type[T], method: str, *params: str, timeout_s: float = RESPONSE_S_MAX
+    ) -> T:
         token = bearer_header(self._secret, time.time())
         return unpack(await self._peers.client(url).call(method, *params, timeout_s=timeout_s, headers=token), kind)
 

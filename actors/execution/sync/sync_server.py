@@ -3,12 +3,10 @@
 One request is served at a time, in slices of about a millisecond. A sequencing client sleeps between the slices.
 """
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -22,8 +20,6 @@ from flashblocks.execution.chain.store import RECORD_SIZE_BYTES_MAX, StoreError
 from flashblocks.execution.chain.sync_pivot import offer_pivot
 from flashblocks.wire.hexadecimal import WireError, data, to_bytes, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
-
-T = TypeVar("T")
 
 INFO_METHOD = "flashblocks_syncInfo"
 PIVOT_METHOD = "flashblocks_syncPivot"
@@ -53,7 +49,7 @@ def pack(value: Any) -> str:
     return data(zlib.compress(msgspec.msgpack.encode(value), 1))
 
 
-def unpack(packed: Any, kind: type[T], size_bytes_max: int = RECORD_SIZE_BYTES_MAX) -> T:
+def unpack[T](packed: Any, kind: type[T], size_bytes_max: int = RECORD_SIZE_BYTES_MAX) -> T:
     """Decode the output of `pack`. Raises WireError."""
     stream = zlib.decompressobj()
     try:

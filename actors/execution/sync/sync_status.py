@@ -1,7 +1,5 @@
 """How far a client's own head is behind the newest block that it has heard of, for `eth_syncing` and `status`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -5,8 +5,6 @@
 - `WebSocketResponse`: `_post_start`, `_parser`, `_reader`
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

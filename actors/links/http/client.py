@@ -4,8 +4,6 @@ A call through aiohttp's client costs an idle process twice as much, and an idle
 Plain HTTP to an IP address needs none of that client's features (DNS, TLS, redirects).
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import zlib

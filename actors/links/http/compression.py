@@ -1,7 +1,5 @@
 """Compression of responses with gzip, for clients that ask for it."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import re

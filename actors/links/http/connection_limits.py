@@ -1,7 +1,5 @@
 """The limits on a port's connections: in total and per IP address, and by Origin and Host."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Collection, Container

@@ -1,7 +1,5 @@
 """The CORS headers of a port that browsers may call."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 ALLOWED_HEADERS = "Content-Type, Authorization, traceparent, tracestate"

@@ -4,8 +4,6 @@ aiohttp takes longer to handle such a request than most RPC methods take to run.
 probe, a browser request, a head split across packets) is handed off to aiohttp, which then keeps the connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -4,8 +4,6 @@ Both send the same FIN. Only data shows the difference, because a closed socket 
 of a status line are always the same, so they can be sent before the response is known.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ aiohttp's parser buffers incomplete messages without reporting their size: a fra
 message in a million fragments. This module therefore tracks frame boundaries ahead of the parser (RFC 6455 §5.2).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import Any

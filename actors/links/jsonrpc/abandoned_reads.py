@@ -1,7 +1,5 @@
 """Cancellation of reads whose caller has disconnected, wherever they wait. Every other method runs to its end."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,7 +1,5 @@
 """Fetches headers and blocks from execution clients, with `debug_getRawHeader` and `debug_getRawBlock`."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Identity of the client behind a JSON-RPC request, taken from its socket and headers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Container, Mapping, Sequence
 from contextvars import ContextVar

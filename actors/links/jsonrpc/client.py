@@ -1,7 +1,5 @@
 """JSON-RPC client that keeps three outcomes distinct: a result, `RpcRejected` and `RpcNoResponse`."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Engine API client for op-node and conductor, which treats every status but VALID as an error."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

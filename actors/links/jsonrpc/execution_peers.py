@@ -1,7 +1,5 @@
 """JSON-RPC calls to any of several execution clients, with failover. Failed clients are tried last for a while."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -164,10 +162,10 @@ class ExecutionPeers:
         """Return the results of all calls at one peer, or raise RpcRejected or RpcNoResponse."""
         try:
             responses = await call_batch(self._clients[peer.url], calls, timeout_s, headers)
-        except (RpcNoResponse, RpcRejected):
+        except RpcNoResponse, RpcRejected:
             peer.deprioritize()
             raise
-        responses = list(map(_reject_missing_block, calls, responses))
+        responses = list(map(_reject_missing_block, calls, responses, strict=False))
         if all(response is not None and response[1] is None for response in responses):
             return [response[0] for response in responses if response is not None]
         error = next((response[1] for response in responses if response is not None and response[1] is not None), {})

@@ -1,10 +1,8 @@
 """One request to several JSON-RPC servers at once, any of which may be down or may reject it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
 
@@ -13,11 +11,7 @@ class _HasUrl(Protocol):
     url: str
 
 
-T = TypeVar("T")
-Client = TypeVar("Client", bound=_HasUrl)
-
-
-async def ask_all(
+async def ask_all[Client: _HasUrl, T](
     clients: Iterable[Client], ask: Callable[[Client], Awaitable[T]]
 ) -> dict[str, T | RpcRejected | RpcNoResponse]:
     """Run `ask` for all clients at once, and return each one's result or failure by URL."""

@@ -8,8 +8,6 @@ When a machine lacks CPU time, every peer is slow and more calls would make it w
 slow peer therefore have a budget, and a ping's timeout grows with the recent stalls of the peer and of this process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
@@ -17,7 +15,7 @@ from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 from urllib.parse import urlsplit
 
 from flashblocks.actors.component.peer_names import find_peer_name
@@ -26,8 +24,6 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, Rp
 from flashblocks.tracing.peer_waits import PeerWait
 from flashblocks.tracing.waits import WAIT_S_MIN
 from flashblocks.wire.hexadecimal import WireError
-
-T = TypeVar("T")
 
 HEDGE_AFTER_S = 0.15
 LATE_PING_AFTER_S = 0.5  # without a budget
@@ -159,7 +155,7 @@ class Peer:
         """Prefer the other peers for the next `DEPRIORITIZE_S` seconds."""
         self.deprioritized_until = self.group.now() + DEPRIORITIZE_S
 
-    def watch(self, call: Awaitable[T]) -> asyncio.Future[T]:
+    def watch[T](self, call: Awaitable[T]) -> asyncio.Future[T]:
         """Start a call to this peer, and learn from its outcome."""
         now = self.group.now()
         self._calls += 1
@@ -266,7 +262,7 @@ class Peer:
             listener(self)
 
 
-class HedgedRequest(Generic[T]):
+class HedgedRequest[T]:
     """The calls that one request makes to its peers, at most one to each. A call fails by raising a `PeerError`.
 
     Args:

@@ -1,7 +1,5 @@
 """Queries for an account's next nonce. Each raises a `PeerError` unless the peer has a valid, current answer."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Collection, Container
@@ -82,7 +80,7 @@ async def _query_object(client: RpcClient, timeout_s: float, method: str, *param
     """Return the result of a call, or an empty object if that fails."""
     try:
         result = await client.call(method, *params, timeout_s=timeout_s)
-    except (RpcNoResponse, RpcRejected):
+    except RpcNoResponse, RpcRejected:
         return {}
     return result if isinstance(result, dict) else {}
 

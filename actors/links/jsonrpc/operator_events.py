@@ -1,7 +1,5 @@
 """The events of operators' calls that change a component."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from functools import wraps

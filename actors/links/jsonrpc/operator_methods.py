@@ -4,8 +4,6 @@ Every method in `OPERATOR_NAMESPACES` is restricted unless it is listed in `READ
 therefore requires a token from remote callers by default.
 """
 
-from __future__ import annotations
-
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Reading and validation of untrusted JSON-RPC requests, completed before any method runs."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import Awaitable, Callable

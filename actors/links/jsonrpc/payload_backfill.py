@@ -1,7 +1,5 @@
 """Fetches payloads that have left the replicated state from any execution client."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected

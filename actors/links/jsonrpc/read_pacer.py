@@ -1,7 +1,5 @@
 """Spreads a burst of reads over iterations of the event loop, so that other requests are served in between."""
 
-from __future__ import annotations
-
 import asyncio
 
 PACED_PREFIXES = (

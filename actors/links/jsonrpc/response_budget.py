@@ -11,8 +11,6 @@ that holds the least, so that one client cannot block the others. While finished
 have stopped reading are disconnected if they hold up others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import socket

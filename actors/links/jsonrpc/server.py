@@ -5,8 +5,6 @@ POST / accepts single calls and batches. GET / upgrades to a WebSocket with the 
 exit. If the server has a secret, every path but /healthz, /readyz, /livez, /metrics and /lifeline requires a JWT.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
@@ -402,7 +400,7 @@ class RpcServer(RpcDispatcher):
             self._errors.labels(str(error.code)).inc()
             strip_exception(error)  # a read that fails for its size has collected much
             return error_response(identifier, error)
-        except (asyncio.CancelledError, NoRoomError):
+        except asyncio.CancelledError, NoRoomError:
             raise
         except Exception as error:
             self._errors.labels(str(INTERNAL_ERROR)).inc()

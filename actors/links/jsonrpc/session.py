@@ -1,7 +1,5 @@
 """The state of one WebSocket client of a JSON-RPC server: its address and its outgoing message queue."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The unanswered messages of one WebSocket client, and the limits on their number."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager

@@ -9,14 +9,11 @@ import os
 from collections.abc import Iterator
 from functools import partial
 from itertools import chain, repeat
-from typing import Generic, TypeVar
 
 from flashblocks.actors.links.websocket.connections import FRAGMENT_BYTES, SubscriberConnection
 
-C = TypeVar("C", bound=SubscriberConnection)
 
-
-class BroadcastGroup(Generic[C]):
+class BroadcastGroup[C: SubscriberConnection]:
     """A set of connections that all receive the same messages. A connection belongs to at most one group."""
 
     def __init__(self) -> None:

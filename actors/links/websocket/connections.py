@@ -397,18 +397,18 @@ class ConnectionTracker:
     the whole handshake timeout, and a connection accepted during shutdown would leak.
     """
 
-    def __init__(self, connection_class: type["SubscriberConnection"]) -> None:
+    def __init__(self, connection_class: type[SubscriberConnection]) -> None:
         self._connection_class = connection_class
         self._connections: dict[SubscriberConnection, None] = {}  # in accept order
         self._closed = False
 
-    def __call__(self, *args: Any, **kwargs: Any) -> "SubscriberConnection":
+    def __call__(self, *args: Any, **kwargs: Any) -> SubscriberConnection:
         """Create a tracked connection; passed to `websockets` as `create_connection`."""
         connection = self._connection_class(*args, **kwargs)
         connection.tracker = self
         return connection
 
-    def add(self, connection: "SubscriberConnection") -> None:
+    def add(self, connection: SubscriberConnection) -> None:
         """Track a new connection, or abort it during shutdown.
 
         Beyond `HANDSHAKES_MAX` pending handshakes the oldest is aborted; legitimate clients finish theirs quickly.
@@ -421,7 +421,7 @@ class ConnectionTracker:
         if self._closed:
             connection.transport.abort()
 
-    def remove(self, connection: "SubscriberConnection") -> None:
+    def remove(self, connection: SubscriberConnection) -> None:
         """Stop tracking a closed connection."""
         self._connections.pop(connection, None)
 

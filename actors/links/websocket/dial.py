@@ -50,7 +50,7 @@ async def open_websocket(url: str, token: Mapping[str, str] | None = None, **opt
     url, credentials = split_credentials(url)
     try:
         parse_uri(url)
-    except (InvalidURI, ValueError):
+    except InvalidURI, ValueError:
         raise ValueError(f"expected a WebSocket URL, not an HTTP or a malformed one; {ADVICE}") from None
     proxy = await internal_proxy_for(url) if token is not None else proxy_for(url)
     try:

@@ -167,7 +167,7 @@ class FrameClient:
             except ConnectionClosed as closed:
                 if closed.sent is not None and closed.sent.code == CloseCode.MESSAGE_TOO_BIG:
                     logging.getLogger(__name__).error(TOO_LARGE_MESSAGE, url_origin(self.url), closed.sent.reason)
-            except (OSError, TimeoutError, InvalidHandshake, EOFError):
+            except OSError, TimeoutError, InvalidHandshake, EOFError:
                 pass
             await asyncio.sleep(self._backoff.next_delay_s(loop.time() - started_at))
 

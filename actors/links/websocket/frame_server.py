@@ -199,13 +199,13 @@ class FrameServer:
         if connection is not None:
             self._send_or_shed(peer, connection, self._messages(frame))
 
-    def _messages(self, frame: Frame) -> "_EncodedFrame":
+    def _messages(self, frame: Frame) -> _EncodedFrame:
         if not isinstance(frame, FlashblockFrame):
             return _EncodedFrame(frame)
         self._predecessors.record(frame.number, frame.index)
         return _EncodedFrame(frame, self._traced, self._predecessors.predecessor(frame.number, frame.index))
 
-    def _send_or_shed(self, peer: Peer, connection: SubscriberConnection, messages: "_EncodedFrame") -> None:
+    def _send_or_shed(self, peer: Peer, connection: SubscriberConnection, messages: _EncodedFrame) -> None:
         message = messages.binary() if peer.frames else messages.text()
         if message is None:
             return

@@ -4,8 +4,6 @@ Third-party HTTP servers have no lifeline path, so an idle TCP connection is use
 connections itself, so it counts as down only when it refuses a new one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable
@@ -49,7 +47,7 @@ class Lifeline:
                 started_at = time.monotonic()
                 try:
                     await self._hold_websocket(session)
-                except (aiohttp.ClientError, OSError, TimeoutError):
+                except aiohttp.ClientError, OSError, TimeoutError:
                     pass
                 finally:
                     self._set_up(False)

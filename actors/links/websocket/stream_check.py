@@ -5,8 +5,6 @@ against it: our streams discard what a subscriber sends, as do those of op-rbuil
 op-conductor.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -75,7 +75,7 @@ async def stream(
     *,
     on_gap: GapCallback | None = None,
     on_rewind: Callable[[int, str], None] | None = None,
-) -> AsyncGenerator[Flashblock, None]:
+) -> AsyncGenerator[Flashblock]:
     """Yield every flashblock once and in order, reconnecting as needed.
 
     A consumer that is slower than the stream misses nothing that the server still retains. While the server is down or
@@ -124,7 +124,7 @@ async def stream(
             has_worked = isinstance(error, InvalidProxyStatus) and ordering.counters.delivered
             if 400 <= status < 500 and status not in (408, 429) and not has_worked:
                 raise StreamRefused(status, error.response.body.decode(errors="replace") or str(error)) from None
-        except (OSError, TimeoutError, InvalidHandshake, ConnectionClosed, EOFError):
+        except OSError, TimeoutError, InvalidHandshake, ConnectionClosed, EOFError:
             pass
         await asyncio.sleep(backoff.next_delay_s(loop.time() - started_at))
 

@@ -4,8 +4,6 @@ A proxy that is cut off from the leader still answers pings, and looks like an i
 the difference. So a reader whose position stands still listens to the others too, and moves to one that is ahead.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import suppress
@@ -59,7 +57,7 @@ class StreamSources:
             self._next = (self._current + 1) % len(self._urls)
             yield self._urls[self._current]
 
-    async def read(self, connection: ClientConnection) -> AsyncGenerator[str | bytes, None]:
+    async def read(self, connection: ClientConnection) -> AsyncGenerator[str | bytes]:
         """Yield the messages of the current URL's connection, which is aborted if it stalls while another is ahead.
 
         Raises:
@@ -97,7 +95,7 @@ class StreamSources:
         while self._progress() == progress:
             try:
                 await self._wait_until_ahead(self._urls[source], progress)
-            except (OSError, EOFError, WebSocketException):
+            except OSError, EOFError, WebSocketException:
                 await asyncio.sleep(STALL_S)
                 continue
             await asyncio.sleep(GRACE_S)

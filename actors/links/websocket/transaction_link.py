@@ -7,8 +7,6 @@ The link also detects failures: when the peer dies its kernel closes the socket,
 without this endpoint (a third-party builder) never connects, and the sender falls back to `eth_sendRawTransaction`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import socket
@@ -194,7 +192,7 @@ class ForwardingClient:
                 batch = self._queued[:count]
                 self._queued = self._queued[count:]
                 await self._websocket.send_bytes(encode(batch))
-        except (ConnectionError, aiohttp.ClientError):
+        except ConnectionError, aiohttp.ClientError:
             pass  # the reader sees the failure too, and fails all transactions in flight
         finally:
             self._writing = None
@@ -211,7 +209,7 @@ class ForwardingClient:
                     rejections.on_response(
                         error.status, error.headers.get(SUBPROTOCOL_HEADER, "") if error.headers else ""
                     )
-                except (aiohttp.ClientError, OSError, TimeoutError, WireError):
+                except aiohttp.ClientError, OSError, TimeoutError, WireError:
                     pass
                 await asyncio.sleep(backoff.next_delay_s(time.monotonic() - started_at))
 

@@ -4,8 +4,6 @@ The client offers one subprotocol per version that it speaks, and the server sel
 there is none, the server responds with HTTP 426 and lists its own, so that both ends can name both versions.
 """
 
-from __future__ import annotations
-
 import logging
 
 from flashblocks.wire.protocol import IncompatibleProtocol, Subprotocols

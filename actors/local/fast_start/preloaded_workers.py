@@ -1,7 +1,5 @@
 """Starts the worker server, and writes the script that Ray runs in place of the Python interpreter."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Impersonation, and changes to balances and nonces by ordinary deposits, which every execution client accepts."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The mining methods of a chain that is not a development chain, which can only wait for its blocks."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

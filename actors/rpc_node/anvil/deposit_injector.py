@@ -1,7 +1,5 @@
 """Injection of deposits into a development chain's next block, by sending them to every op-node, leader or not."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from secrets import token_bytes
 from typing import Any, Protocol

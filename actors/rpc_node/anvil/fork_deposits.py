@@ -1,7 +1,5 @@
 """The fork state that injected deposits need. A deposit cannot wait in a pool, so its state is imported before it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The table of test methods that a node serves: its handlers, their aliases, and a rejection for every other one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NoReturn
 

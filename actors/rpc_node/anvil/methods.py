@@ -1,7 +1,5 @@
 """The test methods of a node that can reach its chain's op-nodes. A development chain extends them."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from flashblocks.actors.execution.rpc.call_executor import CallExecutor

@@ -1,7 +1,5 @@
 """The methods with which test tools identify the node."""
 
-from __future__ import annotations
-
 from secrets import randbits
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The file in which the snapshots of `evm_snapshot` survive a restart of the rpc-node, but not a power loss."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Assembles what a development chain's rpc-node has beyond any other."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The time methods of a development chain. They make no block: the next transaction or mined block takes the time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ A component that is down is skipped. Pools restart empty, and an op-node asks it
 An ingress or a pool that has missed a rewind is not read either, because it still has what that rewind dropped.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Automine and the mining methods of a development chain."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

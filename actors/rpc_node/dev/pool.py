@@ -1,7 +1,5 @@
 """The methods that show and drop a development chain's unsealed transactions, wherever in the cluster they wait."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from itertools import count

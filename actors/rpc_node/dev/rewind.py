@@ -4,8 +4,6 @@ A revert is an ordinary rewind: a quorum of conductors commits it, and every com
 call returns once the local chain is back at the snapshot and the leader builds on it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ The rpc-node does not know the leader, so it asks every group, and repeats a req
 result. A request names an absolute height or time (`wire.seal_request`), so a failover neither loses nor doubles it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, nullcontext

@@ -1,7 +1,5 @@
 """The methods that set balances, nonces, code, storage and token amounts on a development chain."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import Any
 

@@ -4,8 +4,6 @@ The state trie has only the hashes of addresses and slots. They are collected fr
 blocks again, each block once per run of the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """A development chain's view, in which `pending` has the requested time and a read never waits for a slot."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flashblocks.actors.rpc_node.dev.sealer import Sealer

@@ -93,7 +93,7 @@ class ExpectedBlockTime(msgspec.Struct, frozen=True):
     may_be_later: bool
 
     @staticmethod
-    def for_child(spec: ChainSpec, parent: Header, state: WorldState, timestamp: int) -> "ExpectedBlockTime | None":
+    def for_child(spec: ChainSpec, parent: Header, state: WorldState, timestamp: int) -> ExpectedBlockTime | None:
         """Return the expected time of the child of `parent`, or None if Denim is not active at `timestamp`.
 
         Args:

@@ -71,7 +71,7 @@ def is_legacy_genesis(path: Path | str) -> bool:
     """Return whether the genesis at `path` belongs to a data directory that release 0.1.0 created."""
     try:
         chain = read_json(Path(path).with_name("chain.json"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     # A chain.json written by hand for a single component has no `funded`.
     return isinstance(chain, dict) and "funded" in chain and chain.keys().isdisjoint(GENESIS_FORMAT)

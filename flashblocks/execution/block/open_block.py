@@ -61,7 +61,7 @@ class BlockCheckpoint(msgspec.Struct, frozen=True):
     _state: BlockState
     _undo_length: int
     _transaction_count: int
-    _totals: "_RunningTotals"
+    _totals: _RunningTotals
     _tries: tuple[OrderedTrie, OrderedTrie]
 
 
@@ -124,7 +124,7 @@ class OpenBlock:
         attributes: PayloadAttributes,
         *,
         block_hashes: BlockHashes | None = None,
-    ) -> "OpenBlock":
+    ) -> OpenBlock:
         """Open the child of `parent` on its post-state `state`, and run the system calls (EIP-4788, EIP-2935).
 
         The transactions in `attributes` are not executed; the caller appends them first. `block_hashes` supplies older
@@ -165,7 +165,7 @@ class OpenBlock:
         state: WorldState,
         *,
         block_hashes: BlockHashes | None = None,
-    ) -> "OpenBlock":
+    ) -> OpenBlock:
         """Open a block with the environment of `header` on the parent's `state`; roots and totals are ignored."""
         working = BlockState(state, Environment.from_header(spec, header, block_hashes))
         run_system_calls(working, header.parent_hash, header.parent_beacon_root)
@@ -453,7 +453,7 @@ class OpenBlock:
         """Return the current balance, in wei, of every account written since the block started."""
         return self._state.touched_balances()
 
-    def copy(self) -> "OpenBlock":
+    def copy(self) -> OpenBlock:
         """Return an independent copy of the block. This costs an assembly of the changes since the last assembly."""
         self._extend_tries()
         other = copy(self)
@@ -464,7 +464,7 @@ class OpenBlock:
 
     def resume_from(
         self, assembled: BuiltBlock, transactions: Sequence[Transaction], touched: Iterable[bytes]
-    ) -> "OpenBlock":
+    ) -> OpenBlock:
         """Return a copy of this newly opened block advanced to `assembled`, without executing anything.
 
         Args:

@@ -69,7 +69,7 @@ def read_state_edit(deposit: Transaction) -> StateEdit | None:
         return None
     try:
         return msgspec.msgpack.decode(deposit.data, type=StateEdit)
-    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+    except msgspec.DecodeError, RecursionError, UnicodeDecodeError:
         return None
 
 

@@ -35,7 +35,7 @@ class BlockSummary(NamedTuple):
     subsecond_ms: int | None  # offset within the timestamp's second; None unless blocks are shorter than 1 s
 
     @staticmethod
-    def from_transactions(header: Header, transactions: Sequence[Transaction]) -> "BlockSummary":
+    def from_transactions(header: Header, transactions: Sequence[Transaction]) -> BlockSummary:
         """Summarize a block whose transactions are already decoded."""
         return _summarize(Block(header, tuple([tx.raw for tx in transactions])), [tx.hash for tx in transactions])
 
@@ -88,7 +88,7 @@ class ChainBlock:
         state: WorldState | None,
         senders: Sequence[bytes] = (),
         emitters: Collection[bytes] | None = None,
-    ) -> "ChainBlock":
+    ) -> ChainBlock:
         """Create a block from its encoded body without decoding it.
 
         Args:
@@ -104,7 +104,7 @@ class ChainBlock:
         return block
 
     @staticmethod
-    def from_stored(stored: StoredBlock, state: WorldState | None = None) -> "ChainBlock":
+    def from_stored(stored: StoredBlock, state: WorldState | None = None) -> ChainBlock:
         """Decode a record of the block log. Raises StoreCorrupt if it is malformed or does not match its hash."""
         try:
             block = Block.from_rlp(stored.block)

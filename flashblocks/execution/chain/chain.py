@@ -61,10 +61,10 @@ class ChainStorage(Protocol):
     def load_body(self, block_hash: bytes) -> EncodedBody:
         """Return the encoded body of a stored block. Raises StoreError."""
 
-    def rebuild_state(self, chain: "Chain", block: ChainBlock) -> WorldState | None:
+    def rebuild_state(self, chain: Chain, block: ChainBlock) -> WorldState | None:
         """Rebuild the state after a stored block, or return None if that is not possible."""
 
-    def oldest_state_number(self, chain: "Chain") -> int:
+    def oldest_state_number(self, chain: Chain) -> int:
         """Return the number of the oldest canonical block whose state can be rebuilt."""
 
     def canonical_hash(self, number: int) -> bytes | None:
@@ -73,7 +73,7 @@ class ChainStorage(Protocol):
     def find_transaction(self, tx_hash: bytes) -> Iterable[int]:
         """Return the numbers of the blocks that may contain the transaction."""
 
-    def heights_with_logs(self, chain: "Chain", emitters: Collection[bytes], first: int, last: int) -> Iterator[int]:
+    def heights_with_logs(self, chain: Chain, emitters: Collection[bytes], first: int, last: int) -> Iterator[int]:
         """Yield the block numbers in `first..last` that may have logs of `emitters` (any address if empty)."""
 
 

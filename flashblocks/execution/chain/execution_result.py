@@ -40,7 +40,7 @@ class ExecutionResult(msgspec.Struct, frozen=True, array_like=True):
     outcome: FlashblockOutcome | None = None
 
     @staticmethod
-    def from_transactions(transactions: Sequence[Transaction], runs: dict[int, bytes]) -> "ExecutionResult":
+    def from_transactions(transactions: Sequence[Transaction], runs: dict[int, bytes]) -> ExecutionResult:
         """Create the result for these executed transactions."""
         return ExecutionResult(tuple([tx.sender for tx in transactions]), runs)
 
@@ -58,7 +58,7 @@ class ExecutionResult(msgspec.Struct, frozen=True, array_like=True):
             and keccak256(outcome.header) == flashblock.diff.block_hash
         )
 
-    def for_empty_successor(self) -> "ExecutionResult":
+    def for_empty_successor(self) -> ExecutionResult:
         """Return the result of an empty flashblock that follows this one, which must have an outcome."""
         assert self.outcome is not None
         header, root = self.outcome.header, self.outcome.changes.root
@@ -69,7 +69,7 @@ class ExecutionResult(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.msgpack.encode(self)
 
     @staticmethod
-    def from_bytes(encoded: bytes) -> "ExecutionResult":
+    def from_bytes(encoded: bytes) -> ExecutionResult:
         """Decode the output of `to_bytes`. Raises ExecutionError if the input is malformed."""
         try:
             found = msgspec.msgpack.decode(encoded, type=ExecutionResult)

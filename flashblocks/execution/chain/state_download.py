@@ -79,7 +79,7 @@ class _Pending:
     """An item that has not been received, or that waits for `missing_children`."""
 
     item: StateItem
-    parent: "_Pending | None"
+    parent: _Pending | None
     encoded: bytes = b""
     missing_children: int = 0
 

@@ -1,7 +1,5 @@
 """A note of how far an append-only file was synced, which tells damage from a write that a power loss has torn."""
 
-from __future__ import annotations
-
 import os
 import struct
 import zlib

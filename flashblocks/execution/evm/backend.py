@@ -44,11 +44,11 @@ class Fallback(StrEnum):
 on_fallback: Callable[[Fallback, str], None] | None = None
 """Set by the hosting process. Called with the reason and its details, in the thread that runs the call."""
 
-revm_faults: "deque[str]" = deque(maxlen=16)
+revm_faults: deque[str] = deque(maxlen=16)
 """Messages of recent revm traps, newest last. The hosting process drains and counts them."""
 
-_idle_instances: "list[RevmInstance]" = []
-_selected_module: "list[Module | None]" = []
+_idle_instances: list[RevmInstance] = []
+_selected_module: list[Module | None] = []
 _interpreter_reason = ["no engine was selected"]
 
 
@@ -57,7 +57,7 @@ def engine_code() -> bytes:
     return gzip.decompress((files(__package__) / ENGINE_FILE).read_bytes())
 
 
-def select_module(module: "Module | None") -> None:
+def select_module(module: Module | None) -> None:
     """Run code on this compiled module from now on, or only on the interpreter if `module` is None."""
     _selected_module[:] = [module]
     _close_idle_instances()
@@ -169,7 +169,7 @@ def _interpret(state: BlockState, call: EvmCall) -> EvmResult:
     return interpret(state, call)
 
 
-def _acquire_instance() -> "RevmInstance | None":
+def _acquire_instance() -> RevmInstance | None:
     try:
         return _idle_instances.pop()
     except IndexError:
@@ -188,7 +188,7 @@ def _acquire_instance() -> "RevmInstance | None":
     return None
 
 
-def _release_instance(instance: "RevmInstance") -> None:
+def _release_instance(instance: RevmInstance) -> None:
     pages = instance.pages
     for idle in _idle_instances:
         pages += idle.pages
@@ -211,7 +211,7 @@ def _report_fallback(reason: Fallback, details: str) -> None:
         on_fallback(reason, details)
 
 
-def selected_module() -> "Module | None":
+def selected_module() -> Module | None:
     """Return the compiled revm module that this process uses, or None for the interpreter."""
     if not _selected_module:
         select_module(_compile_module())
@@ -227,7 +227,7 @@ def _release_all() -> None:
 
 
 @cache
-def _compile_module() -> "Module":
+def _compile_module() -> Module:
     """Compile revm in this process (about 0.3 s), if no module was selected."""
     from flashblocks.execution.evm.wasm import Module
 

@@ -238,7 +238,7 @@ class Frame(PragueComputation):  # type: ignore[misc]
             self._output = b""
             self.return_data = b""
 
-    def merge(self, child: "Frame") -> None:
+    def merge(self, child: Frame) -> None:
         """Adopt the logs, self-destructs and refunds of a child frame if it succeeded."""
         if child._error is None:
             if child._log_entries:
@@ -247,7 +247,7 @@ class Frame(PragueComputation):  # type: ignore[misc]
                 self.accounts_to_delete += child.accounts_to_delete
             self._gas_meter.gas_refunded += child._gas_meter.gas_refunded
 
-    def add_child_computation(self, child: "Frame") -> None:
+    def add_child_computation(self, child: Frame) -> None:
         """Merge a finished creation. Called by py-evm's CREATE and CREATE2."""
         self.merge(child)
         failed = child._error is not None
@@ -264,8 +264,8 @@ class Frame(PragueComputation):  # type: ignore[misc]
 
     @classmethod
     def apply_message(
-        cls, state: BlockState, message: Message, context: TransactionContext, parent_computation: "Frame | None" = None
-    ) -> "Frame":
+        cls, state: BlockState, message: Message, context: TransactionContext, parent_computation: Frame | None = None
+    ) -> Frame:
         """Transfer the value and run the code; revert all changes if it fails."""
         checkpoint = len(state.undo)
         value = message.value
@@ -307,8 +307,8 @@ class Frame(PragueComputation):  # type: ignore[misc]
 
     @classmethod
     def apply_create_message(
-        cls, state: BlockState, message: Message, context: TransactionContext, parent_computation: "Frame | None" = None
-    ) -> "Frame":
+        cls, state: BlockState, message: Message, context: TransactionContext, parent_computation: Frame | None = None
+    ) -> Frame:
         """Run initcode and deploy the code that it returns (EIP-161, 170, 3541, 3860)."""
         if len(message.code.raw) > INITCODE_SIZE_LIMIT_BYTES:
             raise OutOfGas("initcode above the EIP-3860 limit")

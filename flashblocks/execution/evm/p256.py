@@ -20,7 +20,7 @@ def p256_verify(data: bytes) -> bool:
     try:
         key = ec.EllipticCurvePublicNumbers(x, y, ec.SECP256R1()).public_key()
         key.verify(utils.encode_dss_signature(r, s), data[:32], ec.ECDSA(utils.Prehashed(hashes.SHA256())))
-    except (ValueError, InvalidSignature):  # ValueError: not a point of the curve
+    except ValueError, InvalidSignature:  # ValueError: not a point of the curve
         return False
     return True
 

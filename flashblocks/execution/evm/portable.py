@@ -25,12 +25,12 @@ ModuleLoader = Callable[[bytes], "Module"]
 on_failure: Callable[[MemoryError | WasmTrap], None] | None = None
 """Set by the hosting process. Called when an instance cannot be created, or traps."""
 
-_loaded_module: "list[Module | None]" = []
-_idle_instances: "list[_PortableInstance]" = []  # at most one for each thread
+_loaded_module: list[Module | None] = []
+_idle_instances: list[_PortableInstance] = []  # at most one for each thread
 
 
 class _PortableInstance:
-    def __init__(self, module: "Module") -> None:
+    def __init__(self, module: Module) -> None:
         from flashblocks.execution.evm.wasm import Instance
 
         self._instance = Instance(module, {})
@@ -46,17 +46,17 @@ class _PortableInstance:
         return memory[at : at + size].tobytes()
 
 
-def load(loader: ModuleLoader | None = None) -> "Module | None":
+def load(loader: ModuleLoader | None = None) -> Module | None:
     """Return the module, or None if `wasmtime` cannot run. The first call compiles it, or asks `loader` for it."""
     if not _loaded_module:
         _loaded_module[:] = [_compile(loader)]
     return _loaded_module[0]
 
 
-def _compile(loader: ModuleLoader | None) -> "Module | None":
+def _compile(loader: ModuleLoader | None) -> Module | None:
     try:
         from flashblocks.execution.evm.wasm import Module, WasmtimeError
-    except (ImportError, OSError):
+    except ImportError, OSError:
         return None
     try:
         return (loader or Module.compile)(gzip.decompress((files(__package__) / MODULE_FILE).read_bytes()))
@@ -86,7 +86,7 @@ def run(operation: str, data: bytes) -> bytes | None:
     return response[1:]
 
 
-def _acquire_instance(module: "Module") -> _PortableInstance:
+def _acquire_instance(module: Module) -> _PortableInstance:
     with suppress(IndexError):
         return _idle_instances.pop()
     return _PortableInstance(module)

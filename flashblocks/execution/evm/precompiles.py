@@ -149,7 +149,7 @@ class PrecompileCall:
         self.output = b""
 
     @property
-    def msg(self) -> "PrecompileCall":
+    def msg(self) -> PrecompileCall:
         """This object, through which py-evm reads the input. A property, because an attribute would be a cycle."""
         return self
 
@@ -249,7 +249,7 @@ def bn254_library() -> Any:
     """Return the native bn254 module, which takes 0.1 s to load, or None if its wheel is missing or cannot load."""
     try:
         from flashblocks.execution.evm import bn254
-    except (ImportError, OSError):
+    except ImportError, OSError:
         return None
     return bn254
 

@@ -41,10 +41,10 @@ class Tracer:
     def on_exit(self, gas_used: int, output: bytes, error: VMError | None) -> None:
         """Handle the end of the most recently entered call."""
 
-    def on_step(self, frame: "TracedFrame", pc: int, opcode: int) -> None:
+    def on_step(self, frame: TracedFrame, pc: int, opcode: int) -> None:
         """Handle an instruction that is about to execute."""
 
-    def on_step_end(self, frame: "TracedFrame", opcode: int, cost: int, failure: OpcodeFailure | None) -> None:
+    def on_step_end(self, frame: TracedFrame, opcode: int, cost: int, failure: OpcodeFailure | None) -> None:
         """Handle a finished or failed instruction, after its sub-calls. `cost` includes all gas passed to them."""
 
     def on_log(self, address: bytes, topics: tuple[int, ...], data: bytes) -> None:
@@ -86,7 +86,7 @@ class TracedFrame(Frame):
     @classmethod
     def apply_message(
         cls, state: BlockState, message: Message, context: TransactionContext, parent_computation: Any = None
-    ) -> "Frame":
+    ) -> Frame:
         """Apply a message and trace the call. Creations are traced by `apply_create_message` instead."""
         if message.is_create:
             return super().apply_message(state, message, context, parent_computation)
@@ -104,7 +104,7 @@ class TracedFrame(Frame):
     @classmethod
     def apply_create_message(
         cls, state: BlockState, message: Message, context: TransactionContext, parent_computation: Any = None
-    ) -> "Frame":
+    ) -> Frame:
         """Apply a creation and trace it."""
         kind = op.CREATE if parent_computation is None else parent_computation.opcode
         if len(message.code.raw) <= evm.INITCODE_SIZE_LIMIT_BYTES:

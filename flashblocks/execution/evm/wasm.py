@@ -53,13 +53,13 @@ class Module:
         self.module = module
 
     @staticmethod
-    def compile(raw: bytes) -> "Module":
+    def compile(raw: bytes) -> Module:
         """Compile WebAssembly on a single thread, because the process may fork later."""
         engine = _engine()
         return Module(engine, wasmtime.Module(engine, raw))
 
     @staticmethod
-    def load(path: str) -> "Module":
+    def load(path: str) -> Module:
         """Memory-map a file written from `machine_code`, so that all processes share its pages.
 
         The file is executed without validation, so it must belong to the current user.

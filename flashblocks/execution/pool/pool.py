@@ -470,7 +470,7 @@ class TransactionPool:
             count -= 1
             size -= len(victim.pooled.tx.raw)
 
-    def _preconfirmed_usage(self, state: WorldState) -> "_PreconfirmedUsage":
+    def _preconfirmed_usage(self, state: WorldState) -> _PreconfirmedUsage:
         """Return the share of the pool that the flashblocks up to `state` include, counting it once per flashblock."""
         if self._preconfirmed is None or self._preconfirmed.state.node is not state.node:
             sizes = [len(tx.raw) for tx in self.pending_transactions() if tx.hash in self._by_hash]
@@ -502,7 +502,7 @@ class TransactionPool:
         if self._eviction_heap is not None and (entry := self._eviction_entry(sender, self._state())) is not None:
             heappush(self._eviction_heap, entry)
 
-    def _pop_cheapest(self, state: WorldState) -> "_EvictionVictim | None":
+    def _pop_cheapest(self, state: WorldState) -> _EvictionVictim | None:
         if self._eviction_heap is None:
             self._eviction_heap = sorted(filter(None, (self._eviction_entry(each, state) for each in self._queues)))
         while self._eviction_heap:

@@ -46,7 +46,7 @@ class PoolHead(msgspec.Struct, frozen=True):
     l1: L1Parameters
 
     @staticmethod
-    def from_header(spec: ChainSpec, header: Header, state: WorldState) -> "PoolHead":
+    def from_header(spec: ChainSpec, header: Header, state: WorldState) -> PoolHead:
         """Build the view from the head block's header and post-state."""
         rules = spec.rules(header.timestamp)
         return PoolHead(header, state, rules, next_base_fee(spec, header), read_l1_parameters(Journal(state), rules))

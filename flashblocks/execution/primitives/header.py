@@ -76,7 +76,7 @@ class Header(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return keccak256(self.rlp())
 
     @staticmethod
-    def from_rlp(encoded: bytes) -> "Header":
+    def from_rlp(encoded: bytes) -> Header:
         """Decode a header from RLP. Raises InvalidBlock unless it is a header of a supported fork."""
         return _decode_header(_decode_list(encoded))
 
@@ -99,7 +99,7 @@ class Block(msgspec.Struct, frozen=True):
         return wrap_list(self.header.rlp() + wrap_list(body) + b"\xc0\xc0")
 
     @staticmethod
-    def from_rlp(encoded: bytes) -> "Block":
+    def from_rlp(encoded: bytes) -> Block:
         """Decode a block from RLP, leaving its transactions raw. Raises InvalidBlock."""
         parts = _decode_list(encoded)
         if len(parts) != 4 or parts[2] != [] or parts[3] != []:

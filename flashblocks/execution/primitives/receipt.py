@@ -35,18 +35,18 @@ class LogTotals(NamedTuple):
     content_bytes: int
 
     @staticmethod
-    def of(logs: Iterable[Log]) -> "LogTotals":
+    def of(logs: Iterable[Log]) -> LogTotals:
         """Add up logs."""
         sizes = [len(log.data) + 33 * len(log.topics) for log in logs]
         return LogTotals(len(sizes), sum(sizes))
 
     @staticmethod
-    def of_receipts(receipts: Iterable["Receipt"]) -> "LogTotals":
+    def of_receipts(receipts: Iterable[Receipt]) -> LogTotals:
         """Add up the logs of receipts."""
         return LogTotals.of(log for receipt in receipts for log in receipt.logs)
 
     @staticmethod
-    def of_packed(packed: Sequence[bytes]) -> "LogTotals":
+    def of_packed(packed: Sequence[bytes]) -> LogTotals:
         """Estimate the totals of packed receipts without decoding them. The size is somewhat too high."""
         log_count = sum(each.count(b'"address"') for each in packed)
         return LogTotals(log_count, (sum(map(len, packed)) - log_count * PACKED_EMPTY_LOG_BYTES) * 3 // 4)

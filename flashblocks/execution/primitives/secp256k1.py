@@ -17,15 +17,18 @@ for name in [name for name in sys.modules if name.startswith("swig_runtime_data"
 
 PARITY_BASE = 27  # wallycore's first signature byte is this plus the parity, plus 4 for a compressed key
 
+
 def sign(digest: bytes, private_key: bytes) -> bytes:
     """Sign a digest deterministically (RFC 6979), with s in the lower half of the curve order."""
     kind = wallycore.EC_FLAG_ECDSA | wallycore.EC_FLAG_RECOVERABLE
     signature = bytes(wallycore.ec_sig_from_bytes(private_key, digest, kind))
     return signature[1:] + bytes(((signature[0] - PARITY_BASE) & 3,))
 
+
 def public_key(private_key: bytes) -> bytes:
     """Derive the public key of a private key."""
     return bytes(wallycore.ec_public_key_decompress(wallycore.ec_public_key_from_private_key(private_key))[1:])
+
 
 def recover(digest: bytes, signature: bytes) -> bytes:
     """Recover the signer's public key."""

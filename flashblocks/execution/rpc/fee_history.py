@@ -38,7 +38,7 @@ class BlockFees(NamedTuple):
     rewards: list[int]
 
     @staticmethod
-    def of(block: RpcBlock, percentiles: Sequence[float]) -> "BlockFees":
+    def of(block: RpcBlock, percentiles: Sequence[float]) -> BlockFees:
         """Reduce a block."""
         return BlockFees(block.header, _rewards(block, percentiles) if percentiles else [])
 

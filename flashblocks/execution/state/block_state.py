@@ -37,7 +37,7 @@ class Environment(msgspec.Struct, frozen=True):
     block_hash: Callable[[int], bytes | None]
 
     @staticmethod
-    def from_header(spec: ChainSpec, header: Header, block_hashes: BlockHashes | None) -> "Environment":
+    def from_header(spec: ChainSpec, header: Header, block_hashes: BlockHashes | None) -> Environment:
         """Return the environment of the block that `header` describes."""
         return Environment(
             spec.chain_id,
@@ -104,7 +104,7 @@ class BlockState(Journal):
 
     def copy(
         self, change: Callable[[WorldState], WorldState] | None = None, touched: Iterable[bytes] = ()
-    ) -> "BlockState":
+    ) -> BlockState:
         """Return an independent copy of this state, transformed by `change`.
 
         The accounts in `touched` also count as written in the copy.

@@ -29,7 +29,7 @@ class Code:
         self._jump_destinations: bytes | None = None
 
     @staticmethod
-    def from_bytes(raw: bytes) -> "Code":
+    def from_bytes(raw: bytes) -> Code:
         """Return the interned object for this bytecode."""
         if not raw:
             return NO_CODE
@@ -42,13 +42,13 @@ class Code:
         return code
 
     @staticmethod
-    def interned(code_hash: bytes) -> "Code | None":
+    def interned(code_hash: bytes) -> Code | None:
         """Return the object for a code hash if its bytecode is in memory, else None."""
         code = NO_CODE if code_hash == EMPTY_HASH else _interned.get(code_hash)
         return None if code is None or code._raw is None else code
 
     @staticmethod
-    def deferred(code_hash: bytes, fetch: Callable[[bytes], bytes]) -> "Code":
+    def deferred(code_hash: bytes, fetch: Callable[[bytes], bytes]) -> Code:
         """Return the interned object for a code hash. `fetch` loads the bytes when they are first run or read."""
         if code_hash == EMPTY_HASH:
             return NO_CODE
@@ -101,6 +101,6 @@ _ONLY_JUMPDESTS = bytes(int(op == JUMPDEST) for op in range(256))
 _ZEROS = [bytes(size) for size in range(PUSH32 - PUSH0 + 1)]
 
 
-_interned: "WeakValueDictionary[bytes, Code]" = WeakValueDictionary()
+_interned: WeakValueDictionary[bytes, Code] = WeakValueDictionary()
 
 NO_CODE = Code(EMPTY_HASH, b"")

@@ -4,8 +4,6 @@ Values at the fork block never change, so it does not matter which node fetched 
 never overwrites state that is already present.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

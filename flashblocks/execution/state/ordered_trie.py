@@ -28,7 +28,7 @@ class OrderedTrie:
         self._first = self._last = b""  # only these two values can be leaves with a non-empty path
         self._branches: dict[tuple[int, int], bytes] = {}  # branch references, by the index range that they cover
 
-    def extended(self, values: Sequence[bytes]) -> "OrderedTrie":
+    def extended(self, values: Sequence[bytes]) -> OrderedTrie:
         """Return a new trie with `values` appended."""
         if not values:
             return self

@@ -69,7 +69,7 @@ class Extension(msgspec.Struct, eq=False, gc=False):
     """An extension node: a shared path segment whose child is always a branch."""
 
     path: str
-    child: "Node"
+    child: Node
     ref: bytes = b""
 
     def __post_init__(self) -> None:
@@ -80,7 +80,7 @@ class Extension(msgspec.Struct, eq=False, gc=False):
 class Branch(msgspec.Struct, eq=False, gc=False):
     """A branch node with sixteen children. No key here is a prefix of another, so a branch never has a value."""
 
-    children: "tuple[Node | None, ...]"
+    children: tuple[Node | None, ...]
     ref: bytes = b""
 
     def __post_init__(self) -> None:
@@ -265,7 +265,7 @@ def _compare(
     if type(new) is Stored or type(new) is bytes:
         new = _resolve(new, prefix, load)
     if isinstance(old, Branch) and isinstance(new, Branch):
-        for index in compress(range(16), map(is_not, old.children, new.children)):
+        for index in compress(range(16), map(is_not, old.children, new.children, strict=False)):
             _compare(old.children[index], new.children[index], prefix + _DIGITS[index], load, found)
         return
     if isinstance(old, Extension) and isinstance(new, Extension) and old.path == new.path:

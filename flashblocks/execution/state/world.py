@@ -30,7 +30,7 @@ class Account(msgspec.Struct, frozen=True, gc=False):
     code: Code
     storage: trie.Node | None
 
-    def with_storage(self, storage: trie.Node | None) -> "Account":
+    def with_storage(self, storage: trie.Node | None) -> Account:
         """Return the account with another storage trie."""
         return Account(self.nonce, self.balance, self.code, storage)
 
@@ -89,7 +89,7 @@ class StateDiff(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.msgpack.encode(self)
 
     @staticmethod
-    def from_bytes(encoded: bytes) -> "StateDiff":
+    def from_bytes(encoded: bytes) -> StateDiff:
         """Deserialize the output of `to_bytes`. Raises ExecutionError for malformed input."""
         try:
             return msgspec.msgpack.decode(encoded, type=StateDiff)
@@ -118,7 +118,7 @@ class WorldState:
         self._fork_source = fork_source
 
     @staticmethod
-    def from_witness(root: bytes, nodes: Mapping[bytes, bytes]) -> "WorldState":
+    def from_witness(root: bytes, nodes: Mapping[bytes, bytes]) -> WorldState:
         """Build a partial state from `nodes`, which maps hashes to trie nodes and contract code.
 
         Reading anything that the witness lacks raises MissingState.
@@ -135,7 +135,7 @@ class WorldState:
             state.detect_fork()
         return state
 
-    def detect_fork(self) -> "WorldState":
+    def detect_fork(self) -> WorldState:
         """Set `is_forked` of a state that was just loaded, and return the state."""
         self.is_forked = _is_fork_marker(self._account_at(FORK_KEY))
         return self
@@ -150,7 +150,7 @@ class WorldState:
         """The function that loads trie nodes that are not in memory."""
         return self._load
 
-    def with_fork_source(self, fork_source: ForkStateSource) -> "WorldState":
+    def with_fork_source(self, fork_source: ForkStateSource) -> WorldState:
         """Return this forked state with `fork_source` as the fallback for state that was not imported."""
         return WorldState(self.node, self._load, self._codes, is_forked=self.is_forked, fork_source=fork_source)
 
@@ -240,7 +240,7 @@ class WorldState:
         account = self.account(address)
         return trie.root_hash(account.storage) if account else EMPTY_ROOT
 
-    def with_accounts(self, changes: Mapping[str, Account | None]) -> "WorldState":
+    def with_accounts(self, changes: Mapping[str, Account | None]) -> WorldState:
         """Return the state after replacing whole accounts, keyed by hashed address (64 hex digits)."""
         is_forked = self.is_forked or _is_fork_marker(changes.get(FORK_KEY))
         if is_forked:  # record deletions explicitly, so that they do not look unfetched
@@ -248,7 +248,7 @@ class WorldState:
         node = trie.update(self.node, changes, self._load)
         return WorldState(node, self._load, self._codes, is_forked=is_forked, fork_source=self._fork_source)
 
-    def diff(self, parent: "WorldState") -> StateDiff:
+    def diff(self, parent: WorldState) -> StateDiff:
         """Return the changes from `parent` to this state, in time proportional to the size of the change.
 
         `diff(WorldState())` is a complete snapshot.
@@ -263,7 +263,7 @@ class WorldState:
                 codes[new.code.hash] = new.code.raw
         return StateDiff(parent.root, self.root, tuple(accounts), codes)
 
-    def apply_diff(self, diff: StateDiff) -> "WorldState":
+    def apply_diff(self, diff: StateDiff) -> WorldState:
         """Return the state after `diff`. Raises ExecutionError if its parent root or resulting root does not match."""
         if diff.parent_root != self.root:
             raise ExecutionError(f"state diff starts at {diff.parent_root.hex()}, this state is {self.root.hex()}")

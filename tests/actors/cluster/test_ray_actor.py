@@ -59,7 +59,7 @@ print(actor.status()["component"], actor.stop(), flush=True)
 """
 
 
-def run_script(tmp_path: Path, port: int, program: str = HOST_SCRIPT) -> "subprocess.CompletedProcess[str]":
+def run_script(tmp_path: Path, port: int, program: str = HOST_SCRIPT) -> subprocess.CompletedProcess[str]:
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[1] / "component")}
     command = [sys.executable, "-c", program, str(tmp_path / "pid"), str(port), str(tmp_path / "logs")]
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False, timeout=40)

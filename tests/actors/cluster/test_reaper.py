@@ -21,7 +21,7 @@ subprocess.run([sys.executable, "-c", middle], check=True)
 """
 
 
-def start_reaper(tmp_path: Path, last: str, removed: list[Path]) -> "subprocess.Popen[bytes]":
+def start_reaper(tmp_path: Path, last: str, removed: list[Path]) -> subprocess.Popen[bytes]:
     lock = os.open(tmp_path / "lock", os.O_CREAT | os.O_RDWR)
     alive = os.open(os.devnull, os.O_RDONLY)
     command = [sys.executable, "-I", "-S", reaper.__file__, "--lock", str(lock), "--alive", str(alive)]

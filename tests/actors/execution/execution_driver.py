@@ -1,7 +1,5 @@
 """A scripted op-node and builder that drive one execution client over real sockets or on the virtual clock."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -27,7 +27,7 @@ GENESIS_HASH = FORGE.block.hash
 
 
 @contextmanager
-def fallback_el_process(directory: Path, ports: list[int]) -> Iterator["subprocess.Popen[bytes]"]:
+def fallback_el_process(directory: Path, ports: list[int]) -> Iterator[subprocess.Popen[bytes]]:
     """Run a fallback EL as a separate process with a data directory."""
     values = {
         "name": "sequencer-0",

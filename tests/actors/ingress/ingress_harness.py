@@ -29,7 +29,7 @@ class IngressHarness:
     """The transactions are transfers of one sender, and are named by their nonces."""
 
     @classmethod
-    async def start(cls, world: World, directory: Path, **settings: Any) -> "IngressHarness":
+    async def start(cls, world: World, directory: Path, **settings: Any) -> IngressHarness:
         self = cls()
         self.rewinds = []
         self.reported_drops = {}

@@ -207,7 +207,7 @@ class Edge(Wallet):
     """An rpc-node, and ingresses with a disk each."""
 
     @classmethod
-    async def start(cls, world: World, directory: Path, ingresses: int) -> "Edge":
+    async def start(cls, world: World, directory: Path, ingresses: int) -> Edge:
         edge = cls(world, directory)
         disks = [create_disk(world, directory / f"ingress-{number}") for number in range(ingresses)]
         edge.ingresses = [

@@ -43,7 +43,7 @@ class Edge(Wallet):
     ingresses: list[ComponentSlot]
 
     @classmethod
-    async def start(cls, world: World, directory: Path, ingresses: int = 2) -> "Edge":
+    async def start(cls, world: World, directory: Path, ingresses: int = 2) -> Edge:
         edge = cls(world, directory)
         edge.ingresses = [await spawn_ingress(world, edge.pools, f"ingress-{each}") for each in range(ingresses)]
         for _ in range(2):

@@ -152,7 +152,7 @@ class TruncatingServer:
         self.accepted += 1
         try:
             await (self._send_truncated(reader, writer) if self.responds else reader.read())
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except ConnectionError, asyncio.IncompleteReadError:
             pass
         finally:
             writer.transport.abort()

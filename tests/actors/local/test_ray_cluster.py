@@ -63,7 +63,7 @@ def run_root(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 def events(directory: RunDirectory) -> list[dict[str, Any]]:
     try:
         return [orjson.loads(line) for line in directory.progress.read_bytes().splitlines()]
-    except (OSError, orjson.JSONDecodeError):
+    except OSError, orjson.JSONDecodeError:
         return []
 
 

@@ -3,8 +3,6 @@
 A test publishes flashblocks and seals blocks explicitly, or calls `run` to do so on a timer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -50,7 +50,7 @@ class Cluster:
     async def status(self, url):
         return None
 
-    def client(self, url: str) -> "Cluster":
+    def client(self, url: str) -> Cluster:
         return self
 
     async def call(self, method: str) -> None:

@@ -3,8 +3,6 @@
 The builder is either the real one or a client whose flashblocks a script modifies before they are streamed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import AsyncIterator, Callable, Coroutine

@@ -5,8 +5,6 @@ leadership, the fake submits index 0 and then one flashblock per interval, waiti
 flashblocks committed by other leaders, so that a build with the same payload id continues after them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -55,7 +55,7 @@ def _struct_logger_factory(config: Mapping[str, Any]) -> TracerFactory:
     }
     limit = _parse_limit(config.get("limit"))
 
-    def create(budget: TraceSizeBudget, _: int) -> "Tracer":
+    def create(budget: TraceSizeBudget, _: int) -> Tracer:
         from flashblocks.execution.rpc.tracers.struct_logger import StructLogger, StructLoggerConfig
 
         return StructLogger(StructLoggerConfig(**flags, limit=limit), budget)
@@ -67,7 +67,7 @@ def _call_tracer_factory(config: Mapping[str, Any]) -> TracerFactory:
     top = _parse_flag(config, "onlyTopCall")
     logs = _parse_flag(config, "withLog")
 
-    def create(budget: TraceSizeBudget, index: int) -> "Tracer":
+    def create(budget: TraceSizeBudget, index: int) -> Tracer:
         from flashblocks.execution.rpc.tracers.call_tree import CallTracer
 
         return CallTracer(budget, only_top_call=top, with_log=logs, first_log_index=index)
@@ -85,7 +85,7 @@ def _prestate_tracer_factory(config: Mapping[str, Any]) -> TracerFactory:
     if flags["diff"] and flags["empty"]:
         raise WireError("cannot use diffMode with includeEmpty")
 
-    def create(budget: TraceSizeBudget, _: int) -> "Tracer":
+    def create(budget: TraceSizeBudget, _: int) -> Tracer:
         from flashblocks.execution.rpc.tracers.prestate import PrestateConfig, PrestateTracer
 
         return PrestateTracer(PrestateConfig(**flags), budget)
@@ -94,7 +94,7 @@ def _prestate_tracer_factory(config: Mapping[str, Any]) -> TracerFactory:
 
 
 def _noop_tracer_factory(_: Mapping[str, Any]) -> TracerFactory:
-    def create(budget: TraceSizeBudget, index: int) -> "Tracer":
+    def create(budget: TraceSizeBudget, index: int) -> Tracer:
         from flashblocks.execution.evm.traced_frame import Tracer
 
         return Tracer()

@@ -52,7 +52,7 @@ async def server(responses: Sequence[bytes], piece_bytes: int = 1 << 20, *, ends
                     await asyncio.sleep(0)
                 if ends:
                     break
-        except (asyncio.IncompleteReadError, ConnectionError, StopIteration):
+        except asyncio.IncompleteReadError, ConnectionError, StopIteration:
             pass
         finally:
             writer.close()

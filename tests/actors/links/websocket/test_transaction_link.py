@@ -35,7 +35,7 @@ class Sender:
         self.changes: asyncio.Queue[bool] = asyncio.Queue()
         self.client = ForwardingClient(url, self.changes.put_nowait, secret=secret)
 
-    async def __aenter__(self) -> "Sender":
+    async def __aenter__(self) -> Sender:
         self.client.start()
         return self
 
