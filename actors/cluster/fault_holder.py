@@ -160,7 +160,7 @@ class FaultHolder:
     async def run(self, listener: socket.socket) -> None:
         """Hold the fault until one of its limits is reached, then undo it."""
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, self._terminate)
-        server = await asyncio.start_unix_server(self._on_connection, sock=listener)
+        server = await asyncio.start_unix_server(self._on_connection, sock=listener, cleanup_socket=False)
         try:
             while self._is_wanted():  # noqa: ASYNC110 – there is no notification
                 await asyncio.sleep(POLL_S)

@@ -66,7 +66,9 @@ class FaultForwarder:
 
     async def run(self, listener: socket.socket, injector_exit: Awaitable[None]) -> None:
         """Forward requests until the injector exits, then lift the faults that it has left."""
-        server = await asyncio.start_unix_server(partial(serve_requests, self._forward), sock=listener)
+        server = await asyncio.start_unix_server(
+            partial(serve_requests, self._forward), sock=listener, cleanup_socket=False
+        )
         await injector_exit
         server.close()
         lifts = (self._ask(*key, "lift", LIFT_S_MAX) for key in self._renewals)
