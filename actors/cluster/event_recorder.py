@@ -154,6 +154,8 @@ class EventRecorder:
             last = self._processes.get(path)
             if last is not None and last.pid == pid:
                 continue
+            if last is not None and last.ended_at is None and not is_alive(last.pid):
+                continue  # `_record_exit` has yet to find out whether that was a crash
             if last is not None:
                 serving_at = path.stat().st_mtime
                 detail = "planned" if last.is_planned else "after a crash"
