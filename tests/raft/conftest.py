@@ -105,6 +105,7 @@ def until_fixture() -> Callable[[Callable[[], bool]], Awaitable[None]]:
 @pytest.fixture
 async def make_group(tmp_path) -> AsyncIterator[Callable[..., RaftGroup]]:
     groups: list[RaftGroup] = []
+    earlier = set(threading.enumerate())  # an earlier test's executor keeps its thread until it is collected
 
     def make(members: int = 3, **changes) -> RaftGroup:
         group = RaftGroup(tmp_path, members, **changes)
@@ -114,5 +115,5 @@ async def make_group(tmp_path) -> AsyncIterator[Callable[..., RaftGroup]]:
     yield make
     for group in groups:
         await group.close()
-    left = [thread.name for thread in threading.enumerate() if thread.name.startswith("raft-")]
+    left = [thread.name for thread in set(threading.enumerate()) - earlier if thread.name.startswith("raft-")]
     assert left == []
