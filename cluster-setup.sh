@@ -5,23 +5,41 @@
 # `flashblocks rollout` of this release and of the previous one reads STAMP and INSTALLED_HASH, so keep their paths.
 set -euo pipefail
 
-PYTHON=${1:-python3}
+VERSION=3.14
+PYTHON=${1:-python$VERSION}
 TREE=~/flashblocks
 STAMP=$TREE/.stamp
 VENV=~/.flashblocks/venv
 INSTALLED_HASH=$VENV/tree
 # shellcheck disable=SC2088 # the shell that reads ~/.bashrc expands it
 TLS='~/.flashblocks/tls/variables.sh'
-STEPS=(check_python create_environment remove_stale_files install_dependencies install_package install_pytest set_up_shell)
+STEPS=(check_environment create_environment remove_stale_files install_dependencies install_package install_pytest set_up_shell)
 
-check_python() {
-    "$PYTHON" -c 'import sys; sys.exit(0 if (3, 11) <= sys.version_info < (3, 15) else "Python 3.11 to 3.14 is needed")'
+# A cluster may be running from the environment, and Ray needs the same Python on all hosts. So it is never replaced here.
+check_environment() {
+    if [[ -d $VENV/lib && ! -d $VENV/lib/python$VERSION ]]; then
+        cat >&2 <<EOF
+This release needs Python $VERSION, but $VENV has $(ls "$VENV/lib"). Nothing was installed or restarted.
+A new Python needs a stop. A chain that has a --data-dir keeps its data:
+  1. Install Python $VERSION on every host, and name python$VERSION in setup_commands of cluster.yaml.
+  2. ray exec cluster.yaml 'flashblocks down --stop-ray'
+  3. On every host: rm -r ~/.flashblocks/venv
+  4. ray up -y cluster.yaml
+  5. Run 'flashblocks up' on the head, with the same options and --data-dir as before.
+See "Upgrade with a stop" in docs/runbooks/upgrade-release.md.
+EOF
+        exit 1
+    fi
 }
 
 create_environment() {
     install -d -m 700 ~/.flashblocks
-    # Without Debian's python3-venv, a failed attempt leaves an environment that has no pip.
+    # Without the package python3.14-venv, a failed attempt leaves an environment that has no pip.
     if [[ ! -x $VENV/bin/python || ! -x $VENV/bin/pip ]]; then
+        if [[ $("$PYTHON" --version) != "Python $VERSION."* ]]; then
+            echo "$PYTHON is not Python $VERSION. Install that with venv, and name it in setup_commands of cluster.yaml." >&2
+            exit 1
+        fi
         "$PYTHON" -m venv "$VENV"
     fi
 }

@@ -32,9 +32,9 @@ head_start_ray_commands:
 # The head keeps the cluster's first token, also if `ray up` runs on a machine with another one.
 initialization_commands:
   - test ! -f ~/.flashblocks/auth_token || cp -p ~/.flashblocks/auth_token ~/.ray/auth_token
-# All hosts need the same minor version of Python 3.11 to 3.14. You can name another interpreter, such as python3.13.
+# All hosts need Python 3.14 with venv. If it is not on their PATH, give its full path.
 setup_commands:
-  - bash ~/flashblocks/.cluster-setup.sh python3
+  - bash ~/flashblocks/.cluster-setup.sh python3.14
 head_setup_commands: []
 worker_setup_commands: []
 

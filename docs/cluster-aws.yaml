@@ -37,7 +37,7 @@ available_node_types:
   head:
     node_config:
       InstanceType: m7i.large
-      ImageId: ami-0123456789abcdef0  # Ubuntu 24.04 (Python 3.12), x86_64; `auth.ssh_user` must match the image
+      ImageId: ami-0123456789abcdef0  # Ubuntu 26.04 (Python 3.14), x86_64; `auth.ssh_user` must match the image
       SecurityGroupIds: &group [sg-0123456789abcdef0]
       SubnetIds: &first [subnet-0123456789abcdefa]
       IamInstanceProfile: {Name: flashblocks-head}
@@ -111,9 +111,9 @@ rsync_exclude: ["**/__pycache__"]
 initialization_commands:
   - test ! -f ~/.flashblocks/auth_token || cp -p ~/.flashblocks/auth_token ~/.ray/auth_token
 setup_commands:
-  - sudo apt-get update -q && sudo apt-get install -qy python3-venv rsync
+  - sudo apt-get update -q && sudo apt-get install -qy python3.14-venv rsync
   - sudo install -d -o "$(id -un)" -m 700 /var/lib/flashblocks
-  - bash ~/flashblocks/.cluster-setup.sh python3
+  - bash ~/flashblocks/.cluster-setup.sh python3.14
 head_setup_commands:
   - ~/.flashblocks/venv/bin/pip install --quiet --disable-pip-version-check 'boto3>=1.26,<2'  # the head creates the workers
 worker_setup_commands: []

@@ -18,9 +18,10 @@ SCRIPT = ROOT / "cluster-setup.sh"
 MODIFIED_AT = 1_700_000_000
 # Each program fails if its arguments contain $FAILING.
 PYTHON = """#!/bin/bash
-[[ $1 == -m ]] && install -D "$0" "$3/bin/python"
+[[ $1 == -m ]] && install -D "$0" "$3/bin/python" && mkdir -p "$3/lib/${0##*/}"
 [[ $* == *$FAILING* ]] && exit 1
-[[ $1 != -m ]] || cp "$(dirname "$0")/pip" "$3/bin"
+[[ $1 == --version ]] && exec echo "Python ${0##*/python}.1"
+cp "$(dirname "$0")/pip" "$3/bin"
 """
 PIP = """#!/bin/bash
 [[ $* == *--no-deps* ]] && mkdir ~/flashblocks/build && rm -rf ~/installed
@@ -39,7 +40,7 @@ class Host:
         self._sources = directory / "sources"
         for name in ("flashblocks", "bin"):
             (self.home / name).mkdir(parents=True)
-        for name, text in (("python3", PYTHON), ("pip", PIP)):
+        for name, text in (("python3.13", PYTHON), ("python3.14", PYTHON), ("python3.15", PYTHON), ("pip", PIP)):
             (self.home / "bin" / name).write_text(text)
             (self.home / "bin" / name).chmod(0o700)
 
@@ -71,13 +72,39 @@ def test_package_is_installed_only_when_the_tree_has_changed(tmp_path: Path) -> 
     assert (host.home / ".bashrc").read_text().count("flashblocks/venv") == 1
 
 
-@pytest.mark.parametrize("failing", ["version_info", "-m venv", "--require-hashes", "--no-deps"])
+@pytest.mark.parametrize("failing", ["--version", "-m venv", "--require-hashes", "--no-deps"])
 def test_failed_step_ends_the_setup_and_is_repeated(failing: str, tmp_path: Path) -> None:
     host = Host(tmp_path)
     with pytest.raises(subprocess.CalledProcessError):
         host.update("a", failing=failing)
     assert not (host.home / ".bashrc").exists()
     assert host.update("a")
+
+
+def test_environment_of_an_older_python_is_refused_and_left_unchanged(tmp_path: Path) -> None:
+    host = Host(tmp_path)
+    host.update("a")
+    host.run("rm -r ~/.flashblocks/venv && python3.13 -m venv ~/.flashblocks/venv")
+    list_files = "find .bashrc .flashblocks installed -printf '%p %C@\\n'"
+    before = host.run(list_files)
+    with pytest.raises(subprocess.CalledProcessError):
+        host.update("b")
+    refusal = host.run(f"! bash ~/flashblocks/.{SCRIPT.name} 2>&1")
+    assert host.run(list_files) == before
+    assert "needs Python 3.14" in refusal and "has python3.13" in refusal
+    host.run(refusal.partition("On every host: ")[2].splitlines()[0])
+    assert host.update("b")
+
+
+@pytest.mark.parametrize("python", ["python3.13", "python3.15", "missing"])
+def test_other_python_creates_no_environment_but_may_be_named_once_one_exists(python: str, tmp_path: Path) -> None:
+    host = Host(tmp_path)
+    host.update("a")
+    setup = f"bash ~/flashblocks/.{SCRIPT.name} {python} 2>&1"
+    host.run(setup)
+    host.run("rm -r ~/.flashblocks/venv")
+    assert f"{python} is not Python 3.14" in host.run(f"! {setup}")
+    assert not (host.home / ".flashblocks/venv").exists()
 
 
 def test_same_tree_is_installed_again_after_a_failed_update_or_an_installation_by_hand(tmp_path: Path) -> None:

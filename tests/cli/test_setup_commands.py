@@ -69,9 +69,8 @@ def test_setup_commands_install_package_and_are_idempotent(tmp_path: Path) -> No
             else:
                 shutil.copy(ROOT / source, place)
     (tmp_path / ".flashblocks").mkdir(mode=0o755)  # the mode that an earlier version used
-    run(tmp_path, "python3 -m venv ~/.flashblocks/venv")
+    run(tmp_path, "python3.14 -m venv ~/.flashblocks/venv")
     (packages,) = (tmp_path / ".flashblocks/venv/lib").glob("python*/site-packages")
-    run(tmp_path, "~/.flashblocks/venv/bin/pip uninstall --quiet --yes setuptools")  # older than the locked one
     # Reuse this environment's locked packages, so that nothing is downloaded.
     (packages / "locked.pth").write_text("\n".join(site.getsitepackages()))
     for command in config["setup_commands"] * 2:  # a rebooted head runs them again

@@ -31,6 +31,7 @@ SSH_PORT = 22
 BOOT_S_MAX = 30.0
 COMMAND_S_MAX = 240.0
 POLL_S = 0.02
+# The first directory has `python3.14`, and the same interpreter as `python3`, which the cluster.yaml of 0.7.0 names.
 SEARCH_PATH = f"{sys.prefix}/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 STUBS_DIRECTORY = REPOSITORY / "tests" / "hosts" / "stand_ins"
 
