@@ -4,9 +4,11 @@ A link is one direction between two instances. Its packets are those of the TCP 
 opened to a port of the other, so no other port is affected. Packets are dropped and delayed where they arrive, and the
 sender notices nothing, as with a failed switch.
 
-Between hosts, addresses and ports identify these connections. That fails if the client shares its address with an
-instance that the fault spares, as on one machine. The client's host then lists the connections of the client's
-processes in a set, and holds each new connection's SYN until it has looked up the process that sent it.
+Between hosts, addresses and ports identify these connections. That fails if the client shares its address with the
+test or with an instance that the fault spares, as on one machine. The client's host then lists the connections of the
+client's processes in a set, and holds each new connection's SYN until it has looked up the process that sent it.
+This is not done everywhere: the server's host cannot recognise these connections, so it can neither shape their
+replies, nor drop their requests as a network would, nor keep the cut while the client's host is lost.
 """
 
 import asyncio
@@ -79,14 +81,25 @@ Element = tuple[str, str]
 
 
 class LinkRules:
-    """Impair the `links`, which are pairs of a sending and a receiving instance, as far as that concerns `host`."""
+    """Impair the `links`, which are pairs of a sending and a receiving instance, as far as that concerns `host`.
 
-    def __init__(self, endpoints_path: Path, host: str, links: Sequence[Sequence[str]], impairment: object) -> None:
+    The other programs on the `injector_hosts` are spared, unless the impairment limits the bandwidth.
+    """
+
+    def __init__(
+        self,
+        endpoints_path: Path,
+        host: str,
+        links: Sequence[Sequence[str]],
+        impairment: object,
+        injector_hosts: Sequence[str] = (),
+    ) -> None:
         self._endpoints_path = endpoints_path
         endpoints = self._read_endpoints()
         self._host = host
         self._links = {(sender, receiver) for sender, receiver in links}
         self._impairment = msgspec.convert(impairment, Impairment)
+        self._injector_hosts = () if self._impairment.mbit else injector_hosts
         self._hosts = {entry.instance: entry.process.host for entry in endpoints.components()}
         self._senders = {instance: each.name for each in list_hosts(endpoints) for instance in each.instances}
         self._ports = defaultdict[str, set[int]](set)  # also of a component that is down, as it may restart
@@ -122,7 +135,8 @@ class LinkRules:
         client, server = (receiver, sender) if is_reply else (sender, receiver)
         route = self._route(sender, receiver)
         neighbours = [instance for instance, host in self._hosts.items() if host == self._hosts[client]]
-        if all(((server, each) if is_reply else (each, server)) in self._links for each in neighbours):
+        is_whole_host = all(((server, each) if is_reply else (each, server)) in self._links for each in neighbours)
+        if is_whole_host and self._hosts[client] not in self._injector_hosts:
             if self._host in (route.source, route.destination):
                 ports = ", ".join(map(str, self._ports[server]))
                 self._matches.add((route, f"tcp {'sport' if is_reply else 'dport'} {{ {ports} }}"))

@@ -10,7 +10,7 @@ from flashblocks.actors.cluster.placement import EDGE
 from flashblocks.actors.hosts.fault_requests import forwarder_socket
 from flashblocks.chaos.checking.leader_faults import SLOW_LINK
 from flashblocks.chaos.faults.link_rules import Impairment
-from flashblocks.chaos.faults.on_hosts import HostFault, host_faults_skip_reason
+from flashblocks.chaos.faults.on_hosts import HostFault, host_faults_skip_reason, own_hosts
 from flashblocks.chaos.faults.process import HANG_S, Victim, wait_until_restored
 from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.hosts import find_instances
@@ -40,7 +40,7 @@ class LinkFault(HostFault):
         links = list(links)
         ends = set(itertools.chain(*links))
         hosts = {entry.process.host for entry in target.endpoints().components() if entry.instance in ends}
-        arguments = {"links": links, "impairment": msgspec.to_builtins(impairment)}
+        arguments = {"links": links, "impairment": msgspec.to_builtins(impairment), "injector_hosts": own_hosts(hosts)}
         super().__init__(target, "link", {host: {"host": host, **arguments} for host in sorted(hosts)}, seconds)
         self.victims = [Victim(instance, "", 0) for instance in inside]
 

@@ -5,12 +5,13 @@ import math
 import os
 import secrets
 import threading
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
 from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.fault_holder import PREPARE_S_MAX, HolderGone, ask_at, ask_holder
+from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.component import real_time as time
 from flashblocks.actors.component.processes import identify_process
@@ -131,6 +132,11 @@ class DelegatedFault(HostFault):
 def can_delegate(target: DrillTarget) -> bool:
     """Return whether this process is connected to hosts that accept faults."""
     return target.endpoints().allows_faults and bool(connected_cluster())
+
+
+def own_hosts(hosts: Iterable[str]) -> list[str]:
+    """Return the hosts that this process runs on."""
+    return [host for host in hosts if host == THIS_MACHINE or can_listen(host, 0)]
 
 
 def host_faults_skip_reason(target: DrillTarget) -> str | None:

@@ -7,11 +7,10 @@ import itertools
 from collections.abc import Collection, Sequence
 
 from flashblocks.actors.cluster.net_admin import describe_missing_rights
-from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.component.processes import identify_process
 from flashblocks.chaos.faults.holds import Effects, Hold, read_effects
 from flashblocks.chaos.faults.link_rules import LinkRules
-from flashblocks.chaos.faults.on_hosts import DelegatedFault, host_faults_skip_reason
+from flashblocks.chaos.faults.on_hosts import DelegatedFault, host_faults_skip_reason, own_hosts
 from flashblocks.chaos.faults.process import DOWN, HANG, Fault, KeepDown, Victim
 from flashblocks.chaos.target import DrillTarget
 
@@ -24,8 +23,9 @@ class PowerOff(DelegatedFault):
     def __init__(
         self, target: DrillTarget, instances: Collection[str], hold_s: float, seconds: float | None = None
     ) -> None:
+        hosts = set(target.hosts_of(instances).values())
         # A cut of this machine would also hit the checker, which connects to the same ports as the victims.
-        hosts_to_cut = [host for host in target.hosts_of(instances).values() if host and not can_listen(host, 0)]
+        hosts_to_cut = list(hosts.difference(own_hosts(hosts)))
         whole = KeepDown(target, _processes_of(target, instances), hold_s, is_silent=True)
         super().__init__(target, whole, DOWN, seconds, hosts_to_cut=hosts_to_cut)
         self._hold = Hold(target, HANG)

@@ -69,7 +69,12 @@ SHAPES = {
     "one-link": (lambda on: on.partition("a", "d"), both_ways("a", "d")),
     "all": (lambda on: FullIsolation(on.target, 1), set(itertools.permutations(GROUPS, 2))),
 }
-ON_EVERY_COMMIT = {("own-hosts", "into"), ("shared-hosts", "both-ways"), *(("one-machine", name) for name in SHAPES)}
+ON_EVERY_COMMIT = {
+    ("own-hosts", "into"),
+    ("shared-hosts", "both-ways"),
+    ("user-on-a-groups-host", "edge"),
+    *(("one-machine", name) for name in SHAPES),
+}
 
 
 @needs_root
@@ -86,7 +91,9 @@ async def test_partition_cuts_exactly_the_old_and_new_connections_that_it_names(
     unlisted_ports = {name: cluster.ask(name, "listen") for name in NAMES}
     await cluster.expect_connections(set())
     cluster.missing_messages()  # accepts the connections
-    async with cluster.under(create(cluster)):
+    with cluster.as_user():
+        fault = create(cluster)
+    async with cluster.under(fault):
         for name in NAMES:
             cluster.ask(name, "send", name)
         await settles_at(cluster.missing_messages, cut)

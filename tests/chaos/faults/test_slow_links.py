@@ -52,7 +52,9 @@ def layouts(*names):
 
 
 def slow(links, inside, outside, delay_ms=0, loss=0.0, mbit=None, seconds=None):
-    return SlowLink(links.target, list(inside), list(outside), parse_impairment(delay_ms, loss, mbit), seconds=seconds)
+    impairment = parse_impairment(delay_ms, loss, mbit)
+    with links.as_user():
+        return SlowLink(links.target, list(inside), list(outside), impairment, seconds=seconds)
 
 
 def seconds_at(mbit):
@@ -69,7 +71,7 @@ async def test_delays_add_up_in_each_direction_of_old_and_new_connections(links)
     assert links.changes() == set()
 
 
-@layouts("own-hosts", "one-machine", "shared-hosts")
+@layouts("own-hosts", "one-machine", "shared-hosts", "user-on-a-groups-host")
 async def test_delay_holds_only_its_links_and_delivers_their_packets_at_its_end(links):
     await links.expect_connections(set())
     links.missing_messages()
@@ -89,7 +91,7 @@ async def test_loss_makes_tcp_repeat_packets(links):
     assert links.changes() == set()
 
 
-@layouts("own-hosts", "one-machine")
+@layouts("own-hosts", "one-machine", "user-on-a-groups-host")
 async def test_lowest_bandwidth_applies_in_each_direction_and_outlasts_another_limit(links):
     links.exchange("a", "b")
     async with links.under(slow(links, "a", "bc", mbit=16)):
