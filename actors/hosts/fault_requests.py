@@ -1,7 +1,7 @@
 """The way of a fault's requests from its injector through Ray to the holders on the hosts."""
 
 import asyncio
-import itertools
+import math
 import socket
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -15,16 +15,20 @@ from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.fault_holder import ask_at, ask_holder
 from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.cluster.plan import JWT_FILE
+from flashblocks.actors.cluster.ray_actor import read_pid_file
 from flashblocks.actors.cluster.requests import Request, serve_requests
-from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE
+from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY
 from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.component.chain_files import read_jwt_secret
+from flashblocks.actors.component.processes import is_alive
 from flashblocks.actors.hosts.spec import ClusterSpec
 from flashblocks.wire.jwt import has_valid_token
 
 RENEWAL_PERIOD_S = 2.0
 LIFT_S_MAX = 5.0
 AGENT_SILENT_S_MAX = 2.0
+READ_PIDS = "read-pids"
+"""A step that the agent runs itself, and that belongs to no fault."""
 NOT_ALLOWED = "the hosts do not accept this fault; start the cluster with `flashblocks up --allow-faults`"
 
 
@@ -35,6 +39,9 @@ def forwarder_socket(endpoints: Path) -> Path:
 
 def handle_fault_request(host: HostPaths, fault_id: int, step: str, arguments: dict[str, Any], token: str = "") -> Any:
     """Pass a request to a fault's holder on this host. Only ``prepare`` starts one, so only it needs permission."""
+    if step == READ_PIDS:
+        files = {path.name: read_pid_file(path) for path in (host.run_dir / PID_FILES_DIRECTORY).glob("[!.]*")}
+        return {name: entry[0] for name, entry in files.items() if entry is not None and is_alive(entry[0])}
     if step == "prepare":
         if not msgspec.json.decode((host.run_dir / SPEC_FILE).read_bytes(), type=ClusterSpec).options.allow_faults:
             raise ClusterError(NOT_ALLOWED)
@@ -46,15 +53,18 @@ def handle_fault_request(host: HostPaths, fault_id: int, step: str, arguments: d
     return asyncio.run(ask_holder(host.run_dir / ENDPOINTS_FILE, fault_id, step, arguments))
 
 
+async def read_pids(endpoints: Path, hosts: Sequence[str], timeout_s: float) -> dict[str, Any]:
+    """Return the pids that each host's agent reports, by pid file name, or else a ClusterError or a TimeoutError."""
+    request = {"fault_id": 0, "arguments": {}}
+    asking = (ask_at(forwarder_socket(endpoints), host, READ_PIDS, request, math.inf) for host in hosts)
+    results = await asyncio.gather(*(asyncio.wait_for(each, timeout_s) for each in asking), return_exceptions=True)
+    return dict(zip(hosts, results, strict=True))
+
+
 async def find_silent_agents(endpoints: Path, hosts: Sequence[str]) -> set[str]:
-    """Return the hosts whose agents do not respond, not even with an error, to the renewal of an unknown fault."""
-
-    async def is_silent(host: str) -> bool:
-        renewal = ask_at(forwarder_socket(endpoints), host, "renew", {"fault_id": 0, "arguments": {}}, LIFT_S_MAX)
-        (result,) = await asyncio.gather(asyncio.wait_for(renewal, AGENT_SILENT_S_MAX), return_exceptions=True)
-        return isinstance(result, TimeoutError)
-
-    return set(itertools.compress(hosts, await asyncio.gather(*map(is_silent, hosts))))
+    """Return the hosts whose agents do not respond, not even with an error."""
+    results = await read_pids(endpoints, hosts, AGENT_SILENT_S_MAX)
+    return {host for host, result in results.items() if isinstance(result, TimeoutError)}
 
 
 class FaultForwarder:

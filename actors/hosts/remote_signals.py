@@ -2,6 +2,7 @@
 
 A helper process calls the hosts' agents through Ray, and the agents send the signals. Each remote process gets a number
 above the local pid range (`remote_pid`). These numbers appear in a mirror of the controller's ``endpoints.json``.
+While no controller responds, the agents keep the mirror's pids and hosts current.
 
     python -P -m flashblocks.actors.hosts.remote_signals NAME RAY SOCKET
 
@@ -15,6 +16,7 @@ import subprocess
 import sys
 import threading
 import uuid
+from collections.abc import Callable
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -28,13 +30,14 @@ from flashblocks.actors.cluster.undo import Undo, remove_paths
 from flashblocks.actors.component import real_time
 from flashblocks.actors.component.start_directory import ROOT, own_python
 from flashblocks.actors.hosts.controller_client import fetch_first
-from flashblocks.actors.hosts.fault_requests import FaultForwarder, forwarder_socket
+from flashblocks.actors.hosts.fault_requests import FaultForwarder, forwarder_socket, read_pids
 from flashblocks.actors.hosts.start import checked_driver_environment
 from flashblocks.wire.durable import write_file
 
 REMOTE_PIDS_PER_HOST = 10_000_000  # above Linux's pid limit of 4,194,304
 MIRROR_PERIOD_S = 0.1
 FETCH_S_MAX = 2.0
+SILENT_S_MAX = 5.0  # as for the controller
 SIGNAL_S_MAX = 10.0
 CONNECT_S_MAX = 1.0
 READY = "ready"
@@ -51,6 +54,7 @@ class RemoteHosts:
         self.endpoints = directory.path / f"far-endpoints-{uuid.uuid4().hex}.json"  # commands may run side by side
         self._urls = [f"{url}/endpoints.json" for url in state.keeper_urls]
         self._stored = read_endpoints(directory.endpoints)
+        self._latest = self._stored  # with the hosts' own pids
         self._hosts: list[str] = []
         self._groups: dict[int, str] = {}  # by `remote_pid`
         self._last_pids: dict[str, int] = {}  # by component; a host that is out of reach has no pids
@@ -126,7 +130,10 @@ class RemoteHosts:
     def _fetch_once(self) -> None:
         content = real_time.run(fetch_first(self._urls, FETCH_S_MAX))
         if content is not None:
-            found = decode_endpoints(content).with_keys_from(self._stored)
+            self._latest = decode_endpoints(content).with_keys_from(self._stored)
+        elif self._latest is not None:
+            self._latest = real_time.run(update_from_agents(self._latest, self.endpoints))
+        if (found := self._latest) is not None:
             self._hosts = [host.address for host in found.hosts]
             mirror = with_remote_pids(found)
             self._groups = {each.pid: group.name for group in mirror.groups for each in group.actors.values()}
@@ -137,12 +144,28 @@ class RemoteHosts:
             write_file(self.endpoints, mirror.encode(), private=True, durable=False)
 
 
+async def update_from_agents(endpoints: Endpoints, mirror: Path) -> Endpoints:
+    """Return *endpoints* with the pids that the agents report now. A host without a report does not count as alive."""
+    results = await read_pids(mirror, [host.address for host in endpoints.hosts], SILENT_S_MAX)
+    reports = {host: result for host, result in results.items() if isinstance(result, dict)}
+    pids = {
+        process: reports[process.host].get(f"{instance}.{component}", 0)
+        for instance, component, process in endpoints.components()
+        if process.host in reports
+    }
+    hosts = [replace(host, alive=host.address in reports) for host in endpoints.hosts]
+    return _with_pids(replace(endpoints, hosts=hosts), lambda process: pids.get(process, process.pid))
+
+
 def with_remote_pids(endpoints: Endpoints) -> Endpoints:
     """Return ``endpoints.json`` with each pid replaced by its `remote_pid`. A pid of 0 stays 0."""
     host_numbers = {host.address: index for index, host in enumerate(endpoints.hosts, start=1)}
+    return _with_pids(endpoints, lambda process: remote_pid(host_numbers[process.host], process.pid))
 
+
+def _with_pids(endpoints: Endpoints, pid_of: Callable[[Process], int]) -> Endpoints:
     def convert(process: Process) -> Process:
-        return replace(process, pid=remote_pid(host_numbers[process.host], process.pid))
+        return replace(process, pid=pid_of(process))
 
     return replace(
         endpoints,

@@ -2,9 +2,12 @@
 
 import time
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
+from flashblocks.actors.component import real_time
+from flashblocks.actors.hosts.controller_client import fetch_first
 from flashblocks.chaos.api import ClusterError
 
 REQUEST = Path("power-off")
@@ -31,8 +34,14 @@ def test_host_is_powered_off_and_restarts(flashblocks):
     assert len(restarted) == 5 * len(old.host.instances)
 
 
+def group_on_a_host(chain, *, with_controller):
+    urls = chain.target.endpoints().keeper
+    (host,) = (urlsplit(url).hostname for url in urls if real_time.run(fetch_first([f"{url}/endpoints.json"], 60)))
+    return [group for group in chain.groups() if (group.host.name == host) == with_controller][-1]
+
+
 def test_leaders_host_is_lost_for_good(flashblocks):
-    old = flashblocks.leader()
+    old = flashblocks.transfer(group_on_a_host(flashblocks, with_controller=Path("lose-the-controller").exists()))
     with flashblocks.checked() as report:
         flashblocks.wait_for_stake()
         cut_power(old.host)

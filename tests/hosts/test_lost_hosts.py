@@ -23,10 +23,13 @@ def three_hosts() -> Iterator[Deployment]:
         yield deployment
 
 
-def test_verdicts_while_a_host_is_down(three_hosts: Deployment) -> None:
+@pytest.mark.parametrize("loses_controller", [False, True])
+def test_verdicts_while_a_host_is_down(three_hosts: Deployment, loses_controller: bool) -> None:
     machines = three_hosts.machines
     head = machines[HEAD]
     shutil.copy(Path(__file__).with_name("lost_host_suite.py"), head.file(f"{HOME}/test_mine.py"))
+    if loses_controller:
+        head.file(f"{HOME}/lose-the-controller").touch()
     request = head.file(f"{HOME}/power-off")
     options = ("-sv", "--durations=0", "--flashblocks-cluster", NAME)
     with subprocess.Popen(head.wrap_command(sys.executable, "-m", "pytest", "test_mine.py", *options)) as suite:
