@@ -77,7 +77,7 @@ class CleanupPlugin(ChainObserver):
             self._disturbed.discard(chain.name)
             chain.wait_for_survivors()
 
-    @pytest.hookimpl(hookwrapper=True)  # pytest 7 may come with a pluggy that lacks `wrapper`
+    @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, request: pytest.FixtureRequest) -> Generator[None, Result[Any]]:
         """Undo a fixture's faults after its teardown. Finalizers run in reverse order, and that is one of them."""
         scope = self._enter()
@@ -94,8 +94,6 @@ class CleanupPlugin(ChainObserver):
         try:
             self._leave(scope)
         except Exception as error:
-            if not hasattr(outcome, "force_exception"):  # since pluggy 1.1, which wants no wrapper to raise
-                raise
             error.__context__ = outcome.exception
             outcome.force_exception(error)
 

@@ -163,18 +163,18 @@ def test_user_suite_imports_its_own_packages(project: Project) -> None:
 @pytest.mark.extended
 @pytest.mark.cluster
 @pytest.mark.timeout(400)
-def test_fixture_works_with_the_pytest_of_debian_12(wheel: Path, tmp_path: Path) -> None:
+def test_fixture_works_with_the_oldest_documented_pytest(wheel: Path, tmp_path: Path) -> None:
     environment = tmp_path / "environment"
     install_wheel(wheel, environment)
     uv = str(Path(sys.executable).with_name("uv"))
     install = [uv, "pip", "install", "--quiet", "--system-certs", "--python", str(environment / "bin/python")]
-    run([*install, "pytest==7.2.1", "pluggy==1.0.0"], environment)
+    run([*install, "pytest==8.4.0", "pluggy==1.5.0"], environment)
     (tmp_path / "test_app.py").write_text(FAILING_SUITE)
     # The other plugins that this environment sees need a newer pytest.
     variables = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": "flashblocks.cli.pytest_plugin"}
     options = ["--basetemp=temporary", "--override-ini=flashblocks_up=--groups 1", "test_app.py"]
     output = run([str(environment / "bin/python"), "-m", "pytest", *options], tmp_path, variables, status=1)
-    assert "pytest-7.2.1, pluggy-1.0.0" in output and "1 failed, 1 passed" in output
+    assert "pytest-8.4.0, pluggy-1.5.0" in output and "1 failed, 1 passed" in output
     (kept,) = (tmp_path / "temporary").glob("test_fails-flashblocks0")
     assert f"the logs and traces are in:\n  {kept}" in output and any(kept.rglob("*.jsonl"))
 
