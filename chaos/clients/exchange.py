@@ -1,6 +1,7 @@
 """A Uniswap-V2-like exchange for load tests: its deployment, its traders and their swaps.
 
 The contracts' Vyper sources are in `contracts/`, beside their compiled form, so that a load needs no compiler.
+`make contracts` compiles them again.
 """
 
 import json

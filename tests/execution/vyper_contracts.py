@@ -1,25 +1,37 @@
-"""The load generator's exchange for web3.py. After changing a contract, run this module to compile them again."""
+"""The load generator's exchange for web3.py. After changing a contract, compile them again with `make contracts`."""
 
 import json
+import subprocess
+import sys
+from itertools import batched
 from pathlib import Path
 from typing import Any
 
+from uv import find_uv_bin
 from web3 import Web3
 
 from flashblocks.chaos.clients import exchange
 from flashblocks.chaos.clients.exchange import compiled
 
 SOURCES = Path(exchange.__file__).with_name("contracts")
+# It runs in an environment of its own, because installing its dependency `immutables` needs a C compiler.
+VYPER = "vyper==0.4.3"
+FORMATS = ("abi", "bytecode", "blueprint_bytecode")
 
 
 def compile_all() -> str:
     """Return the contents of compiled.json."""
-    import vyper
-
+    paths = sorted(SOURCES.glob("*.vy"))
+    vyper = [find_uv_bin(), "tool", "run", "--quiet", "--system-certs", "--python", sys.executable, VYPER]
+    outputs = subprocess.check_output([*vyper, "-f", ",".join(FORMATS), *paths], text=True).splitlines()
     lines = []
-    for path in sorted(SOURCES.glob("*.vy")):
-        formats = ["abi", "bytecode", *(["blueprint_bytecode"] if path.stem == "pair" else [])]
-        lines.append(f' "{path.stem}": {json.dumps(vyper.compile_code(path.read_text(), output_formats=formats))}')
+    for path, (abi, bytecode, blueprint_bytecode) in zip(
+        paths, batched(outputs, len(FORMATS), strict=True), strict=True
+    ):
+        contract = {"abi": json.loads(abi), "bytecode": bytecode}
+        if path.stem == "pair":
+            contract["blueprint_bytecode"] = blueprint_bytecode
+        lines.append(f' "{path.stem}": {json.dumps(contract)}')
     return "{\n" + ",\n".join(lines) + "\n}\n"
 
 

@@ -1,5 +1,7 @@
 """The load generator's exchange, on an open block."""
 
+import shutil
+
 import pytest
 
 from flashblocks.chaos.clients import exchange
@@ -38,7 +40,7 @@ async def test_funded_traders_swap_through_two_pools():
 
 
 @pytest.mark.extended
+@pytest.mark.skipif(shutil.which("gcc") is None, reason="needs gcc")
 def test_compiled_contracts_match_their_sources():
-    pytest.importorskip("vyper")
     stored = (vyper_contracts.SOURCES / "compiled.json").read_text()
-    assert vyper_contracts.compile_all() == stored, "run python -m tests.execution.vyper_contracts"
+    assert vyper_contracts.compile_all() == stored, "run make contracts"
