@@ -1,7 +1,7 @@
 # A development chain; see docs/how-to/test-an-app.md. Arguments of `docker run` are options of `flashblocks up`.
 # Clients of a published port may appear as the gateway, which controls the chain, so publish on loopback only.
 # docs/kuberay.yaml uses the same image: KubeRay replaces the entry point, and Kubernetes ignores the health check.
-FROM python:3.13-slim
+FROM python:3.14-slim
 
 COPY requirements.lock /src/
 RUN pip install --no-cache-dir --require-hashes -r /src/requirements.lock

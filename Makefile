@@ -1,17 +1,16 @@
 # Targets install their dependencies into .venv on first use.
 VENV := .venv
 BIN := $(VENV)/bin
-# An existing .venv keeps its Python. A new one gets the newest that is supported and has venv, because it is faster.
-PYTHONS := $(BIN)/python python3.14 python3.13 python3.12 python3.11
-IS_USABLE := import ensurepip, venv
-PYTHON ?= $(or $(shell for each in $(PYTHONS); do $$each -c '$(IS_USABLE)' 2>/dev/null && echo $$each && break; done),python3)
+PYTHON_VERSION := 3.14
+PYTHON ?= python$(PYTHON_VERSION)
 # Tests and clusters start hundreds of processes; without cached bytecode each would compile every module.
 unexport PYTHONDONTWRITEBYTECODE
+VERSIONED_PIP := $(BIN)/pip$(PYTHON_VERSION)
 STAMP := $(VENV)/.installed
 TESTS_STAMP := $(VENV)/.installed-for-tests
 COMPILED_STAMP := $(VENV)/.compiled
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
-COMPILE_LOCK := $(BIN)/uv pip compile --quiet --system-certs --universal --python-version 3.14 --generate-hashes --custom-compile-command "make lock" $(UPGRADE:%=--upgrade-package %)
+COMPILE_LOCK := $(BIN)/uv pip compile --quiet --system-certs --universal --python-version $(PYTHON_VERSION) --generate-hashes --custom-compile-command "make lock" $(UPGRADE:%=--upgrade-package %)
 UV_INSTALL = $(BIN)/uv pip install --quiet --system-certs --python $@/bin/python
 
 # tests/tiers/suites.py says what each tier runs. With FAIL_ON_SKIP=1, as in CI, a skipped test counts as failed.
@@ -20,7 +19,7 @@ RUN_TIER = $(BIN)/python -m tests.tiers.runner $(if $(FAIL_ON_SKIP),--fail-on-sk
 # The Rust crates from which engine.wasm.gz and portable.wasm.gz are built.
 ENGINE := flashblocks/execution/evm/engine
 
-.PHONY: up trace jaeger deployment-tools test test-extended gate explore test-all mutants setup tools check bench drill docs picture lock engine clean
+.PHONY: up trace jaeger deployment-tools test test-extended gate explore test-all mutants setup tools check bench drill docs picture lock contracts engine clean
 
 up: setup  ## start five sequencers on this machine and watch them
 	$(BIN)/flashblocks up
@@ -50,12 +49,7 @@ mutants: tools  ## list the mutants of the high-availability code that no quick 
 	PYTHONHASHSEED=0 $(BIN)/python -P tests/support/mutation.py run --max-children $(shell expr 2 \* $$(nproc)) $(if $(ONLY),'$(ONLY)')
 	@$(BIN)/mutmut results | sed '/: not checked$$/d'
 
-# The environments of the suites of `make test-all` that need another Python or other packages.
-.venvs/python%: tools
-	@$(BIN)/uv venv --quiet --allow-existing --no-python-downloads --python python$* $@
-	@$(UV_INSTALL) --require-hashes -r requirements-test.lock
-	@$(UV_INSTALL) --no-deps --no-build-isolation -e .
-
+# The environments of the suites of `make test-all` that need other packages.
 # web3.py 7, and the lowest version of each dependency that has a wheel for this Python. PySyncObj has none.
 .venvs/lowest: tools
 	@$(BIN)/uv venv --quiet --allow-existing --python $(BIN)/python $@
@@ -86,14 +80,18 @@ deployment-tools: setup  ## also install Kubernetes' control plane and Docker Co
 	@PYTHONPATH=$(VENV)/$@/client $(BIN)/python -P cli/install/conda_install.py \
 		kubernetes-server==1.34.3 'kubernetes-client 1.34.*' etcd docker-compose $(VENV)/$@
 
-$(STAMP): requirements.lock pyproject.toml
+# Only a complete environment of this Python has the file. One of another Python is replaced.
+$(VERSIONED_PIP):
 	@test "$$(uname)" = Linux || { echo "Linux is needed; on macOS and Windows, use the container (see the Dockerfile)"; exit 1; }
-	@$(PYTHON) -c 'import sys; sys.exit(not (3, 14) <= sys.version_info < (3, 15))' 2>/dev/null || { echo "Python 3.11 to 3.14 is needed: apt install python3 python3-venv, or make PYTHON=/path/to/python3.13"; exit 1; }
-	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "Python's venv module is missing: apt install python3-venv"; exit 1; }
-	@echo "installing into $(VENV): 450 MB, one to three minutes; later starts install nothing"
+	@$(PYTHON) --version 2>/dev/null | grep -qF "Python $(PYTHON_VERSION)." || { echo "Python $(PYTHON_VERSION) is needed, and $(PYTHON) is missing or another version. Install it as docs/how-to/install-python.md says, or run: make PYTHON=/path/to/python$(PYTHON_VERSION)"; exit 1; }
+	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "Python's venv module is missing: apt install python$(PYTHON_VERSION)-venv"; exit 1; }
+	@test ! -d $(VENV)/lib || test -d $(VENV)/lib/python$(PYTHON_VERSION) || { echo "replacing $(VENV), which has $$(ls $(VENV)/lib)"; rm -rf $(VENV); }
 	@# After Ctrl-C, venv prints a traceback, and leaves a part of pip that it would regard as installed.
-	@test -x $(BIN)/pip || rm -rf $(VENV)/lib/*/site-packages/pip-*.dist-info
-	@test -x $(BIN)/pip || output=$$( $(PYTHON) -m venv $(VENV) 2>&1) || { echo "$$output"; exit 1; }
+	@rm -rf $(VENV)/lib/*/site-packages/pip-*.dist-info
+	@output=$$( $(PYTHON) -m venv $(VENV) 2>&1) || { echo "$$output"; exit 1; }
+
+$(STAMP): requirements.lock pyproject.toml $(VERSIONED_PIP)
+	@echo "installing into $(VENV): 450 MB, one to three minutes; later starts install nothing"
 	@$(BIN)/python scripts/install_packages.py requirements.lock
 	@PYTHONWARNINGS=ignore $(PIP) --no-deps --no-build-isolation -e .
 	@touch $(STAMP)
@@ -137,6 +135,9 @@ lock: tools  ## update the lock files; versions stay as they are, except those o
 	done
 	echo py-rattler | $(COMPILE_LOCK) - -o cli/install/conda-client.lock
 	awk '/^[a-z]/ { keep = /^(iniconfig|pluggy|pytest)==/ } keep || /^#/' requirements-test.lock > cli/install/pytest.lock
+
+contracts: tools  ## compile the load generator's Vyper contracts again; needs gcc
+	$(BIN)/python -m tests.execution.vyper_contracts
 
 engine:  ## rebuild the EVM engine from its crate; needs Rust with the target wasm32-unknown-unknown
 	cd $(ENGINE) && cargo build --release --locked --target-dir $(CURDIR)/build/engine \

@@ -84,7 +84,7 @@ spec:
               - {name: RAY_worker_oom_score_adjustment, value: "0"}
               - {name: RAY_agent_register_timeout_ms, value: "600000"}
               # Keeps Ray from querying cloud metadata addresses. The path is that of the Dockerfile's image.
-              - {name: PYTHONPATH, value: /usr/local/lib/python3.13/site-packages/flashblocks/actors/cluster/ray_site}
+              - {name: PYTHONPATH, value: /usr/local/lib/python3.14/site-packages/flashblocks/actors/cluster/ray_site}
               - {name: RAY_DEDUP_LOGS, value: "0"}
               - {name: RAY_ROTATION_MAX_BYTES, value: "52428800"}
               - {name: RAY_ROTATION_BACKUP_COUNT, value: "2"}

@@ -25,7 +25,8 @@ jobs:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # some tests run earlier releases
-      - run: sudo bash .ci/run
+      - uses: ./.github/actions/toolchains
+      - run: sudo env "PATH=$PATH" bash .ci/run
 
   select-suites:
     runs-on: ubuntu-24.04
@@ -35,11 +36,12 @@ jobs:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0
+      - uses: actions/setup-python@v6 # the version in .python-version
       - id: list
         env:
           SINCE: ${{ github.event.pull_request.base.sha || github.event.before }}
         run: |
-          names=$(python3 -m tests.tiers.workflow $SINCE)
+          names=$(python -m tests.tiers.workflow $SINCE)
           echo "names=$names" >>"$GITHUB_OUTPUT"
 
   suite:
@@ -55,35 +57,8 @@ jobs:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0
-      - run: sudo bash .ci/run ${{ matrix.suite }} SEED=0
-
-  python: # outside .ci/run, whose Debian has only Python 3.11
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    strategy:
-      fail-fast: false
-      matrix:
-        version: ["3.12", "3.13", "3.14"]
-    steps:
-      - uses: actions/checkout@v6
-        with:
-          fetch-depth: 0
-      - uses: actions/setup-python@v6
-        with:
-          python-version: ${{ matrix.version }}
-      - run: sudo env "PATH=$PATH" make test-all SUITE=python${{ matrix.version }} SEED=0 FAIL_ON_SKIP=1
-
-  newest-python:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    runs-on: ubuntu-24.04
-    timeout-minutes: 45
-    steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.14"
-      - run: make test PYTHON=python3.14 FAIL_ON_SKIP=1
+      - uses: ./.github/actions/toolchains
+      - run: sudo env "PATH=$PATH" bash .ci/run ${{ matrix.suite }} SEED=0
 
   engine:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

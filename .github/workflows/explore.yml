@@ -21,4 +21,5 @@ jobs:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0
-      - run: sudo bash .ci/run explore SUITE=${{ matrix.search }} MINUTES=60
+      - uses: ./.github/actions/toolchains
+      - run: sudo env "PATH=$PATH" bash .ci/run explore SUITE=${{ matrix.search }} MINUTES=60

@@ -1,7 +1,7 @@
 """Builds the Dockerfile with buildah, and runs its image in namespaces, as a container engine would.
 
-No image is pulled. The base is a stand-in for `python:3.13-slim`: the same Debian release, with Debian's Python 3.13
-under `/usr/local`. `FLASHBLOCKS_IMAGES_KEEP=DIRECTORY` keeps the base and the layers for later runs.
+No image is pulled. The base is a stand-in for `python:3.14-slim`: the same Debian release, with a copy of this Python,
+which must be self-contained. `FLASHBLOCKS_IMAGES_KEEP=DIRECTORY` keeps the base and the layers for later runs.
 """
 
 import json
@@ -11,6 +11,7 @@ import shutil
 import signal
 import ssl
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -25,7 +26,7 @@ from tests.system.namespaces import Namespace
 
 ROOT = Path(__file__).parents[2]
 IMAGE = "flashblocks"
-BASE = "python:3.13-slim"
+BASE = "python:3.14-slim"
 DEBIAN_RELEASE = "trixie"
 WAIT_S_MAX = 180.0
 START = """
@@ -58,6 +59,8 @@ class Image:
     def __init__(self, store: Path) -> None:
         if os.geteuid() != 0 or not all(map(shutil.which, ("buildah", "debootstrap"))):
             pytest.skip("needs root, buildah and debootstrap")
+        if sys.base_prefix in ("/usr", "/usr/local"):
+            pytest.skip("needs a self-contained Python, as .ci/run does")
         self._buildah = ["buildah", "--storage-driver=overlay", f"--root={store}/root", f"--runroot={store}/run"]
         if BASE.partition(":")[0] not in self._run_buildah("images"):
             self._create_base(store)
@@ -75,9 +78,10 @@ class Image:
             base.chmod(0o755)
             (base / "etc/dpkg/dpkg.cfg.d").mkdir(parents=True)
             (base / "etc/dpkg/dpkg.cfg.d/tests").write_text("force-unsafe-io\n")
-            debootstrap = ("debootstrap", "--variant=minbase", "--include=python3-venv", DEBIAN_RELEASE, base)
+            debootstrap = ("debootstrap", "--variant=minbase", "--include=ca-certificates", DEBIAN_RELEASE, base)
             run("unshare", "--mount", *debootstrap)
-            run("chroot", base, "/usr/bin/python3", "-m", "venv", "/usr/local")
+            shutil.copytree(sys.base_prefix, base / "opt/python", symlinks=True)
+            run("chroot", base, "/opt/python/bin/python3", "-m", "venv", "/usr/local")
             shutil.rmtree(base / "var/cache/apt/archives")
             # pip reaches the package index in the same way as on this machine.
             shutil.copy(ssl.get_default_verify_paths().cafile, base / "etc/outer.crt")

@@ -1,6 +1,6 @@
 """The Dockerfile's image, used as docs/how-to/test-an-app.md and compose.yaml say, from outside the container.
 
-buildah builds the image, on a Debian that stands in for `python:3.13-slim`. It runs in Linux namespaces with the page's
+buildah builds the image, on a Debian that stands in for `python:3.14-slim`. It runs in Linux namespaces with the page's
 options, its Python programs and `leader kill`. Neither Docker nor Jaeger's image runs.
 """
 

@@ -46,7 +46,7 @@ EXEMPT = {
     "flashblocks trace TRACE_ID --data-dir DIRECTORY --open": "needs Jaeger; see tests/cli/pytest_plugin",
     "pip install flashblocks_ha-*.whl": NEEDS_INDEX,
     "pip install new/flashblocks_ha-*.whl": NEEDS_INDEX,
-    "python3 -m venv ~/new-venv": NEEDS_INDEX,
+    "python3.14 -m venv ~/new-venv": NEEDS_INDEX,
     "~/new-venv/bin/pip install --require-hashes -r requirements.lock": NEEDS_INDEX,
     "~/new-venv/bin/pip install --no-deps --no-build-isolation .": NEEDS_INDEX,
     "flashblocks ray stop": NEEDS_HOSTS,

@@ -11,7 +11,7 @@ import sys
 
 from tests.tiers.edits import hash_files
 from tests.tiers.suite_run import RESULTS, SEED_MAX, SuiteRun
-from tests.tiers.suites import CI_PYTHON, SUITES, TIERS
+from tests.tiers.suites import SUITES, TIERS
 from tests.tiers.summary import EXIT_INTERRUPTED, format_summary, has_failure, strict_results
 
 
@@ -56,8 +56,7 @@ def main() -> int:
         parser.error(f"the seed must be from 0 to {SEED_MAX - 1}")
 
     RESULTS.mkdir(parents=True, exist_ok=True)
-    names = options.suites or [name for name in suites if name != CI_PYTHON]
-    runs = [SuiteRun(suites[name]) for name in dict.fromkeys(names)]
+    runs = [SuiteRun(suites[name]) for name in dict.fromkeys(options.suites or suites)]
     if options.tier == "release" and not options.resume:
         start_or_resume(runs, options.seed)
     elif not options.resume:

@@ -1,7 +1,6 @@
 """One suite's run: its results, seed and time, which survive an interruption."""
 
 import os
-import shutil
 import subprocess
 import sys
 import time
@@ -104,12 +103,8 @@ class SuiteRun:
         self._save()
 
     def _create_environment(self) -> Result | None:
-        name = self.suite.name
-        path = os.pathsep.join([*map(str, Path.home().glob(".pyenv/versions/3.*/bin")), os.environ["PATH"]])
-        if name.startswith("python") and not shutil.which(name, path=path):
-            return Result(name, "skipped", f"no {name} on the PATH")
-        if self.suite.environment and self._call(["make", "--no-print-directory", self.suite.environment], PATH=path):
-            return Result(name, "failed", f"make {self.suite.environment} failed")
+        if self.suite.environment and self._call(["make", "--no-print-directory", self.suite.environment]):
+            return Result(self.suite.name, "failed", f"make {self.suite.environment} failed")
         return None
 
     def _run_tests(self) -> Result | None:

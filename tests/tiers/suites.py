@@ -14,18 +14,11 @@ IN_PROCESS = "not cluster and not hosts"
 CLUSTER = "cluster"
 HOSTS = "hosts"
 
-CORES = (
-    "wire execution replicated_state conductor op_node rollup_boost builder admission ingress rpc_node websocket_proxy"
-)
 LIBRARY_USERS = (
     "actors/links actors/websocket_proxy actors/rollup_boost actors/builder/test_sockets.py actors/component "
     "cli/audit/test_audit.py cli/test_stream.py cli/test_libraries.py fuzz wire tracing replicated_state "
     "raft/test_channel.py execution/evm execution/primitives execution/state"
 )
-
-CI_PYTHON = "python3.11"
-"""CI runs the first two tiers on it, so its suite runs only on request."""
-OTHER_PYTHONS = ("python3.12", "python3.13", "python3.14")
 
 DRILLS_CODE = "chaos/checking chaos/drills chaos/faults chaos/chain.py chaos/cli.py chaos/runner.py"
 UPGRADES_CODE = "actors/operations flashblocks/wire flashblocks/replicated_state raft"
@@ -98,10 +91,6 @@ SUITES = (
     ),
     Suite("second-day", "release", HOSTS, "hosts/test_second_day.py", code=f"{HOSTS_CODE} actors/operations"),
     Suite("stalls", "release", IN_PROCESS, repeats=True, options=("--stalls",)),
-    *(
-        Suite(python, "release", IN_PROCESS, CORES, repeats=True, environment=f".venvs/{python}")
-        for python in (CI_PYTHON, *OTHER_PYTHONS)
-    ),
     Suite(
         "lowest", "release", IN_PROCESS, LIBRARY_USERS, repeats=True, environment=".venvs/lowest", code="pyproject.toml"
     ),
@@ -121,7 +110,7 @@ SUITES = (
 BY_NAME = {each.name: each for each in SUITES}
 
 GATE = (
-    *(BY_NAME[name] for name in ("simulator", "components", *OTHER_PYTHONS, "lowest", "lowest-cluster", "newest")),
+    *(BY_NAME[name] for name in ("simulator", "components", "lowest", "lowest-cluster", "newest")),
     Suite("pages", "release", CLUSTER, "docs"),
     Suite("rollouts", "release", CLUSTER, "system/test_rollout.py"),
     BY_NAME["installation"],

@@ -12,10 +12,10 @@ OUTCOMES = ("failed", "passed", "skipped", "xfailed")
 LINE_WIDTH = 120
 EXIT_INTERRUPTED = 130
 NOT_IN_CI = re.compile(
-    r"no (op-[a-z]+|rollup-boost|anvil|jaeger|python3)\b.* on the PATH|ETHEREUM_TESTS|rust-toolchain\.toml"
+    r"no (op-[a-z]+|rollup-boost|anvil|jaeger)\b.* on the PATH|ETHEREUM_TESTS|rust-toolchain\.toml"
     r"|ray\[default\]|has no IPv6|gateway on the internet"
 )
-"""The reasons to skip a test that `--fail-on-skip` accepts: Debian or this Python lacks what it needs."""
+"""The reasons to skip a test that `--fail-on-skip` accepts: Debian lacks what it needs."""
 
 
 def reject_skip(result: Result) -> Result:

@@ -8,7 +8,6 @@ import yaml
 
 from tests.tiers.explore import SEARCHES
 from tests.tiers.sample_project import ROOT, commit, create_project, run_module
-from tests.tiers.suites import OTHER_PYTHONS
 from tests.tiers.workflow import WEEKLY, is_concerned
 
 
@@ -51,6 +50,5 @@ def test_ci_has_fixed_seeds():
     assert with_a_seed and all("SEED=0" in each for each in with_a_seed)
 
 
-def test_every_python_and_every_search_has_a_job():
-    assert [f"python{each}" for each in jobs("ci.yml")["python"]["strategy"]["matrix"]["version"]] == [*OTHER_PYTHONS]
+def test_every_search_has_a_job():
     assert jobs("explore.yml")["explore"]["strategy"]["matrix"]["search"] == [each.name for each in SEARCHES]

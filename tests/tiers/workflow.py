@@ -8,11 +8,9 @@ import json
 import subprocess
 from pathlib import Path
 
-from tests.tiers.suites import CI_PYTHON, IN_PROCESS, OTHER_PYTHONS, SUITES, Suite
+from tests.tiers.suites import IN_PROCESS, SUITES, Suite
 
 WITHOUT_A_JOB = (
-    CI_PYTHON,
-    *OTHER_PYTHONS,  # Debian lacks them, so they have jobs of another kind
     "upstream",  # every test would be skipped, for lack of upstream's programs
     "stalls",  # explore.yml does the work of these two
     "soak-simulator",
