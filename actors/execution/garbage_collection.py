@@ -18,9 +18,10 @@ COLLECTION_INTERVAL_S_MAX = 10.0  # applies even when no blocks arrive
 YOUNG_OBJECTS_MAX = 4_000
 """A collection visits each new trie node once. This many take about 3 ms; a large state can add 40,000 in a block."""
 NEVER = 1 << 30
-YOUNG_GENERATION = 1
 INITIAL_THRESHOLDS = gc.get_threshold()
 """Read once, because the collectors of several clients in one process may end in any order."""
+YOUNG_GENERATION = 1 if INITIAL_THRESHOLDS[2] else 0
+"""Early releases of Python 3.14 have an incremental collector, with one young generation and no third threshold."""
 
 
 class ManualCollector:
