@@ -32,7 +32,7 @@ def configure(parser: argparse.ArgumentParser, arguments: list[str]) -> None:
         metavar="COMPONENT",
         help=f"the component to run: {', '.join(sorted(COMPONENTS))}; add --help after it to list its settings",
     )
-    # As in `op-rbuilder node`. If it is omitted, newer Pythons would take the value of a mistyped flag for it.
+    # As in `op-rbuilder node`. If it is omitted, argparse would take the value of a mistyped flag for it.
     if "node" in arguments or not any(word.startswith("-") for word in arguments):
         parser.add_argument("command", nargs="?", choices=("node",), help=argparse.SUPPRESS)
     if arguments and arguments[0] in COMPONENTS:

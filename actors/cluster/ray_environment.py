@@ -51,7 +51,7 @@ SERVER_ENVIRONMENT = {
     "RAY_DEDUP_LOGS": "0",
 }
 
-# Hosts and pods may differ in their Python patch version (3.11.2, 3.11.9), which Ray rejects by default.
+# Hosts and pods may differ in their Python patch version (3.14.2, 3.14.8), which Ray rejects by default.
 PYTHON_MATCH_ENVIRONMENT = {"RAY_DEFAULT_PYTHON_VERSION_MATCH_LEVEL": "minor"}
 
 

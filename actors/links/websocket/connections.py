@@ -192,8 +192,8 @@ def to_response(reply: HttpReply) -> Response:
 class ClosedTransport(asyncio.Transport):
     """No-op replacement for the transport of a closed connection.
 
-    In CPython 3.11 `abort()` raises AttributeError on a transport that was closed while it had bytes to flush, and
-    `websockets` aborts every connection again after it was lost.
+    In CPython 3.14.4 `abort()` raises AttributeError on a transport that was closed while it had bytes to flush, and
+    `websockets` aborts every connection again after it was lost. CPython 3.14.8 has the fix (gh-156512).
     """
 
     def __init__(self, closed_transport: asyncio.Transport) -> None:
@@ -434,7 +434,7 @@ class ConnectionTracker:
         for listening in server.sockets:
             loop.remove_reader(listening.fileno())
         for _ in range(ACCEPT_LOOP_ITERATIONS):
-            # CPython 3.11 leaks a socket that was accepted but has no transport yet when its server is closed.
+            # asyncio leaks a socket that was accepted but has no transport yet when its server is closed.
             await asyncio.sleep(0)
         server.close()
         for connection in list(self._connections):

@@ -22,5 +22,4 @@ def test_head_that_was_installed_by_hand_has_no_tree(monkeypatch, tmp_path):
 
 def test_unusable_home_directory_does_not_fail_the_rollout(monkeypatch, tmp_path):
     monkeypatch.setenv("HOME", str(tmp_path / ("x" * 300)))  # root may enter any directory, but not this one
-    setup = host_updates.read_head_setup("default", [])
-    assert setup is None or not setup["tree"]  # Python 3.14 ignores the error
+    assert host_updates.read_head_setup("default", [])["tree"] == ""

@@ -1,7 +1,6 @@
 """Tracers match geth 1.17.2's responses to the same `debug_traceCall`, with the gas costs in force since Cancun."""
 
 import json
-from json.scanner import py_make_scanner
 from typing import Any
 
 import orjson
@@ -115,9 +114,7 @@ def test_flat_call_tracer_matches_geth() -> None:
 def test_call_tracer_handles_maximum_call_depth() -> None:
     recursive = "0x" + assemble("push0 push0 push0 push0 push0 address gas call").hex()
     encoded = encoded_trace({"tracer": "callTracer"}, code=recursive, gas=2**40)
-    decoder = json.JSONDecoder()
-    decoder.scan_once = py_make_scanner(decoder)  # the scanner in C cannot nest so deeply in Python 3.12.0 to 3.12.2
-    trace = decoder.decode(encoded.decode())
+    trace = json.loads(encoded)
     depth = 1
     while "calls" in trace:
         (trace,) = trace["calls"]
