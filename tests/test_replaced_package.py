@@ -4,6 +4,7 @@ A module that is imported late must therefore not need a new name from one that 
 move that name into a new module.
 """
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -23,6 +24,13 @@ PROCESSES = {
     "rpc-node": [COMPONENT, "flashblocks.actors.rpc_node.actor"],
     "rpc-node that has been idle": [COMPONENT, "flashblocks.actors.rpc_node.actor", INTERPRETER],
 }
+PICKLE_ACTOR_CLASS = """
+import pkgutil, sys, ray
+actor = pkgutil.resolve_name(sys.argv[1])
+actor = actor if isinstance(actor, type) else actor("op-node")
+sys.stdout.buffer.write(ray.cloudpickle.dumps(ray.remote(actor).__ray_metadata__.modified_class))
+"""
+UNPICKLE = "import pickle, sys; pickle.load(sys.stdin.buffer); print(sys.modules['flashblocks'].__file__)"
 
 
 def failed_imports(old: Path, new: Path, modules: list[str]) -> list[str]:
@@ -40,6 +48,20 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.mark.parametrize("process", PROCESSES)
 def test_process_of_the_previous_release_finishes_its_imports_from_this_tree(process: str, release: Path) -> None:
     assert failed_imports(release, ROOT, PROCESSES[process]) == []
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("actor", ["hosts.agent:HostAgent", "hosts.jaeger:HeadJaeger", "cluster.ray_actor:actor_class"])
+def test_each_release_loads_the_actor_class_that_the_other_has_pickled(actor: str, release: Path) -> None:
+    """Ray's subclass of an actor refers to its methods, and to the types in their annotations, by name."""
+
+    def run(tree: Path, *arguments: str, given: bytes = b"") -> bytes:
+        environment = {**os.environ, "PYTHONPATH": str(tree)}
+        return subprocess.check_output([sys.executable, "-P", "-c", *arguments], env=environment, input=given)
+
+    for writer, reader in ((ROOT, release), (release, ROOT)):
+        pickled = run(writer, PICKLE_ACTOR_CLASS, f"flashblocks.actors.{actor}")
+        assert Path(run(reader, UNPICKLE, given=pickled).decode()).is_relative_to(reader)
 
 
 def test_new_name_in_a_loaded_module_is_reported(tmp_path: Path) -> None:

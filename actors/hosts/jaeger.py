@@ -5,6 +5,8 @@ A new Jaeger is empty, until the hosts' agents have sent it their traces again.
 Jaeger listens on loopback, and `CollectorRelay` passes it the hosts' spans.
 """
 
+from __future__ import annotations  # Ray pickles those of `HeadJaeger`, and the previous release lacks their types
+
 import asyncio
 import os
 import threading

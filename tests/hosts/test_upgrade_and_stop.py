@@ -1,6 +1,7 @@
 """The runbooks' upgrade with `ray up` and `rollout`, its way back, and the stop of everything."""
 
 import re
+import shutil
 import subprocess
 import time
 from contextlib import closing
@@ -10,6 +11,7 @@ import pytest
 import yaml
 from web3 import HTTPProvider, Web3
 
+from flashblocks.actors.cluster.jaeger import JAEGER, STANDARD_JAEGER, JaegerError, find_jaeger
 from flashblocks.actors.component.version import Version
 from flashblocks.chaos.chain import Chain
 from tests.clients.first_transaction import first_transactions
@@ -27,12 +29,14 @@ SEQUENCER = SEQUENCERS[0]
 TPS = 3.0
 LAUNCHER_LOG = re.compile(r"(?m)^(\d{4}-\d\d-\d\d | To ensure ).*\n")
 GATE = f"{HOME}/may-install"
+JAEGER_PROGRAM = f"{HOME}/own-jaeger"
 LIST_PROCESSES = """
 import os, sys, ray
 from flashblocks.actors.hosts import ray_cluster
 with ray_cluster.connect("auto", sys.argv[1]):
     for name, actor in ray_cluster.named_actors(sys.argv[1]).items():
-        print(name, ray.get(actor.__ray_call__.remote(lambda _: os.getpid())))
+        if name != "jaeger":  # the controller may be replacing it
+            print(name, ray.get(actor.__ray_call__.remote(lambda _: os.getpid())))
 """
 
 
@@ -117,6 +121,30 @@ def test_previous_release_is_upgraded_under_load_and_the_way_back(tmp_path: Path
             roll_out(site, "back")
             assert read_version(site).release == PREVIOUS_RELEASE
         assert report.result.violations == []
+
+
+def test_way_back_from_a_cluster_that_this_tree_has_started(tmp_path: Path) -> None:
+    """Ray keeps the classes and the arguments with which this tree has created the actors."""
+    try:
+        program, _ = find_jaeger(JAEGER)
+    except JaegerError:
+        pytest.skip(f"no {JAEGER} on the PATH")
+    released = check_out_release(PREVIOUS_RELEASE, tmp_path)
+    download_packages(released)
+    with Machines((OPERATOR, HEAD, SEQUENCER, EDGE)) as machines:
+        site = Deployment(machines, [SEQUENCER], installs=True)
+        site.ray_up()
+        head = machines[HEAD]
+        shutil.copy(program, head.file(JAEGER_PROGRAM))
+        site.up("--groups", "3", "--jaeger", JAEGER_PROGRAM)
+
+        with closing(Chain(NAME, site.endpoints, site.target())) as chain, chain.checked(TPS) as report:
+            site.copy_sources(tree=released, launcher=released / "cluster.yaml")
+            roll_out(site, "back")
+            assert read_version(site).release == PREVIOUS_RELEASE
+        assert report.result.violations == []
+        services = ("curl", "-s", f"{STANDARD_JAEGER}/api/services")
+        wait_until(lambda: "conductor" in head.run(*services, check=False).stdout, "Jaeger gets spans", wait_s_max=300)
 
 
 def is_ray_stopped(host: Machine) -> bool:
