@@ -26,7 +26,6 @@ from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_D
 from flashblocks.actors.component.chain_files import read_cluster_run_id
 from flashblocks.actors.component.event_reports import EVENT_SOCKET, report_event
 from flashblocks.actors.component.processes import is_alive, wait_for_exit
-from flashblocks.tracing import names
 from flashblocks.tracing.context import set_run_name
 from flashblocks.tracing.events import Event, Kind, record_event, set_event_listener
 from flashblocks.tracing.stall_limit import StallLimit
@@ -50,18 +49,19 @@ class _Process:
 
 
 class EventRecorder:
-    """Records a host's events from `start` to `stop`, under ``events/host-NAME`` in the data directory.
+    """Records a host's events from `start` to `stop`.
 
-    One recorder of a cluster, or else its controller, also *watches_quorum*.
+    One recorder of a cluster, or else its controller, also watches the quorum. Any thread may set `watches_quorum`.
     """
 
     def __init__(self, host: HostPaths, *, watches_quorum: bool = False) -> None:
         self._host = host
-        self._watches_quorum = watches_quorum
+        self.watches_quorum = watches_quorum
         self._thread = threading.Thread(target=self._run_thread, name="events", daemon=True)
         self._stopping = threading.Event()
         self._processes: dict[Path, _Process] = {}  # by pid file
-        self._tasks: dict[object, asyncio.Task[None]] = {}
+        self._tasks: dict[Path, asyncio.Task[None]] = {}
+        self._quorum_watch: asyncio.Task[None] | None = None
         self._memory_kills = MemoryKills()
         self._stalls = StallLimit()
         self._socket: socket.socket
@@ -88,11 +88,10 @@ class EventRecorder:
 
     def _run_thread(self) -> None:
         load_variables(self._host.run_dir)
-        from flashblocks.tracing.tracer import create_tracer
+        from flashblocks.actors.cluster.event_files import create_event_tracer
 
         set_run_name(read_cluster_run_id(self._host.data_dir))
-        machine = socket.gethostname()
-        self._tracer = create_tracer(names.EVENTS, machine, self._host.data_dir / names.EVENTS / f"host-{machine}")
+        self._tracer = create_event_tracer(self._host.data_dir)
         with self._socket, closing(self._tracer):
             asyncio.run(self._run_and_announce())
 
@@ -113,12 +112,8 @@ class EventRecorder:
         for path, process in self._processes.items():
             self._tasks[path] = asyncio.create_task(self._record_exit(path, process))
         await asyncio.sleep(0)
-        if self._watches_quorum and self._tracer.enabled:
-            from flashblocks.actors.cluster.quorum import QuorumWatch
-
-            watch = QuorumWatch(self._host.run_dir / ENDPOINTS_FILE, partial(record_event, self._tracer))
-            self._tasks["quorum"] = asyncio.create_task(watch.run())
         while not self._stopping.is_set():
+            self._update_quorum_watch()
             self._memory_kills.poll()
             with suppress(OSError):  # the run directory is being removed
                 self._read_pid_files()
@@ -126,6 +121,16 @@ class EventRecorder:
                 record_event(self._tracer, stall)
             await asyncio.sleep(POLL_S)
         self._read_reports()
+
+    def _update_quorum_watch(self) -> None:
+        if self._quorum_watch is None and self.watches_quorum and self._tracer.enabled:
+            from flashblocks.actors.cluster.quorum import QuorumWatch
+
+            watch = QuorumWatch(self._host.run_dir / ENDPOINTS_FILE, partial(record_event, self._tracer))
+            self._quorum_watch = asyncio.create_task(watch.run())
+        elif self._quorum_watch is not None and not self.watches_quorum:
+            self._quorum_watch.cancel()
+            self._quorum_watch = None
 
     def _read_reports(self) -> None:
         with suppress(OSError, msgspec.DecodeError):

@@ -61,7 +61,7 @@ class HostAgent:
     """The agent of one host. `flashblocks.actors.hosts.ray_cluster` makes this class a Ray actor.
 
     Ray pickles the methods by name, so the previous release can neither call nor restart an agent that has a new one.
-    Add a function of this module instead, and call it with ``__ray_call__``.
+    Add a function of this module instead, and call it with ``__ray_call__``. Ray also pickles the annotations.
     """
 
     def __init__(
@@ -307,7 +307,7 @@ def undo_start(agent: HostAgent) -> None:
 
 
 def _record_events(agent: HostAgent) -> None:
-    """Record this host's events."""
+    """Record this host's events. The agent that reports the controller's host as lost also watches the quorum."""
     while not agent._delivered_path.exists():  # the recorder needs the cluster's run id and variables
         time.sleep(PID_FILES_POLL_S)
     agent._events.start()
@@ -320,6 +320,7 @@ def _record_events(agent: HostAgent) -> None:
             with contextlib.suppress(Exception):  # the Ray head is down
                 for event in controller_host.poll(agent._spec, silent_since, alive):
                     report_event(agent._run_dir, event)
+        agent._events.watches_quorum = silent_since is not None and controller_host.is_lost
 
 
 def report_digest(report: HostReport) -> str:

@@ -60,6 +60,11 @@ class ControllerHostLoss:
         self._find_silent = find_silent
         self._lost_at: dict[str, float] = {}
 
+    @property
+    def is_lost(self) -> bool:
+        """Whether this agent has reported such a host as lost, and not yet as back."""
+        return bool(self._lost_at)
+
     def poll(self, spec: ClusterSpec, silent_since: float | None, alive: Set[str]) -> list[Event]:
         """Return the new events, given since when the controller is silent, and the hosts that it last saw *alive*."""
         if silent_since is None and not self._lost_at:

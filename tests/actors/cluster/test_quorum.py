@@ -1,13 +1,18 @@
 """The loss of the quorum is one event, and a failover or the loss of a minority is none."""
 
+import asyncio
+
 import pytest
 import structlog
 
+from flashblocks.actors.cluster.event_recorder import EventRecorder
+from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.cluster.quorum import QuorumWatch
 from flashblocks.actors.links.jsonrpc.server import RpcServer
-from flashblocks.tracing.events import Kind
+from flashblocks.tracing.events import Kind, read_events
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from tests.support.endpoints import write_endpoints
+from tests.support.waiting import until
 
 NAMES = ("sequencer-0", "sequencer-1", "sequencer-2")
 
@@ -21,6 +26,7 @@ class Conductors:
         self.linked = set(NAMES)
         self.events = []
         self.watch = None
+        self.leader_polls = 0
 
     def methods(self, name):
         def method(result):
@@ -31,12 +37,16 @@ class Conductors:
 
             return call
 
+        def is_leader():
+            self.leader_polls += 1
+            return name == self.leader
+
         def status():
             connected = sorted(self.linked - {name}) if name in self.linked else []
             return {"role": "leader" if name == self.leader else "follower", "raft": {"connected": connected}}
 
         return {
-            "conductor_leader": method(lambda: name == self.leader),
+            "conductor_leader": method(is_leader),
             "flashblocks_status": method(status),
             "conductor_clusterMembership": method(lambda: {"servers": [{"id": each, "suffrage": 0} for each in NAMES]}),
         }
@@ -87,3 +97,18 @@ async def test_loss_and_return_are_one_event_each(conductors, state, detail):
     assert await conductors.settle(leader="", **state) == [(Kind.QUORUM_LOST, detail)]
     back = await conductors.settle(leader=NAMES[1], alive=set(NAMES), linked=set(NAMES))
     assert back == [(Kind.QUORUM_BACK, "sequencer-1 leads")]
+
+
+async def test_running_recorder_takes_over_the_watch(conductors, tmp_path):
+    conductors.leader = NAMES[0]
+    recorder = EventRecorder(HostPaths(tmp_path / "data", tmp_path))
+    recorder.start()
+    try:
+        await until((tmp_path / "data").is_dir, "the recorder runs")
+        recorder.watches_quorum = True
+        await until(lambda: conductors.leader_polls, "it has found the leader")
+        conductors.alive = set()
+        await until(lambda: read_events(tmp_path / "data", 0), "it has recorded an event")
+    finally:
+        await asyncio.to_thread(recorder.stop)
+    assert [span.name for span in read_events(tmp_path / "data", 0)] == ["quorum-lost cluster"]

@@ -50,5 +50,7 @@ def test_agent_reports_the_controllers_host_unless_the_controller_had_lost_it_be
     assert watch.poll(spec, None, {"edge"}) == []
     assert summary(watch.poll(spec, 100, {"edge"})) == [(Kind.HOST_LOST, "edge", 100)]
     assert watch.poll(spec, 100, {"edge"}) == []
+    assert watch.is_lost
     silent.remove("edge")
     assert summary(watch.poll(spec, None, {"edge"})) == [(Kind.HOST_BACK, "edge", 100)]
+    assert not watch.is_lost
