@@ -28,6 +28,7 @@ def run(options: argparse.Namespace) -> int:
         "backup",
         lambda cluster: back_up(cluster, options.destination.absolute(), include_secrets=options.include_secrets),
         _describe,
+        is_read_only=True,
     )
 
 

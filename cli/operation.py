@@ -39,11 +39,19 @@ def check_timeout(timeout_s: float) -> None:
 
 
 def run_operation(
-    options: argparse.Namespace, name: str, operation: Operation, describe: Callable[[dict[str, Any]], str]
+    options: argparse.Namespace,
+    name: str,
+    operation: Operation,
+    describe: Callable[[dict[str, Any]], str],
+    *,
+    is_read_only: bool = False,
 ) -> int:
-    """Run *operation* on the cluster that *options* select, and print its result as JSON or with *describe*."""
+    """Run *operation* on the cluster that *options* select, and print its result as JSON or with *describe*.
+
+    It is recorded as an event if it changes anything, or if it *is_read_only*: its load may explain a delay.
+    """
     try:
-        result = asyncio.run(_run(*_locate(options), name, operation))
+        result = asyncio.run(_run(*_locate(options), name, operation, is_read_only))
     except KeyboardInterrupt, asyncio.CancelledError:
         error = CommandError("interrupted; run the command again to finish", INTERRUPTED_STATUS)
     except (ClusterError, CommandError) as failure:
@@ -68,7 +76,9 @@ def _locate(options: argparse.Namespace) -> tuple[RunDirectory, str]:
     return directory, state.ray_address if state is not None else ""
 
 
-async def _run(directory: RunDirectory, ray_address: str, name: str, operation: Operation) -> dict[str, Any]:
+async def _run(
+    directory: RunDirectory, ray_address: str, name: str, operation: Operation, is_read_only: bool
+) -> dict[str, Any]:
     from flashblocks.actors.operations.cluster import open_cluster
     from flashblocks.cli.status.unfinished import OperationRecord
     from flashblocks.tracing.events import CLUSTER, Event, Kind
@@ -86,5 +96,5 @@ async def _run(directory: RunDirectory, ray_address: str, name: str, operation: 
             detail = name
             return result
         finally:
-            if record.has_begun:
+            if record.has_begun or is_read_only:
                 await cluster.record_event(Event(Kind.OPERATOR, CLUSTER, start, time.time(), detail))

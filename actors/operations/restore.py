@@ -2,9 +2,10 @@
 
 import os
 import secrets
+import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -13,15 +14,18 @@ import msgspec
 import orjson
 
 from flashblocks.actors.cluster.errors import ClusterError
+from flashblocks.actors.cluster.event_files import create_event_tracer
 from flashblocks.actors.cluster.placement import read_hosts
 from flashblocks.actors.cluster.plan import RAFT_PASSWORD_FILE, ClusterOptions
-from flashblocks.actors.component.chain_files import CHAIN_FILE, FORK_FILE, RUN_ID_BYTES
+from flashblocks.actors.component.chain_files import CHAIN_FILE, FORK_FILE, RUN_ID_BYTES, derive_run_id
 from flashblocks.actors.component.restored_data import RestorePoint
 from flashblocks.actors.component.startup_progress import ProgressReporter
 from flashblocks.actors.fork.reader import ForkFile
 from flashblocks.actors.fork.store import PACE_FILE, default_directory
 from flashblocks.actors.hosts.start import MissingRayToken, checked_driver_environment
 from flashblocks.actors.operations import backup_files
+from flashblocks.tracing.context import set_run_name
+from flashblocks.tracing.events import CLUSTER, Event, Kind, record_event
 from flashblocks.wire.mappings import NO_SHARED_MAPPINGS, lacks_shared_mappings
 
 HOST_CALL_S_MAX = 300.0  # long enough to flush a large chain to disk
@@ -44,6 +48,7 @@ def restore(backup: Path, data_dir: Path, ray_address: str | None, progress: Cal
     Raises:
         ClusterError: If the backup is damaged, or a directory is not empty or cannot be written. Nothing is left in it.
     """
+    started_at = time.time()
     directory = backup_files.NewDirectory(data_dir.absolute())
     try:
         manifest = backup_files.read_manifest(backup)
@@ -62,6 +67,9 @@ def restore(backup: Path, data_dir: Path, ray_address: str | None, progress: Cal
                     hosts.call(host, directory.begin)
                 hosts.call(hosts.addresses, _check_file_system, directory.path)
                 _copy_files(backup, manifest, replaced, directory, hosts, progress)
+                event = Event(Kind.OPERATOR, CLUSTER, started_at, time.time(), "restore")
+                for name, content in _export(event, derive_run_id(chain)).items():
+                    hosts.call(turns[0], directory.write, name, 0, content)
                 hosts.call(hosts.addresses, directory.flush)
                 for host in turns:
                     hosts.call(host, directory.remove_marker)
@@ -100,6 +108,16 @@ def _copy_files(
             offset += len(chunk)
             done += len(chunk)
             report("verifying and copying", done, total)
+
+
+def _export(event: Event, run_id: bytes) -> dict[str, bytes]:
+    """Return the files of a data directory that has only *event*. No cluster runs yet that could record it."""
+    set_run_name(run_id)
+    with suppress(OSError), tempfile.TemporaryDirectory() as root:
+        with closing(create_event_tracer(Path(root))) as tracer:
+            record_event(tracer, event)
+        return {str(path.relative_to(root)): path.read_bytes() for path in Path(root).rglob("*.jsonl")}
+    return {}
 
 
 def _read_file(backup: Path, manifest: backup_files.BackupManifest, name: str) -> bytes:

@@ -35,11 +35,12 @@ def suspended(*pids):
             os.kill(pid, signal.SIGCONT)
 
 
-def test_every_kind_of_event_is_found_once_by_its_time(tmp_path):
+def test_every_kind_of_event_is_found_once_by_its_time(tmp_path, tmp_path_factory):
     try:
         program, version = find_jaeger(JAEGER)
     except JaegerError:
         pytest.skip("no Jaeger; run: make jaeger")
+    backup, restored = (tmp_path_factory.mktemp(name) for name in ("backup", "restored"))
     options = ("--groups", 3, "--jaeger", program, "--data-dir", tmp_path)
     with running_cluster(*options, name="events") as running, connect("events") as chain:
         url = running.endpoints["jaeger"]
@@ -91,6 +92,10 @@ def test_every_kind_of_event_is_found_once_by_its_time(tmp_path):
         found.append(find(since, "operator", "cluster"))
         assert found[-1]["detail"] == "scale"
 
+        since = time.time()
+        running.run("backup", str(backup))
+        found.append(find(since, "operator", "cluster"))
+
         expected = {event["trace_id"] for event in found}
         if version == 1:  # the search of its UI
             query = {"service": "events", "start": round((began - 5) * 1e6), "end": round(time.time() * 1e6)}
@@ -103,7 +108,16 @@ def test_every_kind_of_event_is_found_once_by_its_time(tmp_path):
     events = json.loads(printed)["events"]
     assert expected <= {event["trace_id"] for event in events}
     actions = [event["detail"].split(",")[0] for event in events if event["kind"] == "operator"]
-    assert actions == ["up", "conductor_pause", "conductor_resume", "scale", "down"]
+    assert actions == ["up", "conductor_pause", "conductor_resume", "scale", "backup", "down"]
     assert [event["target"] for event in events if event["kind"] == "crash"] == [RPC, f"{leader}/conductor"]
     secret = (tmp_path / "jwt.hex").read_text().strip().removeprefix("0x")
     assert not [path for path in tmp_path.glob("*/*/traces/*") if secret in path.read_text()]
+
+    flashblocks("restore", str(backup), "--data-dir", str(restored), root=running.root)
+    with running_cluster("--groups", 1, "--jaeger", program, "--data-dir", restored, name="restored") as running:
+
+        def list_actions():
+            events = running.json("trace", "events", "--jaeger")["events"]
+            return [event["detail"] for event in events if event["kind"] == "operator"]
+
+        wait_until(lambda: list_actions() == ["restore", "up"], "Jaeger has the restore")

@@ -218,6 +218,16 @@ async def test_interrupted_backup_leaves_nothing_and_can_be_repeated(stores, tmp
 
 
 @pytest.mark.extended
+async def test_restore_is_an_event_of_the_restored_chain(stores, tmp_path: Path, capsys):
+    await back_up(stores(), tmp_path / "backup")
+    target = tmp_path / "restored"
+    assert main(["restore", str(tmp_path / "backup"), "--data-dir", str(target)]) == 0
+    capsys.readouterr()
+    assert main(["trace", "events", "--data-dir", str(target), "--json"]) == 0
+    (event,) = json.loads(capsys.readouterr().out)["events"]
+    assert (event["kind"], event["detail"]) == ("operator", "restore")
+
+
 async def test_restore_on_hosts_that_share_the_directory(stores, tmp_path: Path, monkeypatch):
     def call(addresses, function, *arguments):
         for _ in addresses:
@@ -231,7 +241,8 @@ async def test_restore_on_hosts_that_share_the_directory(stores, tmp_path: Path,
     await back_up(stores(blocks=2), backup, include_secrets=True)
     restore(backup, target, "auto", print)
     restored = contents(target)
-    assert restored == {**contents(backup / "files"), "chain.json": restored["chain.json"]}
+    (events,) = (name for name in restored if name.startswith("events/"))
+    assert restored == {**contents(backup / "files"), **{name: restored[name] for name in ("chain.json", events)}}
     assert json.loads(restored["chain.json"])["chain_id"] == 901
     with pytest.raises(ClusterError, match="is not an empty directory"):
         restore(backup, target, "auto", print)
