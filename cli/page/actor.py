@@ -28,14 +28,12 @@ from flashblocks.cli.page.fault_injector import FaultInjector
 from flashblocks.cli.page.guarantees import GuaranteeTracker
 from flashblocks.cli.page.monitor import ClusterMonitor
 from flashblocks.cli.page.static_files import ROUTES, serve_index
+from flashblocks.cli.page.timeline import TimelineReader, read_local_timeline
 from flashblocks.cli.trace.command import read_trace
-from flashblocks.cli.trace.timeline import describe_event
 from flashblocks.page.event_log import EventLog
 from flashblocks.page.events import Event
 from flashblocks.tracing.cluster_variables import EXPORT_S
-from flashblocks.tracing.events import read_events
 from flashblocks.tracing.logs import Logger
-from flashblocks.tracing.names import EVENTS
 from flashblocks.wire.files import FILE_BYTES_MAX, FileError, decode_text
 from flashblocks.wire.jsonrpc import INVALID_PARAMS, METHOD_NOT_FOUND, SERVER_ERROR, RpcError
 
@@ -43,9 +41,7 @@ MONITOR_LINGER_S = 10.0
 """How long monitoring continues after the last browser disconnects, in case the page is only being reloaded."""
 
 SIZE_POLL_S = 1.0
-TIMELINE_POLL_S = 0.5
 NODE_CALL_S_MAX = 10.0
-FEED_S = 600.0
 HOPS_WINDOW_S = 10.0
 HOPS_REUSE_S = 3.0
 READ_ONLY_PREFIXES = ("eth_get", "eth_blockNumber", "eth_call", "debug_traceTransaction")
@@ -102,6 +98,7 @@ class Page:
         self._monitor_lock = asyncio.Lock()  # a cancelled monitor ends before the next one starts
         self._linger_timer: asyncio.TimerHandle | None = None
         self._upload_lock = asyncio.Lock()  # a history takes many times its size in memory
+        self._sent_timeline: dict[str, Any] | None = None
         self._hops_lock = asyncio.Lock()
         self._hops: Any = None
         self._hops_expire_at = 0.0
@@ -178,11 +175,14 @@ class Page:
                 self._event_log = EventLog()
                 self._guarantees = GuaranteeTracker()
             self._monitor_task = self._tasks.spawn(self._monitor())
+        drills = await asyncio.to_thread(self._drills.available_drills)
+        timeline = await asyncio.to_thread(read_local_timeline, endpoints)
+        self._sent_timeline = None  # the other hosts' events follow, so that the page does not wait for them
         return {
             "cluster": cluster_summary(endpoints),
             "buttons": self._faults.available_faults(),
-            "drills": await asyncio.to_thread(self._drills.available_drills),
-            "timeline": await asyncio.to_thread(_read_timeline, endpoints),
+            "drills": drills,
+            "timeline": timeline,
             "token": self._operators is None or not self._operators.include_caller(),
             "events": msgspec.to_builtins(self._event_log.all()),
         }
@@ -212,13 +212,12 @@ class Page:
 
     async def _follow_timeline(self) -> None:
         """Send the browsers the events of `flashblocks trace events` whenever they change."""
-        sent = None
-        while True:
-            await asyncio.sleep(TIMELINE_POLL_S)
-            if (timeline := await asyncio.to_thread(_read_timeline, self._target.endpoints())) != sent:
-                sent = timeline
-                for session in self._subscribers:
-                    session.notify("page_event", {"kind": "timeline", "at": self._clock(), **timeline})
+        with TimelineReader() as reader:
+            while True:
+                if (timeline := await reader.poll(self._target.endpoints())) != self._sent_timeline:
+                    self._sent_timeline = timeline
+                    for session in self._subscribers:
+                        session.notify("page_event", {"kind": "timeline", "at": self._clock(), **timeline})
 
     async def _announce_next_size(self) -> None:
         """Wait until the cluster's summary changes, and send the new one to the browsers."""
@@ -331,15 +330,6 @@ def _read_hops(data_dir: Path) -> Any:
     until = time.time() - EXPORT_S
     section = summarize(read_window(data_dir, until - HOPS_WINDOW_S, until)).transactions
     return msgspec.to_builtins(section) | {"p99_samples_min": P99_SAMPLES_MIN}
-
-
-def _read_timeline(endpoints: Endpoints) -> dict[str, Any]:
-    """Return the recent events in this host's trace files, and whether those are all that the cluster has had."""
-    data_dir = Path(endpoints.data_dir)
-    return {
-        "events": [describe_event(span, endpoints.jaeger) for span in read_events(data_dir, time.time() - FEED_S)],
-        "complete": not endpoints.hosts and (data_dir / EVENTS).exists(),
-    }
 
 
 def _replay_history(content: bytes, bytes_max: int = FILE_BYTES_MAX) -> Any:
