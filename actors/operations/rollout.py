@@ -7,6 +7,7 @@ and can be run again after an interruption.
 import asyncio
 import os
 import re
+import sys
 import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -391,8 +392,9 @@ def _is_too_old(version: Version) -> bool:
 
 
 def _is_same_installation(first: str, second: str) -> bool:
-    """Return whether two interpreters are the same, or ``python`` and ``python3`` of one environment."""
-    return first == second or {first, second} == {f"{os.path.dirname(first)}/{name}" for name in ("python", "python3")}
+    """Return whether two interpreters are the same, or two of the names that one environment has for its own."""
+    names = ("python", "python3", "python{}.{}".format(*sys.version_info))
+    return first == second or {first, second} <= {f"{os.path.dirname(first)}/{name}" for name in names}
 
 
 def _edge_position(process: ComponentProcess) -> tuple[int, str]:

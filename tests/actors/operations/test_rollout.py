@@ -68,6 +68,17 @@ async def test_stops_at_the_first_unhealthy_group_and_rolls_back_only_that():
     assert cluster.steps == sequencers(0, 0)
 
 
+@pytest.mark.parametrize("name", ["python3", "python3.14"])
+@on_virtual_clock
+async def test_every_name_of_an_environments_interpreter_means_one_installation(name, monkeypatch):
+    for python in ("/venv/bin/python", f"/venv/bin/{name}"):
+        monkeypatch.setitem(VERSIONS, python, VERSIONS["/new"])
+    cluster = ModelCluster(3)
+    cluster.installations = Installations(f"/venv/bin/{name}")
+    await Rollout(cluster, "/venv/bin/python").run()
+    assert cluster.installations == Installations(f"/venv/bin/{name}")
+
+
 @pytest.mark.parametrize("release", ["0.4.0", "0.6.0", "0.7.0.dev0"])
 @on_virtual_clock
 async def test_cluster_before_the_oldest_release_is_refused_before_any_restart(release, monkeypatch):
