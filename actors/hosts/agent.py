@@ -102,8 +102,9 @@ class HostAgent:
                 remove_path(str(self._run_dir))
             directories = (self._run_dir.parent, self._run_dir, self._run_dir / PID_FILES_DIRECTORY, self._data_dir)
             for path in directories:
-                make_directory(path)
-                if path.lstat().st_uid != os.getuid() or not stat.S_ISDIR(path.lstat().st_mode):
+                with contextlib.suppress(FileExistsError):
+                    make_directory(path)
+                if not _is_own_directory(path):
                     return f"{path} must be a directory owned by uid {os.getuid()}"
                 # A logger may have created the directory first, with wider permissions.
                 path.chmod(PRIVATE_DIRECTORY_MODE)
@@ -120,7 +121,8 @@ class HostAgent:
                 found[name] = (self._data_dir / name).read_bytes()
             except OSError:
                 continue
-        found |= read_secrets(self._data_dir)
+        if _is_own_directory(self._data_dir):  # `prepare` refuses any other; an error here would only be retried
+            found |= read_secrets(self._data_dir)
         if self._spec is not None:
             found[SPEC_FILE] = msgspec.json.encode(self._spec)
         return found
@@ -286,6 +288,14 @@ class HostAgent:
             return msgspec.json.decode((self._run_dir / STATE_FILE).read_bytes(), type=RunState)
         except OSError, msgspec.DecodeError:
             return None
+
+
+def _is_own_directory(path: Path) -> bool:
+    try:
+        status = path.lstat()
+    except FileNotFoundError, NotADirectoryError, PermissionError:
+        return False
+    return stat.S_ISDIR(status.st_mode) and status.st_uid == os.getuid()
 
 
 def check_undo(agent: HostAgent) -> tuple[bool, bool]:

@@ -79,7 +79,7 @@ def test_a_start_that_fails_leaves_no_jaeger(site: Deployment) -> None:
     assert elsewhere.returncode == 1 and head.address in elsewhere.stderr
 
     edge.file("/root/unusable").touch()
-    with pytest.raises(MachineError, match="unusable"):
+    with pytest.raises(MachineError, match=f"{edge.address}: /root/unusable must be a directory"):
         site.up("--jaeger", PROGRAM, "--data-dir", "/root/unusable")
     wait_until(lambda: not jaeger_pids(head), wait_s_max=WAIT_S_MAX)
     assert run_files(head) == []

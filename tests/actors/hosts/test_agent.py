@@ -66,6 +66,14 @@ def test_delivered_files_are_private_and_fetchable(agent: HostAgent, tmp_path: P
     assert (tmp_path / "run" / delivered_file_name(MARKER)).exists()
 
 
+@pytest.mark.parametrize("data_dir", ["file", "file/data"])
+def test_unusable_data_directory_has_no_files_and_is_refused(tmp_path: Path, data_dir: str) -> None:
+    (tmp_path / "file").touch()
+    agent = HostAgent(str(tmp_path / "run"), str(tmp_path / data_dir), MARKER)
+    assert agent.fetch() == {}
+    assert agent.prepare() == f"{tmp_path / data_dir} must be a directory owned by uid {os.getuid()}"
+
+
 def test_prepare_removes_files_of_previous_run(agent: HostAgent, tmp_path: Path) -> None:
     old = HostAgent(str(tmp_path / "run"), str(tmp_path / "run" / "data"), "0bad")
     old.deliver({**FILES, "state.json": encoded_state("0bad")})
