@@ -10,8 +10,6 @@ import sys
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from pathlib import Path
-from types import TracebackType
 from typing import Any, Literal, NamedTuple, Self
 from urllib.parse import urlencode
 
@@ -19,12 +17,12 @@ from flashblocks.actors.cluster.endpoints import AccountEntry
 from flashblocks.actors.cluster.endpoints import Group as GroupEntry
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component import real_time as time
-from flashblocks.actors.component.chain_files import read_cluster_run_id
 from flashblocks.actors.local import ray_access
 from flashblocks.chaos.background_loop import BackgroundLoop
-from flashblocks.chaos.checking.evaluation import INTERRUPTED
-from flashblocks.chaos.expectation import RecoveryBound, ServiceLimits, StreamExpectation
+from flashblocks.chaos.checked_block import CHECKED_BLOCK, Check, CheckPlan, DrillDescription
+from flashblocks.chaos.expectation import ServiceLimits, StreamExpectation
 from flashblocks.chaos.fault_lifecycle import FaultLifecycle, outlast_faults, stake_wait_s_max
+from flashblocks.chaos.fault_set import FaultSet
 from flashblocks.chaos.faults import network
 from flashblocks.chaos.faults.custom import CustomFault
 from flashblocks.chaos.faults.on_hosts import DelegatedFault, can_delegate
@@ -38,12 +36,11 @@ from flashblocks.chaos.faults.process import (
     LeadershipTransfer,
     SignalFault,
     Victim,
+    find_actors,
 )
-from flashblocks.chaos.history import DrillAborted, DrillStarted, RecordingEnded, WindowClosed, WindowOpened
 from flashblocks.chaos.hosts import Host, describe_instances, find_instances, list_hosts
 from flashblocks.chaos.observers import ChainObserver
 from flashblocks.chaos.recorder import STAKE_INDEX_MIN, Recorder
-from flashblocks.chaos.reports.report import Report
 from flashblocks.chaos.schedules.player import Player, fit_to_cluster
 from flashblocks.chaos.schedules.schedule import Schedule
 from flashblocks.chaos.target import DrillError, DrillTarget, HostDown
@@ -55,7 +52,6 @@ from flashblocks.wire.jsonrpc import request_object
 CALL_S_MAX = 60.0
 LEADER_S_MAX = 60.0
 HEALTHY_S_MAX = 90.0
-START_S_MAX = 150.0
 TPS_DEFAULT = 10.0
 POLL_S = 0.05
 TEST_METHOD_PREFIXES = ("evm_", "anvil_", "hardhat_", "flashblocks_restoreSnapshot")
@@ -69,21 +65,6 @@ class Account(NamedTuple):
 
     address: str
     private_key: str
-
-
-@dataclass(frozen=True)
-class DrillDescription:
-    """What a history records about its drill."""
-
-    name: str
-    title: str = ""
-    count: int = 0
-    """The number of faults, if all go through `Chain.inject`. With 0, a pause of the stream at any time is measured."""
-    seed: int = 0
-    bound: RecoveryBound | None = None
-
-
-CHECKED_BLOCK = DrillDescription("checked")
 
 
 @dataclass(frozen=True)
@@ -151,23 +132,6 @@ class ActiveFault:
         self.lift()
 
 
-class Check:
-    """The context manager that `Chain.checked` returns. Its `report` is also complete if entering it failed."""
-
-    def __init__(self, report: Report, steps: contextlib.AbstractContextManager[None]) -> None:
-        self.report = report
-        self._steps = steps
-
-    def __enter__(self) -> Report:
-        self._steps.__enter__()
-        return self.report
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._steps.__exit__(kind, error, trace)
-
-
 class Chain:
     """A running chain: its URLs, chain id and funded accounts, faults to inject, and the checker.
 
@@ -197,9 +161,7 @@ class Chain:
         self._last_leader: Group | None = None
         self._stays_unhealthy = False
         self._observers = observers
-        self._faults: list[FaultLifecycle] = []
-        self._fault_numbers = itertools.count(1)
-        self._recorder: Recorder | None = None
+        self._faults = FaultSet(self.target, self._warn)
         self._on_close = contextlib.ExitStack()
         self._shares_ray_connection = ray_access.is_connected_to(name)  # with an earlier `Chain`, which ends it
         self._notify(lambda observer: observer.on_used(self))
@@ -219,7 +181,7 @@ class Chain:
                 self._on_close.callback(self.turn.release)
             if not self._shares_ray_connection and ray_access.is_connected_to(self.name):
                 self._on_close.callback(ray_access.disconnect)
-            self.abandon_faults(self._faults)
+            self.abandon_faults(self._faults.started)
             self._notify(lambda observer: observer.on_closing(self))
 
     def take_turn(self, holder: str = "", say: Callable[[str], None] | None = None) -> None:
@@ -252,7 +214,8 @@ class Chain:
         if disturbs and self.turn is not None:
             self.turn.is_disturbed = True
 
-    def _on_recovered(self) -> None:
+    def note_recovered(self) -> None:
+        """Note that the cluster's next user need not wait for its recovery from this chain's faults."""
         if self.turn is not None and not ray_access.is_connected_to(self.name):  # a handle allows `ray.kill`
             self.turn.is_disturbed = False
 
@@ -321,7 +284,7 @@ class Chain:
         again for the recreated actor.
         """
         if any(each.instance == name.partition("/")[0] for each in self.target.endpoints().components()):
-            name, *others = self._actor_names(name, ())
+            name, *others = find_actors(self.target.endpoints(), name)
             if others:
                 raise ValueError(f"a group has several actors; choose from {', '.join([name, *others])}")
         self._begin_call(disturbs=True)
@@ -332,9 +295,10 @@ class Chain:
         except ray_access.RayAccessError as error:
             raise DrillError(str(error)) from None
         self._notify(lambda observer: observer.on_handle(handle))
-        if self._recorder is not None:  # `ray.kill` cannot wait for a stake, and connecting to Ray may outlast a block
+        # `ray.kill` cannot wait for a stake, and connecting to Ray may outlast a block.
+        if (recorder := self._faults.recorder) is not None:
             groups = {name.partition("/")[0]}
-            self.loop.run(self._recorder.wait_before_fault(KILL, groups, stake_wait_s_max(self._faults)))
+            self.loop.run(recorder.wait_before_fault(KILL, groups, stake_wait_s_max(self._faults.started)))
         return handle
 
     def kill(self, group: Targets, *components: Component | Iterable[Component]) -> ActiveFault:
@@ -400,7 +364,7 @@ class Chain:
         if not (instances := self._instances(_flatten(places))):
             raise ValueError("there is nothing to power off: the list is empty")
         self._begin_call(needs_turn=True)
-        names = [name for instance in instances for name in self._actor_names(instance, ())]
+        names = [name for instance in instances for name in find_actors(self.target.endpoints(), instance)]
         self._wait(partial(self.target.wait_for_processes, names, HEALTHY_S_MAX))
         return self.inject(PowerOff(self.target, instances, math.inf, seconds), seconds)
 
@@ -450,7 +414,7 @@ class Chain:
 
         def warn(text: str) -> None:
             say(text)
-            self._notify(lambda observer: observer.on_warning(text))
+            self._warn(text)
 
         for each in self._observers:
             schedule = each.replace_schedule(schedule)
@@ -470,59 +434,38 @@ class Chain:
         if not isinstance(fault, CustomFault):  # which may be what brings the host back
             self._reject_unreachable({each.group for each in fault.victims})
 
-        def warn(text: str) -> None:
-            self._notify(lambda observer: observer.on_warning(text))
-
-        async def start() -> FaultLifecycle:
-            number = next(self._fault_numbers)
-            lifecycle = FaultLifecycle(self.target, fault, number, self._recorder, warn, self._faults)
-            await lifecycle.start(alone=not self._faults_in_effect())
-            self._faults.append(lifecycle)
-            if seconds is not None:
-                lifecycle.lift_at(time.time() + float(seconds))
-            return lifecycle
-
-        started = self.loop.run(start())
+        started = self.loop.run(self._faults.start(fault, seconds))
         self._notify(lambda observer: observer.on_injected(self, started))
         return ActiveFault(self.loop, started)
 
     def wait_until_healthy(self, timeout_s: float | None = None) -> None:
         """Wait until timed faults have ended, a leader is sequencing, and every component is running and in sync."""
-        _reject_open_ended(self._faults)
+        _reject_open_ended(self._faults.started)
         if timeout_s is None:
-            self._wait(partial(self.target.wait_until_healthy, HEALTHY_S_MAX, self._faults_in_effect))
+            self._wait(partial(self.target.wait_until_healthy, HEALTHY_S_MAX, self._faults.describe_in_effect))
         else:
-            self.loop.run(self.target.wait_until_healthy(timeout_s, self._faults_in_effect))
-        self._on_recovered()
+            self.loop.run(self.target.wait_until_healthy(timeout_s, self._faults.describe_in_effect))
+        self.note_recovered()
 
     def wait_for_survivors(self, timeout_s: float = 0.0) -> None:
         """Wait like `wait_until_healthy`, but not for a lost host, nor for what the test has allowed to be down."""
-        _reject_open_ended(self._passing_faults())
+        _reject_open_ended(self._faults.passing())
         wait = partial(self.target.wait_until_healthy, timeout_s or HEALTHY_S_MAX, ignores_down=True)
-        self._wait(partial(wait, lambda: _describe_in_effect(self._passing_faults())))
-        if not self._faults_in_effect():
-            self._on_recovered()
+        self._wait(partial(wait, partial(self._faults.describe_in_effect, only_passing=True)))
+        if not self._faults.describe_in_effect():
+            self.note_recovered()
 
     def is_disturbed(self) -> bool:
         """Return whether one of this chain's faults is in effect, or the cluster is not healthy at this moment."""
-        return bool(self._faults_in_effect()) or not self.loop.run(self.target.is_healthy())
-
-    def _passing_faults(self) -> list[FaultLifecycle]:
-        """Return the faults that must end before a verdict: all but those that keep down what may be down."""
-        return [each for each in self._faults if not each.may_stay(self._recorder, self.target.may_be_down)]
+        return bool(self._faults.describe_in_effect()) or not self.loop.run(self.target.is_healthy())
 
     def _wait[T](self, wait: Callable[[], Awaitable[T]]) -> T:
         """Run a wait whose limit the caller did not choose. It does not expire while a timed fault holds."""
-        return self.loop.run(outlast_faults(wait, self._faults))
+        return self.loop.run(outlast_faults(wait, self._faults.started))
 
     def recover(self) -> None:
         """Lift the faults that have no end, let the others run their course, and wait until the cluster is healthy."""
-        faults = self._passing_faults()
-        for each in faults:
-            if each.is_open_ended():
-                self.loop.run(each.lift())
-        for each in faults:
-            self.loop.run(each.wait())
+        self.loop.run(self._faults.end_passing())
         self.wait_for_survivors()
 
     def wait_until_steady(self) -> None:
@@ -535,18 +478,18 @@ class Chain:
         self.loop.run(recorder.wait_for_stake(phase or random.SystemRandom(), STAKE_INDEX_MIN))
 
     def _running_recorder(self, caller: str) -> Recorder:
-        if self._recorder is None:
+        if self._faults.recorder is None:
             raise RuntimeError(f"{caller} works only inside a `checked` block")
-        return self._recorder
+        return self._faults.recorder
 
     @contextlib.contextmanager
     def fault_scope(self) -> Iterator[None]:
         """Undo the faults injected inside the block when it ends, however it ends."""
-        earlier = set(self._faults)
+        earlier = set(self._faults.started)
         try:
             yield
         finally:
-            self.abandon_faults(set(self._faults) - earlier)
+            self.abandon_faults(set(self._faults.started) - earlier)
 
     def checked(
         self,
@@ -594,90 +537,13 @@ class Chain:
         self._begin_call(needs_turn=True)
         excused = self._instances(may_be_down)
         senders = self.accounts[len(self.accounts) // 2 :] if accounts is None else accounts
-        endpoints = self.target.endpoints()
-        header = DrillStarted(
-            at=time.time(),
-            drill=drill.name,
-            title=drill.title,
-            count=drill.count,
-            seed=drill.seed,
-            tps=tps,
-            expect=StreamExpectation(expect),
-            bound=drill.bound,
-            gap_ms_max=gap_ms_max,
-            limits=limits,
-            interval_ms=endpoints.interval_ms,
-            jaeger=endpoints.jaeger,
-            cluster=self.name,
-            hosts=tuple(host.address for host in endpoints.hosts if host.instances),
-            chain_id=self.chain_id,
-            run_id=endpoints.run_id or read_cluster_run_id(Path(endpoints.data_dir)).hex(),
+        plan = CheckPlan(
+            drill, tps, StreamExpectation(expect), gap_ms_max, limits, excused, [AccountEntry(*one) for one in senders]
         )
-        recorder = Recorder(self.target, header)
-        report = Report(recorder.history, Path(endpoints.data_dir), is_multi_host=bool(endpoints.hosts))
-        return Check(report, self._check(recorder, report, senders, excused))
+        return Check(self, self._faults, self._observers, plan)
 
-    @contextlib.contextmanager
-    def _check(
-        self, recorder: Recorder, report: Report, senders: Sequence[Account], excused: Sequence[str]
-    ) -> Iterator[None]:
-        if self._recorder is not None:
-            raise RuntimeError("`checked` blocks cannot be nested")
-        down_before = powered_off(self.target)
-        allowed = {*excused, *down_before}
-        try:
-            with self.fault_scope():
-                self.target.accepts_lost_hosts = not recorder.header.count
-                self.target.may_be_down = allowed
-                self._start_recording(recorder, senders)
-                self.target.may_be_down = ()  # the block's own waits make no exception
-                try:
-                    yield
-                finally:
-                    self.target.may_be_down = {*excused, *down_before & powered_off(self.target)}
-                self._finish_recording(recorder)
-        except BaseException as error:
-            recorder.record(DrillAborted(time.time(), reason := _abort_reason(error)))
-            if reason != INTERRUPTED and self._recorder is not None:
-                self.loop.run(recorder.finish_aborted())
-            raise
-        finally:
-            self._recorder = None
-            self.target.accepts_lost_hosts = True
-            self.target.may_be_down = ()
-            self.loop.run(recorder.stop())
-            report.conclude()
-            if lost := {name: host for name, host in report.result.down_hosts.items() if name not in allowed}:
-                self._notify(lambda observer: observer.on_warning(f"lost, and not checked: {describe_instances(lost)}"))
-            self._notify(lambda observer: observer.on_report(self, report))
-
-    def _start_recording(self, recorder: Recorder, senders: Sequence[Account]) -> None:
-        recorder.prepare()
-        if recorder.header.count:  # a built-in drill also runs where an operator has degraded a group
-            self.leader(START_S_MAX)
-            self.loop.run(self.target.wait_for_groups(HEALTHY_S_MAX))
-        else:
-            self.wait_for_survivors(START_S_MAX)
-        self._recorder = recorder
-        self._fault_numbers = itertools.count(1)
-        self.loop.run(recorder.start([AccountEntry(*sender) for sender in senders]))
-        self.wait_until_steady()
-        self.loop.run(recorder.wait_for_load())
-        if not recorder.header.count:
-            self.wait_for_stake()
-            recorder.record(WindowOpened(time.time()))
-
-    def _finish_recording(self, recorder: Recorder) -> None:
-        if not recorder.header.count:
-            self.recover()
-        self.loop.run(recorder.note_down())
-        recorder.record(RecordingEnded(time.time()))
-        self.wait_until_steady()
-        if not recorder.header.count:
-            recorder.record(WindowClosed(time.time()))
-        self.loop.run(recorder.finish())
-        if recorder.header.count:  # each of its faults has waited for its victims
-            self._on_recovered()
+    def _warn(self, text: str) -> None:
+        self._notify(lambda observer: observer.on_warning(text))
 
     def _notify(self, tell: Callable[[ChainObserver], None]) -> None:
         for observer in self._observers:
@@ -688,7 +554,8 @@ class Chain:
     ) -> ActiveFault:
         _validate_seconds(seconds)
         chosen = [_validate_component(component) for component in _flatten(components)]
-        names = dict.fromkeys(name for target in _flatten([targets]) for name in self._actor_names(target, chosen))
+        endpoints = self.target.endpoints()
+        names = dict.fromkeys(name for target in _names(targets) for name in find_actors(endpoints, target, chosen))
         if not names or (components and not chosen):
             raise ValueError(f"there is nothing to {kind}: the list is empty")
         self._begin_call(needs_turn=True)  # first, because another's turn may replace the processes
@@ -698,22 +565,6 @@ class Chain:
         if kind == HANG and can_delegate(self.target):  # it then also ends if this machine is lost
             fault = DelegatedFault(self.target, fault, HANG, seconds)
         return self.inject(fault, seconds)
-
-    def _actor_names(self, target: Group | str, components: Sequence[str]) -> list[str]:
-        """Return the names of a group's `components`, by default all, or of the one actor that `target` names."""
-        name = target.name if isinstance(target, Group | NewLeader) else target
-        endpoints = self.target.endpoints()
-        if any(group.name == name for group in endpoints.groups):
-            return [f"{name}/{component}" for component in components or ACTORS]
-        entries = endpoints.components()
-        entry = next((each for each in entries if name in (each.short_name, each.actor_name)), None)
-        if entry is None:
-            own = [each.actor_name for each in entries if each.instance == str(name).partition("/")[0]]
-            known = own or dict.fromkeys(each.instance for each in entries)
-            raise ValueError(f"no group named {name!r}, and no such component; choose from {', '.join(known)}")
-        if components:
-            raise ValueError(f"{name} is one process, and has no {components[0]}; name components only for groups")
-        return [entry.actor_name]
 
     def _replace_leader(self, depose: Callable[[GroupEntry], ActiveFault]) -> dict[str, Any]:
         self._begin_call(needs_turn=True)
@@ -726,8 +577,7 @@ class Chain:
 
     def _instances(self, places: Places) -> list[str]:
         """Return the names of the groups and edge components at these places."""
-        names = (each if isinstance(each, str) else getattr(each, "name", each) for each in _flatten([places]))
-        return find_instances(self.target.endpoints(), names)
+        return find_instances(self.target.endpoints(), _names(places))
 
     def _find_unreachable(self) -> set[str]:
         return powered_off(self.target) | self.loop.run(self.target.find_lost(asks_agents=True))
@@ -745,37 +595,21 @@ class Chain:
             raise ValueError(f"no group named {name!r}; choose from {', '.join(entries)}")
         return entries[name]
 
-    def _faults_in_effect(self) -> list[str]:
-        return _describe_in_effect(self._faults)
-
     def abandon_faults(self, faults: Collection[FaultLifecycle]) -> None:
         """Undo those of these faults that remain. One that cannot be undone does not stop the others."""
 
-        async def abandon() -> None:
-            async with contextlib.AsyncExitStack() as stack:
-                stack.push_async_callback(self.target.fault_reporter.flush)  # last, so that it delays no undoing
-                for each in [each for each in self._faults if each in faults]:
-                    stack.push_async_callback(each.abandon)
-                    self._faults.remove(each)
-
         if "loop" in vars(self):
-            self.loop.run(abandon())
-
-
-def _describe_in_effect(faults: Sequence[FaultLifecycle]) -> list[str]:
-    return [f"a {each.fault.kind} is in effect" for each in faults if each.is_in_effect()]
-
-
-def _abort_reason(error: BaseException) -> str:
-    if isinstance(error, KeyboardInterrupt | BrokenPipeError):
-        return INTERRUPTED
-    return str(error) if isinstance(error, DrillError) else repr(error)
+            self.loop.run(self._faults.abandon(faults))
 
 
 def _flatten(arguments: Iterable[Any]) -> list[Any]:
     """Return the arguments, with each list among them replaced by its items."""
     lists = (each if isinstance(each, Iterable) and not isinstance(each, str | dict) else [each] for each in arguments)
     return list(itertools.chain.from_iterable(lists))
+
+
+def _names(places: Places) -> list[Any]:
+    return [getattr(each, "name", each) for each in _flatten([places])]
 
 
 def _validate_component(component: str) -> str:

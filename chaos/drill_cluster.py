@@ -20,7 +20,8 @@ from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.hosts.signalling import connect_to_hosts
 from flashblocks.actors.hosts.start import rediscover_clusters
 from flashblocks.actors.local.start import LocalClusterHandle, start
-from flashblocks.chaos.chain import START_S_MAX, Chain
+from flashblocks.chaos.chain import Chain
+from flashblocks.chaos.checked_block import START_S_MAX
 from flashblocks.chaos.drills.state_sync import wait_until_pruned
 from flashblocks.chaos.faults.full_disk import mount_group_disks
 from flashblocks.chaos.observers import OBSERVERS

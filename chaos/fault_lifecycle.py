@@ -59,12 +59,12 @@ class FaultLifecycle:
     async def start(self, *, alone: bool) -> None:
         """Inject the fault, and return once it is in effect. If that fails, undo the fault and raise the error.
 
-        The leader is recorded only if the fault is `alone`, because asking a hung conductor would delay the injection.
+        The conductors are asked for the leader only if the fault is `alone`, because a hung one would delay it.
         """
         started_at = time.monotonic()
         try:
-            if self._recorder is not None and alone:
-                await self._record_leader(after=False)
+            if self._recorder is not None and not (alone and await self._record_leader(after=False)):
+                self._recorder.record_streamed_leader(self._number)
             epoch_before = 0 if self._recorder is None else self._recorder.epoch()
             await self.fault.prepare()
             if self._recorder is not None:
@@ -85,7 +85,7 @@ class FaultLifecycle:
     async def _wait_for_stake(self, recorder: Recorder) -> None:
         groups = {each.group for each in self.fault.victims}.union(self.fault.peers)
         await recorder.wait_before_fault(self.fault.kind, groups, stake_wait_s_max(self._faults))
-        recorder.note_fault(self.fault.kind, groups)
+        recorder.note_fault(self._number, self.fault.kind, groups)
 
     def was_held_after(self, at: float) -> bool:
         """Return whether the caller, not a drill's observation, decides when the fault ends, and that is after `at`."""
@@ -174,11 +174,12 @@ class FaultLifecycle:
     async def _outlast_faults[T](self, wait: Callable[[], Awaitable[T]]) -> T:
         return await outlast_faults(wait, self._faults, blocks_caller=lambda: self._is_awaited)
 
-    async def _record_leader(self, *, after: bool) -> None:
+    async def _record_leader(self, *, after: bool) -> bool:
         found = await (self._target.wait_for_leader(STEADY_S_MAX) if after else self._target.active_leader())
         if found is not None:
             group, status = found
             self._record(LeaderObserved(time.time(), self._number, group.name, status.epoch, after))
+        return found is not None
 
     async def _lift_when_due(self) -> float:
         """Undo the fault and return the Unix time at which that started."""

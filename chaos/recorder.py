@@ -17,7 +17,7 @@ from flashblocks.actors.cluster.endpoints import AccountEntry, Group, RpcUrls
 from flashblocks.actors.component import real_time as time
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.checking.evaluation import INCLUSION_DEADLINE_S, check_load_observed
-from flashblocks.chaos.checking.failover_causes import TRACE_S_MAX, to_traced_event
+from flashblocks.chaos.checking.failover_causes import TRACE_S_MAX, to_traced_event, untraced_failover
 from flashblocks.chaos.checking.leader_faults import OpenBlock
 from flashblocks.chaos.checking.rewinds import KEPT, RewindIndex
 from flashblocks.chaos.clients.node import find_public_url
@@ -29,6 +29,7 @@ from flashblocks.chaos.history import (
     FlashblockSeen,
     HistoryEvent,
     InstancesDown,
+    LeaderObserved,
     ObservedBlock,
     ProcessReplaced,
     RecordingEnded,
@@ -138,9 +139,12 @@ async def wait_for_backlog(history: Sequence[HistoryEvent], stall_s: float = INC
 
 
 class Recorder:
-    """Sends load to a cluster and records in `history` what independent observers see."""
+    """Sends load to a cluster and records in `history` what independent observers see.
 
-    def __init__(self, target: DrillTarget, header: DrillStarted) -> None:
+    If it `checks_traces`, it assigns each failover to a fault, which subjects the failover to `check_failovers`.
+    """
+
+    def __init__(self, target: DrillTarget, header: DrillStarted, *, checks_traces: bool = False) -> None:
         self.header = header
         self.history: list[HistoryEvent] = [header]
         self._target = target
@@ -152,7 +156,9 @@ class Recorder:
         self._sources: list[str] = []
         self._observed: list[str] = []  # the conductors and rpc-nodes
         self._public_urls: dict[str, str] = {}  # by each rpc-node's own URL
+        self._checks_traces = checks_traces
         self._has_faulted_leader = False
+        self._blamed_run = 0  # the last fault of the leader, or else the last fault
         self._down: set[str] = set()
 
     def record(self, *events: HistoryEvent) -> None:
@@ -306,12 +312,20 @@ class Recorder:
 
     async def _record_failover(self, group: Group, epochs: range) -> None:
         """Record the failover with which `group` took over in one of `epochs`, if there is one."""
+        run = self._blamed_run if self._checks_traces else 0
+        positions = set()
         deadline = time.monotonic() + TRACE_S_MAX
         while time.monotonic() < deadline and (status := await self._target.conductor_status(group)) is not None:
             if status.last_failover is not None and status.last_failover.epoch in epochs:
-                self.record(to_traced_event(0, status.last_failover))
+                self.record(to_traced_event(run, status.last_failover))
                 return
             if status.owner != group.name:  # a leader republishes in its epoch before its own first flashblock
+                return
+            if run and status.publishing and status.epoch in epochs and status.index is not None:
+                positions.add((status.number, status.index))
+            if len(positions) > 1:  # it has committed a flashblock
+                if not any(isinstance(each, RewindAnnounced) and each.epoch in epochs for each in self.history):
+                    self.record(untraced_failover(run))
                 return
             await asyncio.sleep(10 * POLL_S)
 
@@ -396,9 +410,18 @@ class Recorder:
             await asyncio.sleep(POLL_S)
             self._stream.update()
 
-    def note_fault(self, kind: str, groups: set[str]) -> None:
+    def note_fault(self, run: int, kind: str, groups: set[str]) -> None:
         """Note a fault that is being injected. After one of the leader, no fault waits."""
-        self._has_faulted_leader |= self._stream.open_block.is_leader_hit(kind, groups)
+        is_leader_hit = self._stream.open_block.is_leader_hit(kind, groups)
+        self._has_faulted_leader |= is_leader_hit
+        if is_leader_hit or not self._has_faulted_leader:
+            self._blamed_run = run
+
+    def record_streamed_leader(self, run: int) -> None:
+        """Record the group that has published last as the leader before a fault."""
+        self._stream.update()
+        if (block := self._stream.open_block).leader:
+            self.record(LeaderObserved(time.time(), run, block.leader, block.epoch, False))
 
     def _stake_timeout_s(self) -> float:
         """Return how long the load may need to put something at stake, or 0 if it cannot."""

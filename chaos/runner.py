@@ -6,7 +6,8 @@ from collections.abc import Callable
 import msgspec
 
 from flashblocks.actors.component import real_time as time
-from flashblocks.chaos.chain import Chain, DrillDescription
+from flashblocks.chaos.chain import Chain
+from flashblocks.chaos.checked_block import DrillDescription
 from flashblocks.chaos.checking.evaluation import fault_runs
 from flashblocks.chaos.checking.failover_causes import read_failovers
 from flashblocks.chaos.drills.definition import Drill, FaultContext, Scenario
@@ -43,7 +44,14 @@ class DrillRunner:
             expect=drill.expect,
             # The last account is reserved for built-in faults that send their own transactions.
             accounts=None if custom else chain.accounts[:-1],
-            drill=DrillDescription(drill.name, drill.title, 0 if custom else options.count, options.seed, drill.bound),
+            drill=DrillDescription(
+                drill.name,
+                drill.title,
+                0 if custom else options.count,
+                options.seed,
+                drill.bound,
+                is_built_in=not custom,
+            ),
         )
         self.report = self._check.report
 

@@ -15,7 +15,8 @@ from typing import Final
 
 import msgspec
 
-from flashblocks.chaos.chain import Chain, DrillDescription
+from flashblocks.chaos.chain import Chain
+from flashblocks.chaos.checked_block import DrillDescription
 from flashblocks.chaos.checking.evaluation import DrillResult
 from flashblocks.chaos.checking.evidence import EXIT_STATUSES
 from flashblocks.chaos.drill_cluster import drill_cluster
@@ -41,6 +42,8 @@ COUNT_DEFAULT: Final = 100
 TPS_DEFAULT: Final = 10.0
 DRAWN_PER_FAULT: Final = 20
 """How many faults are drawn for each that is needed, because the cluster may not be able to have them all."""
+DRAWN_MAX: Final = 1_000_000
+"""They take almost the 30 days that a schedule may last."""
 NAME: Final = "soak"
 TITLE: Final = "inject random, overlapping faults for many minutes and report resource growth"
 
@@ -53,20 +56,24 @@ class SoakResult(msgspec.Struct, frozen=True):
     """Number of faults for each kind and actor."""
     minutes: float
     growth: list[ResourceGrowth]
+    skipped: int
+    """Number of steps that other faults made impossible."""
 
 
 def soak(chain: Chain, options: DrillOptions, print_progress: Callable[[str], None]) -> SoakResult:
     """Run a soak test on a running cluster, and save its evidence unless it passes. Raises DrillError if it aborts."""
-    drawn = fit_to_cluster(chain, Schedule.random(options.seed, count=DRAWN_PER_FAULT * options.count), print_progress)
+    drawn = Schedule.random(options.seed, count=min(DRAWN_PER_FAULT * options.count, DRAWN_MAX))
+    drawn = fit_to_cluster(chain, drawn, print_progress)
+    if len(drawn.steps) < options.count:
+        print_progress(f"the schedule has only {len(drawn.steps)} faults; run another soak test for more")
     player = Player(chain, msgspec.structs.replace(drawn, steps=drawn.steps[: options.count]), print_progress)
-    check = chain.checked(options.tps, accounts=chain.accounts, drill=DrillDescription(NAME, TITLE, seed=options.seed))
+    description = DrillDescription(NAME, TITLE, seed=options.seed, is_built_in=True)
+    check = chain.checked(options.tps, accounts=chain.accounts, drill=description)
     resources = ResourceMonitor(chain.target)
     started_at = time.monotonic()
     try:
         with chain.loop.running(resources.watch()), check:
-            chain.wait_until_healthy()  # `checked` itself accepts a lost host
             player.play()
-            chain.wait_until_healthy()
     except DrillError:
         _save_evidence(check.report, player.record, print_progress)
         raise
@@ -78,7 +85,8 @@ def soak(chain: Chain, options: DrillOptions, print_progress: Callable[[str], No
         for run in result.runs
     )
     minutes = round((time.monotonic() - started_at) / 60, 1)
-    return SoakResult(result, dict(sorted(counted.items())), minutes, resources.growth())
+    skipped = sum(bool(step.skipped) for step in player.record.steps)
+    return SoakResult(result, dict(sorted(counted.items())), minutes, resources.growth(), skipped)
 
 
 def _save_evidence(report: Report, schedule: Schedule, print_progress: Callable[[str], None]) -> None:
@@ -102,6 +110,7 @@ def format_soak_result(soak_result: SoakResult) -> str:
         f"lost {result.lost}   duplicates {result.duplicates}   gaps {result.gaps}",
         format_preconfirmations(result),
         "faults: " + ", ".join(f"{name} {count}" for name, count in soak_result.faults.items()),
+        f"skipped steps: {soak_result.skipped}",
         format_gaps(result),
         *format_traces(result),
         growth_table(soak_result.growth),

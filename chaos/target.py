@@ -4,19 +4,20 @@ import asyncio
 import copy
 from collections.abc import Callable, Collection, Sequence
 from functools import cached_property
-from typing import Self
+from typing import Any, Self
 
 import msgspec
 
 from flashblocks.actors.cluster.catch_up import CatchUpDeadline
 from flashblocks.actors.cluster.client import POLL_S, ClusterClient, ClusterError
-from flashblocks.actors.cluster.endpoints import ComponentEntry, Endpoints
+from flashblocks.actors.cluster.endpoints import ComponentEntry, Endpoints, Group
 from flashblocks.actors.cluster.status import NO_STATUS
 from flashblocks.actors.component import real_time as time
 from flashblocks.actors.hosts.fault_requests import find_silent_agents
 from flashblocks.actors.hosts.remote_signals import is_remote_pid
 from flashblocks.actors.hosts.signalling import has_ended
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.chaos.excuses import Excuses
 from flashblocks.chaos.fault_reporter import FaultReporter
 from flashblocks.chaos.history import ObservedBlock, parse_sealed_block
 from flashblocks.chaos.hosts import describe_instances
@@ -37,11 +38,10 @@ class HostDown(DrillError):
 class DrillTarget(ClusterClient):
     """Client of the cluster that a drill injects faults into."""
 
-    may_be_down: Collection[str] = ()
-    """The groups and edge components that no wait for recovery needs. `Chain.checked` sets it as it begins and ends."""
-    accepts_lost_hosts = True
-    """False during a built-in drill, which waits for its victims also while their host reboots."""
-    _omitted: Collection[str] = ()
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.excuses = Excuses()
+        self._omitted: Collection[str] = ()
 
     @cached_property
     def fault_reporter(self) -> FaultReporter:
@@ -90,13 +90,21 @@ class DrillTarget(ClusterClient):
         return {each.instance for each in entries if each.process.host in silent}
 
     async def find_down(self) -> set[str]:
-        """Return the instances on lost hosts, and those of `may_be_down` that do not respond or are not in sync."""
-        entries = [each for each in self.endpoints().components() if each.instance in self.may_be_down]
+        """Return the instances on lost hosts, and those that may be down and do not respond or are not in sync."""
+        entries = [each for each in self.endpoints().components() if each.instance in self.excuses.may_be_down]
         down, statuses = await asyncio.gather(self.find_lost(), self.statuses(entries))
         down |= {each.instance for each in entries if statuses[each.actor_name] is None}
         others = self.without(down)
-        named = [group for group in others.groups() if group.name in self.may_be_down]
+        named = [group for group in others.groups() if group.name in self.excuses.may_be_down]
         return down | {group.name for group in named if not await others.is_in_sync(group)}
+
+    async def find_unhealthy(self) -> set[str]:
+        """Return the groups whose conductors report a problem."""
+        return {group.name for group in self.groups() if await self._health_problem(group)}
+
+    async def _health_problem(self, group: Group) -> str | int | None:
+        health = (await self.conductor_status(group) or NO_STATUS).health  # an external conductor gives no reason
+        return None if health == "healthy" else health
 
     async def reject_lost(self, instances: Collection[str]) -> None:
         """Raise HostDown if one of these instances is on a lost host."""
@@ -110,18 +118,15 @@ class DrillTarget(ClusterClient):
             raise DrillError("the cluster has no rpc-node; start it with --rpc-nodes 1")
         return rpc.http
 
-    async def wait_for_actor(
-        self, group: str, actor: str, old_pid: int, timeout_s: float, *, may_be_lost: bool = True
-    ) -> int:
+    async def wait_for_actor(self, group: str, actor: str, old_pid: int, timeout_s: float) -> int:
         """Wait until an actor runs under a pid other than `old_pid` and its group is in sync. Return the new pid.
 
         For an edge component, `group` is the instance, such as ``proxy-0``, which only has to respond. Return 0 if
-        the instance `may_be_down`, or if its host is lost.
+        `excuses` covers the instance.
         """
-        may_be_lost = may_be_lost and self.accepts_lost_hosts
         deadline = CatchUpDeadline(self, timeout_s)
         while not await deadline.has_expired():
-            if group in self.may_be_down or (may_be_lost and await self.find_lost([group])):
+            if group in self.excuses.may_be_down or self.excuses.select(await self.find_lost([group])):
                 return 0
             (entry,) = self._components([f"{group}/{actor}"])
             if entry.process.pid not in (0, old_pid) and await self._has_recovered(entry):
@@ -165,13 +170,13 @@ class DrillTarget(ClusterClient):
     ) -> None:
         """Wait until there has been no problem for `HEALTHY_S_MIN`. Raises DrillError as `wait_for_groups` does.
 
-        With `ignores_down`, the instances of `find_down` are no problem.
+        With `ignores_down`, the instances that `excuses` covers are no problem.
         """
         healthy_since = time.monotonic()
         deadline = CatchUpDeadline(self, timeout_s)
         while True:
             asked_at = time.monotonic()
-            down = await self.find_down() if ignores_down else ()
+            down = self.excuses.select(await self.find_down()) if ignores_down else ()
             if problems := other_problems() or await self.without(down)._problems():
                 healthy_since = time.monotonic()
                 if await deadline.has_expired():
@@ -191,11 +196,10 @@ class DrillTarget(ClusterClient):
         problems = [] if await self.active_leader() is not None else ["no leader is sequencing"]
         endpoints = self.endpoints()
         for group in endpoints.groups:
-            conductor = await self.conductor_status(group) or NO_STATUS
             if not await self.is_in_sync(group):
                 problems.append(f"{group.name} is not in sync")
-            elif conductor.health not in (None, "healthy"):  # an external conductor gives no reason
-                problems.append(f"{group.name} is unhealthy ({conductor.health})")
+            elif group.name not in self.excuses.may_be_unhealthy and (health := await self._health_problem(group)):
+                problems.append(f"{group.name} is unhealthy ({health})")
         for component, processes in endpoints.edge().items():
             for entry in processes:
                 if await self.status(entry.http, component) is None:

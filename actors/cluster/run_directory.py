@@ -20,12 +20,12 @@ import msgspec
 
 from flashblocks.actors.cluster.ray_environment import TOKEN_FILE
 from flashblocks.actors.cluster.reaper import kill_marked_processes, reapers_and_supervisors, remove_path
+from flashblocks.actors.component.endpoints_file import ENDPOINTS_FILE as ENDPOINTS_FILE  # noqa: PLC0414
 from flashblocks.actors.component.start_directory import absolute_path
 
 ROOT_VARIABLE = "FLASHBLOCKS_RUN_ROOT"  # for tests, and for machines without /tmp
 MARKER_VARIABLE = "FLASHBLOCKS_RUN"  # set in the environment of every process of a cluster
 STATE_FILE = "state.json"
-ENDPOINTS_FILE = "endpoints.json"
 PID_FILES_DIRECTORY = "notes"
 RAY_SOCKET_PATH_BYTES_MAX = 107
 RAY_SOCKET_SUFFIX_BYTES = 68  # /session_<date>_<time>_<us>_<pid>/sockets/plasma_store

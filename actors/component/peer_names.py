@@ -6,8 +6,7 @@ from pathlib import Path
 import msgspec
 
 from flashblocks.actors.component import fault_times
-
-ENDPOINTS_FILE = "endpoints.json"
+from flashblocks.actors.component.endpoints_file import ENDPOINTS_FILE
 
 
 class _Process(msgspec.Struct):

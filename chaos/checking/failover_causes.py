@@ -93,7 +93,7 @@ async def read_failovers(
         if found or is_external or leaders[True].group == before.group:
             return sorted(found, key=lambda each: each.epoch)
         if time.monotonic() > deadline:
-            return [FailoverTraced(time.time(), run, "", "", "", 0.0, 0.0)]
+            return [untraced_failover(run)]
         await asyncio.sleep(POLL_S)
 
 
@@ -109,6 +109,11 @@ def to_traced_event(run: int, summary: Failover, skipped_transfer: bool = False)
     return FailoverTraced(
         time.time(), run, *cause, summary.took_ms, covered_ms, skipped_transfer, summary.epoch, summary.trace_id
     )
+
+
+def untraced_failover(run: int) -> FailoverTraced:
+    """Return the event for a change of the leader that no conductor has traced."""
+    return FailoverTraced(time.time(), run, "", "", "", 0.0, 0.0)
 
 
 def measured_failovers(history: Sequence[HistoryEvent]) -> list[FailoverTraced]:
@@ -145,7 +150,7 @@ def check_failovers(history: Sequence[HistoryEvent], started: DrillStarted) -> l
     for run in sorted({each.run for each in failovers}):
         own = [each for each in failovers if each.run == run]
         needs_cause = not (expected == PLANNED and own[0].skipped_transfer)
-        if not own[0].cause:
+        if not all(each.cause for each in own):
             texts.append(f"wrong trace: fault {run}: the leader changed, but no failover was traced")
         elif needs_cause and expected and expected.isdisjoint((each.cause, each.component) for each in own):
             wanted = " or ".join(sorted(": ".join(filter(None, pair)) for pair in expected))

@@ -63,7 +63,14 @@ class CustomFault(Fault):
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the victims are running and in sync. After `lift`, a host that is still lost is no excuse."""
-        for instance, component, _ in self._target.endpoints().components():
-            if Victim(instance, "", 0) in self.victims:
-                await self._target.wait_for_actor(instance, component, 0, RESTORED_S_MAX, may_be_lost=not self.hold_s)
+        excuses = self._target.excuses
+        instances = {victim.group for victim in self.victims}
+        required = instances - excuses.must_return if self.hold_s else set()
+        excuses.must_return |= required
+        try:
+            for instance, component, _ in self._target.endpoints().components():
+                if instance in instances:
+                    await self._target.wait_for_actor(instance, component, 0, RESTORED_S_MAX)
+        finally:
+            excuses.must_return -= required
         return await super().recovered(run)

@@ -11,7 +11,7 @@ from typing import Literal, get_args
 
 import msgspec
 
-from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.endpoints import Endpoints, Group
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.component import real_time as time
 from flashblocks.actors.component.processes import identify_process
@@ -98,6 +98,21 @@ def fault_events(fault: Fault, run: int, at: float) -> list[HistoryEvent]:
 def select_victims(groups: Iterable[Group], actors: Sequence[str]) -> list[Victim]:
     """Return the named actors of each group, where groups are entries of endpoints.json."""
     return [Victim(group.name, actor, group.actors[actor].pid) for group in groups for actor in actors]
+
+
+def find_actors(endpoints: Endpoints, name: str, components: Sequence[str] = ()) -> list[str]:
+    """Return the names of a group's `components`, by default all, or of the one actor `name`. Raises ValueError."""
+    if any(group.name == name for group in endpoints.groups):
+        return [f"{name}/{component}" for component in components or ACTORS]
+    entries = endpoints.components()
+    entry = next((each for each in entries if name in (each.short_name, each.actor_name)), None)
+    if entry is None:
+        own = [each.actor_name for each in entries if each.instance == str(name).partition("/")[0]]
+        known = own or dict.fromkeys(each.instance for each in entries)
+        raise ValueError(f"no group named {name!r}, and no such component; choose from {', '.join(known)}")
+    if components:
+        raise ValueError(f"{name} is one process, and has no {components[0]}; name components only for groups")
+    return [entry.actor_name]
 
 
 class Suspension(Hold):

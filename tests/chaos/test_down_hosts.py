@@ -16,6 +16,7 @@ from flashblocks.chaos.checking import fault_durations
 from flashblocks.chaos.checking.evaluation import evaluate
 from flashblocks.chaos.drills.definition import Drill
 from flashblocks.chaos.faults import custom
+from flashblocks.chaos.faults.process import Victim
 from flashblocks.chaos.history import ConnectionChanged, InstancesDown, ObservedBlock, RecordingEnded
 from flashblocks.chaos.observers import ChainObserver
 from flashblocks.chaos.reports.result_store import load_results
@@ -180,6 +181,29 @@ def test_fault_of_what_may_be_down_lasts_until_the_verdict(chain, infrastructure
         chain.fault("unplug", inject=infrastructure.stop_group, lift=infrastructure.silent.clear, target=HOST)
     assert repr(report).startswith("PASS: 1 fault,") and not infrastructure.silent
     assert_checked_without_the_group(report)
+
+
+def test_fault_that_lasts_until_the_verdict_must_not_have_ended_early(chain, infrastructure):
+    class CutShort(NotedFault):
+        async def lift(self):
+            raise ClusterError("the fault ended early")
+
+    fault = CutShort()
+    fault.victims = [Victim(GROUP, "", 0)]
+    with pytest.raises(ClusterError, match="ended early"), chain.checked(may_be_down=GROUP) as report:
+        chain.inject(fault)
+    assert report.violations == ["given up: the fault ended early"] and not report.result.doubts
+
+
+def test_built_in_drill_waits_for_a_victim_whose_host_is_lost(chain, infrastructure):
+    class Reboot(NotedFault):
+        async def recovered(self, run):
+            infrastructure.lose_host()
+            await chain.target.wait_for_actor(GROUP, "conductor", 0, 0)
+
+    drill = Drill(name="noted", title="", row="", fault=lambda context: Reboot(hold_s=0))
+    with pytest.raises(ClusterError, match=f"{GROUP}/conductor .* is not running"):
+        DrillRunner(chain, drill, DrillOptions(count=1), print).run()
 
 
 def test_host_must_return_after_the_users_fault_is_lifted(chain, infrastructure, monkeypatch):

@@ -9,7 +9,7 @@ import pytest
 
 from flashblocks.chaos.fault_lifecycle import FaultLifecycle
 from flashblocks.chaos.faults.process import Victim
-from flashblocks.chaos.history import ConnectionChanged, ProcessReplaced, SealAnnounced
+from flashblocks.chaos.history import ConnectionChanged, LeaderObserved, ProcessReplaced, SealAnnounced
 from flashblocks.chaos.recorder import Recorder
 from tests.chaos.histories import drill_started, seen
 from tests.chaos.scripted_cluster import NotedFault, NotedSpans
@@ -96,3 +96,10 @@ async def test_a_timed_fault_limits_the_wait_so_that_the_two_still_overlap(stack
     other = await injector.start("hang", 1)
     other.remaining_s = lambda: 0.02
     assert (await injector.start("kill", 0)).waited_s >= 0.009
+
+
+async def test_fault_that_overlaps_another_takes_the_leader_from_the_stream(stack):
+    injector = Injector(stack)
+    await injector.start("hang", 1)
+    (observed,) = (event for event in injector.recorder.history if isinstance(event, LeaderObserved))
+    assert (observed.run, observed.group, observed.after) == (1, "sequencer-0", False)

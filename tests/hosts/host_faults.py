@@ -1,4 +1,4 @@
-"""Host and network faults for the drill runner."""
+"""Faults of the emulated machines and their switch. Unlike the chaos API's, they also hit Ray, SSH and the kernel."""
 
 import asyncio
 import time
@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.chaos.drills.definition import FaultContext
-from flashblocks.chaos.faults.process import ACTORS, Fault, Victim, select_victims, wait_until_restored
+from flashblocks.chaos.faults.process import ACTORS, KILL, Fault, SignalFault, Victim, select_victims
 from flashblocks.chaos.history import ActorRestored, HistoryEvent
 from flashblocks.chaos.target import DrillError
 from tests.hosts.deployment import HEAD, Deployment
@@ -50,23 +50,16 @@ class HostKilled(Fault):
         """Do nothing: the hosts are removed after the test."""
 
 
-class ActorsKilled(Fault):
+class ActorsKilled(SignalFault):
     """Actors of a group get SIGKILL on their host, and Ray restarts them."""
 
-    kind = "killed"
-
     def __init__(self, deployment: Deployment, scene: FaultContext, group: Group, actors: Collection[str]) -> None:
-        self.victims = select_victims([group], list(actors))
-        self._target = scene.target
+        super().__init__(scene.target, KILL, select_victims([group], list(actors)))
         self._machine = deployment.host_of(group.name)
 
-    async def inject(self) -> None:
+    def send_signals(self) -> None:
         """Kill the actors from inside the host, because the pids in endpoints.json are host-local."""
         self._machine.run("kill", "-KILL", *(str(victim.pid) for victim in self.victims))
-
-    async def recovered(self, run: int) -> list[HistoryEvent]:
-        """Wait until all killed actors are running again and in sync."""
-        return await wait_until_restored(self._target, {victim: victim.pid for victim in self.victims}, run)
 
 
 class Partitioned(Fault):

@@ -84,7 +84,8 @@ async def test_chain_resumes_after_power_loss_with_one_host_down(deployment: Dep
 
         await boot_and_join(deployment, missing)
         for actor in ("conductor", "op-node", "rollup-boost", "builder", "fallback-el"):
-            await target.wait_for_actor(leader.name, actor, 0, RECOVERY_S_MAX, may_be_lost=False)
+            target.excuses.must_return.add(leader.name)
+            await target.wait_for_actor(leader.name, actor, 0, RECOVERY_S_MAX)
         MEASUREMENTS.append(
             f"every host off, four groups back: joined after {joined_s:.0f} s, next block {flows_s:.0f} s"
         )

@@ -83,7 +83,8 @@ async def test_group_that_missed_large_blocks_catches_up_without_an_election(sit
         network.slow([host], delay_s=DELAY_S)
         network.reconnect([host])
         reconnected_at = time.monotonic()
-        await target.wait_for_actor(follower.name, "conductor", 0, CATCH_UP_S_MAX, may_be_lost=False)
+        target.excuses.must_return.add(follower.name)
+        await target.wait_for_actor(follower.name, "conductor", 0, CATCH_UP_S_MAX)
         took_s = time.monotonic() - reconnected_at
 
         still_leader, after = await target.wait_for_leader(HEALTHY_S_MAX)
