@@ -1,8 +1,13 @@
-require("@nomicfoundation/hardhat-ethers");
+import hardhatEthers from "@nomicfoundation/hardhat-ethers";
+import hardhatMocha from "@nomicfoundation/hardhat-mocha";
+import hardhatNetworkHelpers from "@nomicfoundation/hardhat-network-helpers";
+import { defineConfig } from "hardhat/config";
 
-module.exports = {
-  solidity: "0.8.30",
+export default defineConfig({
+  plugins: [hardhatEthers, hardhatMocha, hardhatNetworkHelpers],
+  solidity: "0.8.39",
   networks: {
-    flashblocks: { url: process.env.FLASHBLOCKS_RPC ?? "http://127.0.0.1:8545" }, // the node holds ten funded accounts
+    // The node holds ten funded accounts.
+    flashblocks: { type: "http", url: process.env.FLASHBLOCKS_RPC ?? "http://127.0.0.1:8545" },
   },
-};
+});

@@ -14,7 +14,7 @@ export async function startChain(options = ["--groups", "3", "--dev", "--no-page
     text += part;
     if (text.includes("\n}")) break; // endpoints.json is printed once the chain is running
   }
-  for (const handle of [up, up.stdout]) handle.unref(); // otherwise Node 20 waits for the child before calling `after`
+  for (const handle of [up, up.stdout]) handle.unref(); // so that the chain does not keep this process running
   process.once("exit", () => up.kill());
   const { rpc, accounts, chain_id: id } = JSON.parse(text);
   return {

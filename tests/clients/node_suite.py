@@ -23,7 +23,8 @@ needs_node = pytest.mark.skipif(
 
 @pytest.fixture(scope="module")
 def suite() -> Path:
-    if not (SUITE / "node_modules" / "viem").is_dir():
+    # `npm ls` fails if a package is missing, or has another version than package.json names.
+    if subprocess.run(["npm", "ls"], cwd=SUITE, capture_output=True, timeout=INSTALL_S_MAX, check=False).returncode:
         install = ["npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund"]
         try:
             done = subprocess.run(install, cwd=SUITE, capture_output=True, timeout=INSTALL_S_MAX, check=False)

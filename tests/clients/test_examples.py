@@ -15,16 +15,23 @@ from typing import Any
 
 import pytest
 
-EXAMPLES = Path(__file__).parents[2] / "examples"
+ROOT = Path(__file__).parents[2]
 INSTALL_S_MAX = 240
 RUN_S_MAX = 150
 BETWEEN_KILLS_S = 3.0
-SOLC = ("0.8.30", "0.8.30+commit.73712a01")
+SOLC = ("0.8.39", "0.8.39+commit.ce47f2c8")
 SOLC_PROGRAM = f"""#!/usr/bin/env node
 if (process.argv.includes("--version")) console.log("Version: {SOLC[1]}.Linux.g++")
 else process.stdout.write(require("MODULES/solc").compile(require("node:fs").readFileSync(0, "utf8")))
 """
 """A wrapper that gives npm's JavaScript solc the command line that forge and Hardhat expect of the native binary."""
+HARDHAT_COMPILER_CACHES = (
+    "compilers-v2/linux-amd64",
+    "compilers-v3/linux-amd64",
+    "compilers-v3/linux-arm64",
+    "compilers-v3/wasm",
+)
+"""Where Hardhat 2 and 3 look for solc before they download it. Hardhat 3 also requires the WebAssembly build."""
 
 pytestmark = [
     pytest.mark.cluster,
@@ -43,7 +50,7 @@ class ExampleProject:
     """A copy of an example project with its npm dependencies installed."""
 
     def __init__(self, example: str, directory: Path, *packages: str) -> None:
-        self.path = Path(shutil.copytree(EXAMPLES / example, directory / example))
+        self.path = Path(shutil.copytree(ROOT / example, directory / "project"))
         modules = self.path / "node_modules"
         install = ["npm", "install", "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-fund", *packages]
         done = subprocess.run(
@@ -51,12 +58,14 @@ class ExampleProject:
         )
         if done.returncode:
             pytest.skip(f"npm could not install {' '.join(packages)}: {done.stderr[-300:]}")
-        solc = directory / "compilers" / "hardhat-nodejs" / "compilers-v2" / "linux-amd64" / "solc"
-        solc.parent.mkdir(parents=True)
+        solc = directory / "solc" / "solc"
+        solc.parent.mkdir()
         solc.write_text(SOLC_PROGRAM.replace("MODULES", str(modules)))
         solc.chmod(0o755)
         build = {"path": solc.name, "version": SOLC[0], "longVersion": SOLC[1], "build": SOLC[1].partition("+")[2]}
         (solc.parent / "list.json").write_text(json.dumps({"builds": [build], "releases": {SOLC[0]: solc.name}}))
+        for cache in HARDHAT_COMPILER_CACHES:
+            shutil.copytree(solc.parent, directory / "compilers" / "hardhat-nodejs" / cache)
         self._environment = {
             **os.environ,
             "PATH": f"{modules / '.bin'}:{os.environ['PATH']}",
@@ -92,10 +101,9 @@ def wait_for_output(running: subprocess.Popen[str], chain: Any = None) -> str:
 
 
 def test_foundry(tmp_path: Path, flashblocks: Any) -> None:
-    # The packages with the binaries. As optional dependencies, npm would omit them before Node.js 20.
     architecture = "arm64" if platform.machine() == "aarch64" else "amd64"
     programs = (f"@foundry-rs/{name}-linux-{architecture}" for name in ("forge", "cast"))
-    project = ExampleProject("foundry", tmp_path, *programs, f"solc@{SOLC[0]}")
+    project = ExampleProject("examples/foundry", tmp_path, *programs, f"solc@{SOLC[0]}")
     rpc = ("--rpc-url", flashblocks.url, "--private-key", flashblocks.accounts[0].private_key)
     transfer = ("cast", "send", flashblocks.accounts[1].address, "--value", "1ether")
     assert "1 (success)" in wait_for_output(project.start(*transfer, *rpc, FOUNDRY_NETWORK="optimism"))
@@ -105,8 +113,9 @@ def test_foundry(tmp_path: Path, flashblocks: Any) -> None:
     assert "1 passed" in wait_for_output(project.start("forge", "test", "--fork-url", flashblocks.url), flashblocks)
 
 
-def test_hardhat(tmp_path: Path, flashblocks: Any) -> None:
-    project = ExampleProject("hardhat", tmp_path, f"solc@{SOLC[0]}")
+@pytest.mark.parametrize("example", ["examples/hardhat", "tests/clients/hardhat2"], ids=["3", "2"])
+def test_hardhat(tmp_path: Path, flashblocks: Any, example: str) -> None:
+    project = ExampleProject(example, tmp_path, f"solc@{SOLC[0]}")
     wait_for_output(project.start("npx", "hardhat", "compile"))
     command = ("npx", "hardhat", "test", "--network", "flashblocks")
     assert "2 passing" in wait_for_output(project.start(*command, FLASHBLOCKS_RPC=flashblocks.url), flashblocks)
@@ -114,4 +123,4 @@ def test_hardhat(tmp_path: Path, flashblocks: Any) -> None:
 
 def test_node(tmp_path: Path) -> None:
     """The Node.js example starts its own chain and kills the leader itself."""
-    assert "pass 1" in wait_for_output(ExampleProject("node", tmp_path).start("node", "--test"))
+    assert "pass 1" in wait_for_output(ExampleProject("examples/node", tmp_path).start("node", "--test"))

@@ -1,8 +1,8 @@
 // npm install; flashblocks up --dev, then: npx hardhat test --network flashblocks
-const assert = require("node:assert/strict");
-const { ethers } = require("hardhat");
-const helpers = require("@nomicfoundation/hardhat-network-helpers");
+import assert from "node:assert/strict";
+import { network } from "hardhat";
 
+const { ethers, networkHelpers } = await network.create();
 const WHALE = "0x7777777777777777777777777777777777777777";
 
 describe("Counter", () => {
@@ -13,16 +13,16 @@ describe("Counter", () => {
   }
 
   it("counts", async () => {
-    const counter = await helpers.loadFixture(deployed);
+    const counter = await networkHelpers.loadFixture(deployed);
     const receipt = await (await counter.increment()).wait();
     assert.equal(receipt.logs.length, 1);
     assert.equal(await counter.number(), 1n);
   });
 
   it("starts from the fixture snapshot and supports impersonation", async () => {
-    const counter = await helpers.loadFixture(deployed);
+    const counter = await networkHelpers.loadFixture(deployed);
     assert.equal(await counter.number(), 0n);
-    await helpers.setBalance(WHALE, ethers.parseEther("3"));
+    await networkHelpers.setBalance(WHALE, ethers.parseEther("3"));
     const whale = await ethers.getImpersonatedSigner(WHALE);
     const receipt = await (await counter.connect(whale).increment()).wait();
     assert.equal(receipt.logs[0].args.by, WHALE);

@@ -12,7 +12,7 @@ const chain = defineChain({
 })
 const to = `0x${'11'.repeat(20)}`
 const wallet = createWalletClient({ chain, account: privateKeyToAccount(key), transport: http() }).extend(publicActions)
-const config = createConfig({ chains: [chain], transports: { [chain.id]: http() } })
+const config = createConfig({ chains: [chain], transports: { [chain.id]: http() }, storage: null })
 const request = new ethers.FetchRequest(url)
 if (userAgent) request.setHeader('User-Agent', userAgent)
 const signer = new ethers.Wallet(key, new ethers.JsonRpcProvider(request))
