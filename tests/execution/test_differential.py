@@ -1,10 +1,11 @@
 """Random programs and transactions: revm, the interpreter and EELS agree on gas, output, logs and state root.
 
-Our two engines also agree on their traces.
+Our two engines also agree on their traces and access lists.
 """
 
 import random
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -16,11 +17,14 @@ from flashblocks.execution.block.fees import BASE_FEE_VAULT
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain_spec import ChainSpec
 from flashblocks.execution.errors import InvalidTransaction
+from flashblocks.execution.evm import backend
 from flashblocks.execution.evm.p256 import p256_verify
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import decode_transaction
+from flashblocks.execution.rpc.access_list import create_access_list
+from flashblocks.execution.rpc.tracers.access_list import AccessListTracer
 from flashblocks.execution.rpc.tracers.options import TracerFactory
 from flashblocks.execution.rpc.tracers.reexecution import trace_block
 from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget
@@ -364,6 +368,19 @@ def assert_traces_agree(fork: EelsFork, seed: int) -> None:
         assert trace_in_revm(run, create_tracer) == trace_in_interpreter(run, create_tracer), seed
 
 
+def assert_access_lists_agree(fork: EelsFork, seed: int) -> None:
+    rng = random.Random(seed)
+    state = open_block(fork, random_world(rng)).state.base
+    for tx in map(decode_transaction, random_transactions(rng)):
+        message = {"sender": tx.sender, "to": tx.to, "data": tx.data, "value": tx.value, "gas": tx.gas_limit + 100_000}
+        message |= {"access_list": tx.access_list, "authorization_list": tx.authorization_list}
+        with patch.object(backend, "_interpret", side_effect=AssertionError("the interpreter ran")):
+            in_revm = create_access_list(SPECS[fork], PARENT, state, **message)
+        with patch.object(AccessListTracer, "revm_details", None):
+            interpreted = create_access_list(SPECS[fork], PARENT, state, **message)
+        assert in_revm == interpreted, seed
+
+
 @pytest.mark.parametrize("fork", [PRAGUE, OSAKA], ids=["isthmus", "karst"])
 class TestDifferential:
     @pytest.mark.release
@@ -390,6 +407,7 @@ class TestDifferential:
     def test_traces(self, fork: EelsFork, count: int) -> None:
         for seed in seeds(20_000, count):
             assert_traces_agree(fork, seed)
+            assert_access_lists_agree(fork, seed)
 
 
 def test_transaction_gas_cap_matches_eels() -> None:

@@ -15,7 +15,6 @@ from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.errors import CallReverted, InvalidTransaction, OutOfTime
 from flashblocks.execution.evm import backend
 from flashblocks.execution.primitives.header import Header
-from flashblocks.execution.rpc.access_list import create_access_list
 from flashblocks.execution.rpc.arguments import (
     LATEST,
     PENDING,
@@ -96,7 +95,9 @@ class RpcCalls:
     async def create_access_list(self, message: Any, block: Any = None, state_overrides: Any = None) -> dict[str, Any]:
         """eth_createAccessList: return the state that a message touches, and its gas use with that access list."""
         header, state = await self._view.state(block, LATEST if CALLER.get().is_public else PENDING)
-        await asyncio.to_thread(backend.load_interpreter)  # loading must not count against the call's timeout
+        await load_interpreter()
+        from flashblocks.execution.rpc.access_list import create_access_list
+
         result = await self.execute(create_access_list, header, state, message, state_overrides)
         response = {"accessList": access_list_json(result.access_list), "gasUsed": quantity(result.gas_used)}
         return response if result.error is None else {**response, "error": result.error}
@@ -112,7 +113,10 @@ class RpcCalls:
         *,
         timeout_s: float | None = None,
     ) -> Any:
-        """Run `work` for a message on a block, with the caller's state and block overrides, and return its result."""
+        """Run `work` for a message on a block, with the caller's state and block overrides, and return its result.
+
+        With its own `timeout_s`, it always runs in a thread.
+        """
         hashes = self._view.block_hashes(header)
 
         def run(deadline: float, clock: Callable[[], float]) -> Any:
@@ -129,7 +133,7 @@ class RpcCalls:
             return work(self._view.spec, call_header, state, **arguments, **more)
 
         clock = self._inline_clock
-        is_plain = work in (call, estimate_gas) and state_overrides is None
+        is_plain = timeout_s is None and state_overrides is None
         try:
             if clock is not None and is_plain and self._executor.is_idle and CALLER.get().is_local:
                 with suppress(OutOfTime):
@@ -137,6 +141,12 @@ class RpcCalls:
             return await run_with_timeout(self._executor, timeout_s or self._limits.call_s_max, run)
         except InvalidTransaction as error:
             raise RpcError(SERVER_ERROR, str(error)) from None
+
+
+async def load_interpreter() -> None:
+    """Import py-evm in a thread unless it is loaded, so that it counts against no call's timeout."""
+    if not backend.load_interpreter.cache_info().currsize:
+        await asyncio.to_thread(backend.load_interpreter)
 
 
 async def run_with_timeout[T](

@@ -4,21 +4,19 @@ Tracing runs in worker threads. The operator's limits on time and size apply to 
 `timeout` to each traced transaction. The first request takes a second longer, while py-evm is imported.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import orjson
 
 from flashblocks.actors.execution.rpc.call_executor import CallExecutor
-from flashblocks.actors.execution.rpc.calls import RpcCalls, run_with_timeout, timeout_error
+from flashblocks.actors.execution.rpc.calls import RpcCalls, load_interpreter, run_with_timeout, timeout_error
 from flashblocks.actors.execution.rpc.view import ChainView
 from flashblocks.actors.links.jsonrpc.limits import CallLimits
 from flashblocks.actors.links.jsonrpc.response_budget import CLAIM_FACTOR, Allowance, claim_room
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.chain_spec import ChainSpec
-from flashblocks.execution.evm import backend
 from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.post_exec import block_refunds
 from flashblocks.execution.primitives.transaction import Transaction
@@ -112,7 +110,7 @@ class RpcDebugTrace:
         shape: Callable[[list[Any]], Any],
     ) -> Any:
         opened = await self._block_opener(block)
-        await asyncio.to_thread(backend.load_interpreter)
+        await load_interpreter()
         size_bytes_max = self._limits.answer_size_bytes_max
         if len(transactions) - first > 1:
             size_bytes_max = min(BLOCK_TRACE_SIZE_FACTOR * size_bytes_max, self._limits.block_answer_size_bytes_max)
@@ -170,7 +168,7 @@ class RpcDebugTrace:
             found = await self._view.find_state_block(parse_block_id(block))
             assert found is not None, "the block exists, because its state was found"
             header, state = found.header, await self._state_before(found, to_int(index, "txIndex"))
-        await asyncio.to_thread(backend.load_interpreter)
+        await load_interpreter()
         allowance = Allowance(self._limits.answer_size_bytes_max)
 
         def work(spec: ChainSpec, call_header: Header, call_state: WorldState, **call: Any) -> Any:

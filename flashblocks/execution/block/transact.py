@@ -181,7 +181,7 @@ def _apply_signed(
     if rules.isthmus:
         state.credit(OPERATOR_FEE_VAULT, operator)
     _delete_dead_accounts(state, result)
-    outcome = _build_outcome(result, _created_address(tx, nonce), gas_used, price, data_fee)
+    outcome = _build_outcome(result, created_address(tx, nonce), gas_used, price, data_fee)
     outcome.gas_refund = gas_refund
     outcome.max_gas_used = _unrefunded_gas(tx, result, rules.isthmus)
     return outcome
@@ -205,10 +205,10 @@ def _apply_deposit(state: BlockState, tx: Transaction) -> TransactionOutcome:
     except CallCannotStart as error:
         state.revert(checkpoint)
         state.increment_nonce(sender)
-        return TransactionOutcome(False, tx.gas_limit, (), b"", str(error), _created_address(tx, nonce), 0, 0, nonce)
+        return TransactionOutcome(False, tx.gas_limit, (), b"", str(error), created_address(tx, nonce), 0, 0, nonce)
     gas_used = _charged_gas(tx, result, 0, isthmus)
     _delete_dead_accounts(state, result)
-    return _build_outcome(result, _created_address(tx, nonce), gas_used, 0, 0, nonce)
+    return _build_outcome(result, created_address(tx, nonce), gas_used, 0, 0, nonce)
 
 
 def apply_without_fees(
@@ -230,13 +230,14 @@ def apply_without_fees(
     refund = sum(_apply_authorization(state, authorization) for authorization in tx.authorization_list)
     result = _execute(state, tx, sender, nonce, gas_price)
     outcome = _build_outcome(
-        result, _created_address(tx, nonce), _charged_gas(tx, result, refund, isthmus), gas_price, 0
+        result, created_address(tx, nonce), _charged_gas(tx, result, refund, isthmus), gas_price, 0
     )
     outcome.max_gas_used = _unrefunded_gas(tx, result, isthmus)
     return outcome
 
 
-def _created_address(tx: Transaction, nonce: int) -> bytes | None:
+def created_address(tx: Transaction, nonce: int) -> bytes | None:
+    """Return the address of the contract that a transaction creates with this nonce, or None for a call."""
     if tx.to is not None:
         return None
     return keccak256(encode([tx.sender, minimal_bytes(nonce)]))[12:]
@@ -294,7 +295,7 @@ def _transfer(state: BlockState, sender: bytes, to: bytes, value: int, gas: int)
 
 
 def _create(state: BlockState, tx: Transaction, nonce: int, price: int, gas: int) -> EvmResult:
-    address = _created_address(tx, nonce)
+    address = created_address(tx, nonce)
     assert address is not None
     state.warm.add(address)
     if state.has_code_or_nonce(address):  # EIP-684: all gas is used, nothing is created
@@ -302,13 +303,20 @@ def _create(state: BlockState, tx: Transaction, nonce: int, price: int, gas: int
     return backend.run(state, EvmCall(gas, price, tx.sender, address, tx.value, tx.data, address, is_create=True))
 
 
+def valid_authority(state: BlockState, authorization: Authorization) -> bytes | None:
+    """Return the signer of an EIP-7702 authorization, or None if it is invalid whatever that account's state."""
+    if authorization.chain_id not in (0, state.environment.chain_id) or authorization.nonce >= UINT64_END - 1:
+        return None
+    try:
+        return authorization.authority()
+    except InvalidTransaction:
+        return None
+
+
 def _apply_authorization(state: BlockState, authorization: Authorization) -> int:
     """Install one EIP-7702 delegation, or skip it if it is invalid. Return the gas refund."""
-    if authorization.chain_id not in (0, state.environment.chain_id) or authorization.nonce >= UINT64_END - 1:
-        return 0
-    try:
-        authority = authorization.authority()
-    except InvalidTransaction:
+    authority = valid_authority(state, authorization)
+    if authority is None:
         return 0
     state.mark_address_warm(authority)
     record = state.record(authority)

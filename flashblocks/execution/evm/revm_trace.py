@@ -45,6 +45,14 @@ _COUNT = Struct("<I")
 _number = int.from_bytes
 
 
+class InstructionFailed(VMError):  # type: ignore[misc]
+    """The error of a call that ended at a failed instruction, which is `step`."""
+
+    def __init__(self, text: str, step: FailedStep) -> None:
+        super().__init__(text)
+        self.step = step
+
+
 def replay_trace(trace: bytes, state: BlockState) -> bool:
     """Invoke the hooks of the state's tracer for each event. Return False if revm has discarded the trace.
 
@@ -52,7 +60,7 @@ def replay_trace(trace: bytes, state: BlockState) -> bool:
     """
     if trace == bytes((DISCARDED,)):
         return False
-    if state.tracer.revm_details & TRACE_ACCESSES:
+    if state.tracer.revm_details == TRACE_ACCESSES:
         on_access = state.tracer.on_access
         for kind, account, slot in _ACCESS_RECORD.iter_unpack(trace):
             on_access(kind, account, _number(slot))
@@ -94,10 +102,15 @@ def _replay_calls(trace: bytes, state: BlockState) -> None:
             *fields, size = _FAILURE_RECORD.unpack_from(trace, at)
             at += _FAILURE_RECORD.size + size
             words = [_number(trace[offset : offset + 32]) for offset in range(at - 32, at - size - 1, -32)]
-            error = VMError(failure_text(frame_class(state), FailedStep._make((*fields, words))))
-        else:
+            step = FailedStep._make((*fields, words))
+            error = InstructionFailed(failure_text(frame_class(state), step), step)
+        elif event == SUBCALL_LOGS:
             tracer.on_subcall_logs(_COUNT.unpack_from(trace, at)[0])
             at += _COUNT.size
+        else:  # an access begins with its opcode
+            kind, account, slot = _ACCESS_RECORD.unpack_from(trace, at - 1)
+            at += _ACCESS_RECORD.size - 1
+            tracer.on_access(kind, account, _number(slot))
 
 
 def _call_error(outcome: int, output: bytes) -> VMError:

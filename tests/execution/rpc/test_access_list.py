@@ -2,11 +2,18 @@
 
 from typing import Any
 
+import pytest
+
+from flashblocks.execution.accounts import TEST_ACCOUNTS
+from flashblocks.execution.evm import backend
 from flashblocks.execution.evm.assembler import assemble
 from flashblocks.execution.rpc.access_list import create_access_list
 from flashblocks.execution.rpc.calls import call
 from flashblocks.execution.state.code import Code
 from flashblocks.execution.state.world import Account
+from tests.support.transactions import sign_authorization
+
+pytestmark = pytest.mark.usefixtures("each_engine")
 
 OUTER, INNER, READER, SENDER = (bytes([0x61 + n]) * 20 for n in range(4))
 
@@ -66,3 +73,32 @@ def test_lists_accesses_of_contract_creation(new_chain: Any) -> None:
     places = dict(result.access_list)
     assert places.pop(INNER) == ()
     assert list(places.values()) == [(4,)]  # the slots of the contract being created
+
+
+def test_uses_the_interpreter_only_without_revm(new_chain: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    interpreted = []
+    interpret = backend._interpret
+    monkeypatch.setattr(backend, "_interpret", lambda *arguments: interpreted.append(1) or interpret(*arguments))
+    chain = chain_with_code(new_chain, OUTER_CODE)
+    create_access_list(chain.spec, chain.head, chain.state, sender=SENDER, to=OUTER)
+    assert bool(interpreted) == (backend.selected_module() is None)
+
+
+@pytest.mark.parametrize(("opcode", "owner"), [("staticcall", INNER), ("delegatecall", OUTER)])
+def test_lists_cold_slots_for_which_a_call_lacks_gas(new_chain: Any, opcode: str, owner: bytes) -> None:
+    """This is what EIP-2930 is for: with the list, the call succeeds."""
+    chain = chain_with_code(new_chain, assemble(f"push0 push0 push0 push0 0x{INNER.hex()} 1000 {opcode}"))
+    result = create_access_list(chain.spec, chain.head, chain.state, sender=SENDER, to=OUTER)
+    assert dict(result.access_list) == {INNER: ()} | {owner: (5, 6)}
+
+
+def test_lists_only_the_accounts_that_instructions_name(new_chain: Any) -> None:
+    """As in geth, the fee recipient is listed, but no new contract, authority or target of a delegation."""
+    authority = TEST_ACCOUNTS[1]
+    call_authority = f"push0 push0 push0 push0 0x{authority.address.hex()} gas staticcall"
+    chain = chain_with_code(new_chain, assemble(f"push0 push0 push0 create coinbase balance {call_authority}"))
+    delegation = sign_authorization(authority.private_key, 0, READER, 0)
+    result = create_access_list(
+        chain.spec, chain.head, chain.state, sender=SENDER, to=OUTER, authorization_list=[delegation]
+    )
+    assert result.access_list == ((chain.head.fee_recipient, ()),)

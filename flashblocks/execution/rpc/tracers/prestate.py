@@ -8,6 +8,7 @@ import orjson
 from flashblocks.execution.block.fees import BASE_FEE_VAULT
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.evm import opcodes as op
+from flashblocks.execution.evm.accesses import instruction_access
 from flashblocks.execution.evm.opcode_failure import OpcodeFailure
 from flashblocks.execution.evm.traced_frame import TRACE_ACCESSES, TracedFrame, Tracer
 from flashblocks.execution.primitives.keccak import keccak256
@@ -21,9 +22,6 @@ from flashblocks.wire.hexadecimal import data, quantity
 
 ACCOUNT_SIZE_BYTES = 250  # JSON size of an account, excluding its code
 SLOT_SIZE_BYTES = 140
-
-_ADDRESS_ON_TOP_OPCODES = frozenset({op.EXTCODECOPY, op.EXTCODEHASH, op.EXTCODESIZE, op.BALANCE, op.SELFDESTRUCT})
-_CALLS = frozenset({op.CALL, op.CALLCODE, op.DELEGATECALL, op.STATICCALL})
 
 
 class PrestateConfig(msgspec.Struct, frozen=True):
@@ -103,15 +101,8 @@ class PrestateTracer(Tracer):
     def on_step(self, frame: TracedFrame, pc: int, opcode: int) -> None:
         """Record the account or slot that the interpreter's instruction is about to access."""
         self._recorded_in_step.clear()
-        stack = frame.stack_words
-        if not stack:
-            return
-        if opcode in (op.SLOAD, op.SSTORE):
-            self.on_access(op.SLOAD, frame.msg.storage_address, stack[-1])
-        elif opcode in _ADDRESS_ON_TOP_OPCODES:
-            self.on_access(op.BALANCE, _address(stack[-1]))
-        elif opcode in _CALLS and len(stack) > 4:
-            self.on_access(op.CALL, _address(stack[-2]))
+        if access := instruction_access(opcode, frame.stack_words, frame.msg.storage_address):
+            self.on_access(*access)
 
     def _record_slot(self, account: bytes, slot: int) -> None:
         slots = self._slots.setdefault(account, {})
@@ -182,10 +173,6 @@ class PrestateTracer(Tracer):
             fields |= self._code_json(new[2])
         written = {_word(slot): _word(value) for slot, value in slots.items() if value}
         return {**fields, "storage": written} if written else fields
-
-
-def _address(word: int) -> bytes:
-    return word.to_bytes(32, "big")[12:]
 
 
 def _word(value: int) -> str:

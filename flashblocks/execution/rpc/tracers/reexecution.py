@@ -95,14 +95,14 @@ def trace_call(
         block_hashes=block_hashes,
         deadline=deadline,
         clock=clock,
-        journal=lambda base, environment: _TracedState(base, environment, tracer, tx),
+        journal=lambda base, environment: TracedState(base, environment, tracer, tx),
         **message,
     )
     tracer.on_tx_end(result.gas_used, result.error is None)
     return tracer.result()
 
 
-class _TracedState(BlockState):
+class TracedState(BlockState):
     """A block state that traces its single call, starting after the caller's overrides are applied."""
 
     def __init__(self, base: WorldState, environment: Environment, tracer: Tracer, tx: Transaction) -> None:
