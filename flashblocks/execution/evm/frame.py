@@ -6,6 +6,7 @@ interpreter avoid that cost.
 
 import sys
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any
 
 import eth_hash.auto
@@ -205,13 +206,10 @@ class Frame(PragueComputation):  # type: ignore[misc]
         self.beneficiaries: list[bytes] = []
         self.contracts_created: list[bytes] = []
 
-    @property
+    @cached_property
     def code(self) -> AnalysedCodeStream:
         """The code stream, created only when a py-evm opcode needs it."""
-        stream = self.__dict__.get("_code_stream")
-        if stream is None:
-            stream = self.__dict__["_code_stream"] = AnalysedCodeStream(self.msg.code)
-        return stream  # type: ignore[no-any-return]
+        return AnalysedCodeStream(self.msg.code)
 
     @property
     def refund(self) -> int:

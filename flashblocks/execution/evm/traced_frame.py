@@ -16,7 +16,7 @@ from flashblocks.execution.evm.opcode_failure import OpcodeFailure, PreStepState
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.state.block_state import BlockState
 
-# What revm can record (`engine/src/trace.rs`): the accesses, or any of the others.
+# What revm can record (`engine/src/trace.rs`). The accesses omit those of failed instructions.
 TRACE_TOP_CALL = 2
 TRACE_SUBCALLS = 8
 TRACE_LOGS = 16
@@ -143,7 +143,7 @@ class TracedFrame(Frame):
             pre_step = PreStepState(before, len(stack), stack[-7:], len(self._memory._bytes), len(self.state.undo))
             tracer.on_step(self, pc, opcode)
             try:
-                self._step(opcode, pc + 1)
+                self._step(opcode, pc + 1, stack)
             except Halt:
                 tracer.on_step_end(self, opcode, before - meter.gas_remaining, None)
                 return
@@ -162,25 +162,24 @@ class TracedFrame(Frame):
                 steps_until_check = DEADLINE_CHECK_STEPS
                 self.state.check_deadline()
 
-    def _step(self, opcode: int, next_pc: int) -> None:
-        message = self.msg
-        state = self.state
-        stack = self.stack_words
-        self.code.program_counter = next_pc
+    def _step(self, opcode: int, next_pc: int, stack: list[int]) -> None:
         if opcode == op.SELFDESTRUCT and stack:
+            contract = self.msg.storage_address
             beneficiary = stack[-1].to_bytes(32, "big")[12:]
-            balance = state.get_balance(message.storage_address)
+            balance = self.state.get_balance(contract)
             try:
                 run_py_evm_opcode(self, opcode, next_pc, stack)
             except Halt:
-                self.tracer.on_enter(opcode, message.storage_address, beneficiary, b"", 0, balance)
+                self.tracer.on_enter(opcode, contract, beneficiary, b"", 0, balance)
                 self.tracer.on_exit(0, b"", None)
                 raise
         arguments = stack[-3:]
         run_py_evm_opcode(self, opcode, next_pc, stack)
         if len(stack) > STACK_LIMIT_WORDS:
             raise FullStack("stack limit reached")
-        if op.LOG0 <= opcode <= op.LOG4:
+        if opcode < op.LOG0:
+            return
+        if opcode <= op.LOG4:
             self.tracer.on_log(*self._log_entries[-1])
         elif opcode in (op.CREATE, op.CREATE2) and self.child_gas is None:
             self._trace_aborted_create(opcode, *arguments)

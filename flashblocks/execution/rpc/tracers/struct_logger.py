@@ -13,6 +13,9 @@ from flashblocks.execution.evm.traced_frame import TracedFrame, Tracer
 from flashblocks.execution.rpc.tracers.size_budget import TraceSizeBudget
 from flashblocks.wire.hexadecimal import data
 
+_OPCODE_NAMES = tuple(map(opcode_name, range(256)))
+_encode = msgspec.json.Encoder().encode
+
 
 class StructLoggerConfig(msgspec.Struct, frozen=True):
     """Which fields the struct logger records. `limit` caps the number of instructions; 0 means no limit."""
@@ -24,6 +27,22 @@ class StructLoggerConfig(msgspec.Struct, frozen=True):
     limit: int = 0
 
 
+class _Step(msgspec.Struct, rename="camel", omit_defaults=True, gc=False):
+    """An entry of `structLogs`."""
+
+    pc: int
+    op: str
+    gas: int
+    gas_cost: int
+    depth: int
+    refund: int = 0
+    stack: list[str] | None = None
+    memory: list[str] | None = None
+    return_data: str | None = None
+    storage: dict[str, str] | None = None
+    error: str | None = None
+
+
 class StructLogger(Tracer):
     """A tracer that encodes each instruction as JSON immediately, which needs a tenth of the memory of objects."""
 
@@ -33,7 +52,7 @@ class StructLogger(Tracer):
         self._config = config
         self._budget = budget
         self._encoded_steps: list[bytes] = []
-        self._open_steps: list[tuple[int, dict[str, Any]] | None] = []
+        self._open_steps: list[tuple[int, _Step] | None] = []
         self._storage: dict[bytes, dict[str, str]] = {}
         self._frames: list[TracedFrame] = []
         self._ancestor_refunds = self._depth = 0
@@ -56,30 +75,24 @@ class StructLogger(Tracer):
         if config.limit and len(self._encoded_steps) >= config.limit:
             self._open_steps.append(None)
             return
-        entry: dict[str, Any] = {
-            "pc": pc,
-            "op": opcode_name(opcode),
-            "gas": frame._gas_meter.gas_remaining,
-            "gasCost": 0,
-            "depth": frame.msg.depth + 1,
-        }
-        self._set_refund(entry, frame)
+        entry = _Step(pc, _OPCODE_NAMES[opcode], frame._gas_meter.gas_remaining, 0, frame.msg.depth + 1)
+        entry.refund = self._refund(frame)
         stack = frame.stack_words
         if config.stack:
-            entry["stack"] = [hex(word) for word in stack]
+            entry.stack = list(map(hex, stack))
         memory = frame._memory._bytes
         if config.memory and memory:
             self._budget.consume(len(memory))
-            entry["memory"] = [data(memory[at : at + 32]) for at in range(0, len(memory), 32)]
+            entry.memory = [data(memory[at : at + 32]) for at in range(0, len(memory), 32)]
         if config.return_data and frame.return_data:
-            entry["returnData"] = data(frame.return_data)
+            entry.return_data = data(frame.return_data)
         if config.storage and ((opcode == op.SLOAD and stack) or (opcode == op.SSTORE and len(stack) > 1)):
             contract = frame.msg.storage_address
             slot = stack[-1]
             value = stack[-2] if opcode == op.SSTORE else frame.state.get_storage(contract, slot)
             known = self._storage.setdefault(contract, {})
             known[_word(slot)] = _word(value)
-            entry["storage"] = dict(known)
+            entry.storage = dict(known)
         self._open_steps.append((len(self._encoded_steps), entry))
         self._encoded_steps.append(b"")
 
@@ -89,13 +102,12 @@ class StructLogger(Tracer):
         if running is None:
             return
         at, entry = running
-        entry["gasCost"] = cost
+        entry.gas_cost = cost
         if opcode == op.SSTORE:  # geth counts the refund with the gas cost, before execution
-            self._set_refund(entry, frame)
+            entry.refund = self._refund(frame)
         if failure is not None and not failure.started:
-            entry["error"] = failure.text
-        # Copy the result: orjson trims it from a much larger buffer, which would leave the heap fragmented.
-        self._encoded_steps[at] = written = bytes(memoryview(orjson.dumps(entry)))
+            entry.error = failure.text
+        self._encoded_steps[at] = written = _encode(entry)
         self._budget.consume(len(written) + 1)
 
     def on_tx_end(self, gas_used: int, success: bool) -> None:
@@ -112,18 +124,14 @@ class StructLogger(Tracer):
             "structLogs": orjson.Fragment(b"[" + b",".join(self._encoded_steps) + b"]"),
         }
 
-    def _set_refund(self, entry: dict[str, Any], frame: TracedFrame) -> None:
-        """Set the entry's transaction-wide refund counter, unless it is 0. Each frame holds only its own share."""
+    def _refund(self, frame: TracedFrame) -> int:
+        """Return the transaction-wide refund counter. Each frame holds only its own share."""
         depth = frame.msg.depth
         frames = self._frames
         if len(frames) != depth + 1 or frames[-1] is not frame:
             frames[depth:] = [frame]
             self._ancestor_refunds = sum(ancestor._gas_meter.gas_refunded for ancestor in frames[:-1])
-        refunded = self._ancestor_refunds + frame._gas_meter.gas_refunded
-        if refunded:
-            entry["refund"] = refunded
-        else:
-            entry.pop("refund", None)
+        return self._ancestor_refunds + frame._gas_meter.gas_refunded
 
 
 def _word(value: int) -> str:
