@@ -5,8 +5,7 @@ Execution clients and the rpc-node share these handlers. Their chain views decid
 
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any
 
 from flashblocks.actors.execution.rpc.formatting import (
@@ -22,6 +21,7 @@ from flashblocks.actors.links.jsonrpc.limits import ANSWER_SIZE_BYTES_DEFAULT
 from flashblocks.actors.links.jsonrpc.response_budget import Allowance, claim_room
 from flashblocks.actors.links.jsonrpc.server import Method
 from flashblocks.execution.block.fees import next_base_fee
+from flashblocks.execution.chain.flashblock_executor import run_to_completion
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.arguments import (
@@ -40,8 +40,7 @@ from flashblocks.execution.rpc.fee_history import (
     FEE_HISTORY_BLOCKS_MAX,
     TIP_WEI_DEFAULT,
     TIP_WEI_MAX,
-    BlockFees,
-    fee_history,
+    FeeHistory,
     read_percentiles,
     suggested_tip,
 )
@@ -65,8 +64,8 @@ from flashblocks.wire.jsonrpc import INVALID_PARAMS, LIMIT_EXCEEDED, RESPONSE_TO
 from flashblocks.wire.sizes import BLOCK_JSON_BYTES_MAX
 
 HASHED_BYTES_MAX = 128 * 1024
-FEES_CACHED_MAX = 2 * FEE_HISTORY_BLOCKS_MAX
 FEE_JSON_BYTES = 14  # about, of one value
+INLINE_PROOF_KEYS_MAX = 4  # queueing would take longer than such a proof
 LOGS_MAX = 20_000  # in a range of several blocks
 LOGS_S_MAX = 5.0
 
@@ -104,7 +103,7 @@ class RpcReads:
         self._pooled_transaction = pooled_transaction
         self._overload_tip = overload_tip
         self._cached_tip = (b"", 0)
-        self._cached_fees = lru_cache(FEES_CACHED_MAX)(self._load_fees)
+        self.fees = FeeHistory(view.spec, view.chain.block)
 
     def methods(self) -> dict[str, Method]:
         """Return the handlers by RPC method name."""
@@ -254,28 +253,14 @@ class RpcReads:
         if wanted == 0:
             return {"oldestBlock": "0x0", "gasUsedRatio": None}
         first = max(self._view.chain.earliest_number, found.number - min(max(wanted, 1), FEE_HISTORY_BLOCKS_MAX) + 1)
-        if first == found.number and found.transaction_count <= INLINE_TRANSACTIONS_MAX:
-            return fee_history(self._view.spec, [BlockFees.of(found, values)])  # as clients ask before each transaction
-        earlier, last = range(first, found.number), self._reference(found)
+        length = max(1, found.number - first + 1)
+        steps = self.fees.steps(self._reference(found), length, values)
+        if length == 1 and found.transaction_count <= INLINE_TRANSACTIONS_MAX:
+            return run_to_completion(steps)  # as clients ask before each transaction
         del found
-        claim_room((len(earlier) + 1) * (len(values) + 4) * FEE_JSON_BYTES)
-
-        def steps() -> Steps[dict[str, Any]]:
-            fees: list[BlockFees] = []
-            for number in earlier:
-                with suppress(LookupError):  # it has been pruned meanwhile
-                    fees.append(self._cached_fees(self._view.chain.canonical_hash(number), values))
-                yield None
-            return fee_history(self._view.spec, [*fees, BlockFees.of(last(), values)])
-
-        result: dict[str, Any] = await self._run(steps())
+        claim_room(length * (len(values) + 4) * FEE_JSON_BYTES)
+        result: dict[str, Any] = await self._run(steps)
         return result
-
-    def _load_fees(self, block_hash: bytes | None, percentiles: tuple[float, ...]) -> BlockFees:
-        block = None if block_hash is None else self._view.chain.block(block_hash)
-        if block is None:
-            raise LookupError
-        return BlockFees.of(block, percentiles)
 
     def _reference(self, block: RpcBlock) -> Callable[[], RpcBlock]:
         """Return a function that returns the block. A read that waits in a queue must not keep one from the disk."""
@@ -447,7 +432,8 @@ class RpcReads:
         if found is None:
             raise RpcError(SERVER_ERROR, "header not found")
         state = await self._view.state_after(found)
-        return dict(await self._run(as_single_step(lambda: account_proof(state, owner, requested))))
+        steps = as_single_step(lambda: account_proof(state, owner, requested))
+        return run_to_completion(steps) if len(requested) <= INLINE_PROOF_KEYS_MAX else dict(await self._run(steps))
 
     # Logs
 

@@ -1,18 +1,26 @@
 """Fee suggestions: eth_feeHistory, and the priority fee needed for inclusion in the next block."""
 
-from collections.abc import Sequence
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
+from itertools import accumulate
 from typing import Any, NamedTuple
 
 from flashblocks.execution.block.fees import next_base_fee
+from flashblocks.execution.chain.flashblock_executor import Steps
 from flashblocks.execution.chain_spec import ChainSpec
-from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.rpc.serialization import RpcBlock
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.hexadecimal import WireError, quantity
 
 FEE_HISTORY_BLOCKS_MAX = 1_024
+FEES_CACHED_MAX = 2 * FEE_HISTORY_BLOCKS_MAX
+TIPS_CACHED_MAX = 64
+"""Of a block with more distinct tips, only those at a request's percentiles are cached."""
 PERCENTILES_MAX = 100
 TIP_WEI_DEFAULT = 1_000_000  # op-geth's minimum suggestion (MinSuggestedPriorityFee)
 TIP_WEI_MAX = 500 * 10**9
+
+type Percentiles = tuple[float, ...]
 
 
 def read_percentiles(value: Any) -> list[float]:
@@ -32,57 +40,113 @@ def read_percentiles(value: Any) -> list[float]:
 
 
 class BlockFees(NamedTuple):
-    """What a fee history needs of one block: its header, and the tip at each of the requested percentiles."""
+    """What a fee history needs of one block. Its fees are QUANTITYs."""
 
-    header: Header
-    rewards: list[int]
+    parent_hash: bytes
+    base_fee: str
+    gas_used_ratio: float
+    blob_gas_used_ratio: float
+    tips: list[str]
+    """The distinct tips, cheapest first. Deposits pay none and are excluded."""
+    cumulative_gas: tuple[int, ...]
+    """For each tip, the gas that paid at most as much."""
 
     @staticmethod
-    def of(block: RpcBlock, percentiles: Sequence[float]) -> BlockFees:
-        """Reduce a block."""
-        return BlockFees(block.header, _rewards(block, percentiles) if percentiles else [])
+    def of(block: RpcBlock, *, with_tips: bool = True) -> BlockFees:
+        """Reduce a block. Only its tips require decoding its transactions."""
+        header = block.header
+        base_fee = header.base_fee_per_gas
+        gas_by_tip: dict[int, int] = {}
+        if with_tips:
+            for tx, receipt in zip(block.transactions, block.receipts, strict=True):
+                if tx.is_signed:
+                    tip = tx.effective_gas_price(base_fee) - base_fee
+                    gas_by_tip[tip] = gas_by_tip.get(tip, 0) + receipt.gas_used
+        tips = sorted(gas_by_tip)
+        return BlockFees(
+            header.parent_hash,
+            quantity(base_fee),
+            header.gas_used / header.gas_limit,
+            header.blob_gas_used / header.gas_limit,
+            list(map(quantity, tips)) or ["0x0"],
+            tuple(accumulate(gas_by_tip[tip] for tip in tips)) or (0,),
+        )
+
+    def positions(self, percentiles: Sequence[float]) -> list[int]:
+        """Return the index of the tip at each percentile of the block's gas."""
+        gas = self.cumulative_gas
+        return [bisect_left(gas, gas[-1] * percentile / 100, hi=len(gas) - 1) for percentile in percentiles]
+
+    def restricted_to(self, percentiles: Sequence[float]) -> BlockFees:
+        """Return the fees without the tips that these percentiles do not need."""
+        kept = sorted({*self.positions(percentiles), len(self.tips) - 1})
+        return self._replace(
+            tips=[self.tips[at] for at in kept], cumulative_gas=tuple(self.cumulative_gas[at] for at in kept)
+        )
 
 
-def fee_history(spec: ChainSpec, blocks: Sequence[BlockFees]) -> dict[str, Any]:
-    """Build the eth_feeHistory result for one or more consecutive `blocks`, oldest first.
+class FeeHistory:
+    """Computes eth_feeHistory from the cached fees of recent blocks. Any thread may use it.
 
-    The last base fee in the result is that of the block after them.
+    Args:
+        load: Returns the block with a hash, or None if it has been pruned.
     """
+
+    def __init__(self, spec: ChainSpec, load: Callable[[bytes], RpcBlock | None]) -> None:
+        self._spec = spec
+        self._load = load
+        # By block hash, and for fees that lack some tips, by block hash and percentiles.
+        self._cache = BoundedDict[bytes | tuple[bytes, Percentiles], BlockFees](FEES_CACHED_MAX)
+
+    def add(self, block: RpcBlock) -> None:
+        """Cache the fees of a new block, if that is cheap, so that no request needs to load it again."""
+        if block.transaction_count <= TIPS_CACHED_MAX:
+            self._cache[block.hash] = BlockFees.of(block)
+
+    def steps(self, newest: Callable[[], RpcBlock], count: int, percentiles: Percentiles) -> Steps[dict[str, Any]]:
+        """Return the history of `count` blocks up to the newest, or of fewer if the others have been pruned."""
+        block = newest()
+        header = block.header
+        history = [BlockFees.of(block, with_tips=bool(percentiles))]
+        del block
+        cached = self._cache.get
+        for _ in range(count - 1):
+            block_hash = history[-1].parent_hash
+            fees = cached(block_hash) or cached((block_hash, percentiles))
+            if fees is None:
+                yield None
+                if (fees := self._load_fees(block_hash, percentiles)) is None:
+                    break
+            history.append(fees)
+        history.reverse()
+        return _history_json(history, header.number, next_base_fee(self._spec, header), percentiles)
+
+    def _load_fees(self, block_hash: bytes, percentiles: Percentiles) -> BlockFees | None:
+        if (block := self._load(block_hash)) is None:
+            return None
+        fees = BlockFees.of(block, with_tips=bool(percentiles))
+        if percentiles and len(fees.tips) <= TIPS_CACHED_MAX:
+            self._cache[block_hash] = fees
+        else:
+            fees = self._cache[block_hash, percentiles] = fees.restricted_to(percentiles)
+        return fees
+
+
+def _history_json(blocks: list[BlockFees], newest: int, next_fee: int, percentiles: Percentiles) -> dict[str, Any]:
+    _, base_fees, gas_used_ratios, blob_gas_used_ratios, _, _ = zip(*blocks, strict=True)
     response: dict[str, Any] = {
-        "oldestBlock": quantity(blocks[0].header.number),
-        "baseFeePerGas": [
-            *(quantity(block.header.base_fee_per_gas) for block in blocks),
-            quantity(next_base_fee(spec, blocks[-1].header)),
-        ],
-        "gasUsedRatio": [block.header.gas_used / block.header.gas_limit for block in blocks],
+        "oldestBlock": quantity(newest - len(blocks) + 1),
+        "baseFeePerGas": [*base_fees, quantity(next_fee)],
+        "gasUsedRatio": list(gas_used_ratios),
         "baseFeePerBlobGas": ["0x1"] * (len(blocks) + 1),
-        "blobGasUsedRatio": [block.header.blob_gas_used / block.header.gas_limit for block in blocks],
+        "blobGasUsedRatio": list(blob_gas_used_ratios),
     }
-    if blocks[0].rewards:
-        response["reward"] = [[quantity(tip) for tip in block.rewards] for block in blocks]
+    if count := len(percentiles):
+        response["reward"] = [
+            fees.tips * count if len(fees.tips) == 1 else [fees.tips[at] for at in fees.positions(percentiles)]
+            for fees in blocks
+        ]
     return response
-
-
-def _rewards(block: RpcBlock, percentiles: Sequence[float]) -> list[int]:
-    """Return the tip at each percentile of the block's gas, cheapest first. Deposits pay none and are excluded."""
-    base_fee = block.header.base_fee_per_gas
-    paid = sorted(
-        (tx.effective_gas_price(base_fee) - base_fee, receipt.gas_used)
-        for tx, receipt in zip(block.transactions, block.receipts, strict=True)
-        if tx.is_signed
-    )
-    if not paid:
-        return [0] * len(percentiles)
-    total = sum(gas for _, gas in paid)
-    rewards = []
-    position = 0
-    seen = paid[0][1]
-    for percentile in percentiles:
-        while seen < total * percentile / 100 and position < len(paid) - 1:
-            position += 1
-            seen += paid[position][1]
-        rewards.append(paid[position][0])
-    return rewards
 
 
 def suggested_tip(block: RpcBlock) -> int:
