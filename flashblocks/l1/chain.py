@@ -77,6 +77,10 @@ class L1Block(msgspec.Struct, frozen=True):
         """The number of transactions in the block."""
         return len(self.transactions)
 
+    def body_slice(self, first: int, end: int | None) -> tuple[tuple[Transaction, ...], tuple[Receipt, ...]]:
+        """Return the transactions and receipts from `first` to `end` (exclusive)."""
+        return self.transactions[first:end], self.receipts[first:end]
+
     @property
     def log_counts(self) -> list[int]:
         """The number of logs of each transaction."""

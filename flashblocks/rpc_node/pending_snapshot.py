@@ -83,6 +83,10 @@ class PendingSnapshot:
             self._listing = BlockSummary.from_transactions(self.header, self.transactions)
         return self._listing
 
+    def body_slice(self, first: int, end: int | None) -> tuple[tuple[Transaction, ...], tuple[Receipt, ...]]:
+        """Return the transactions and receipts from `first` to `end` (exclusive)."""
+        return self.transactions[first:end], self.receipts[first:end]
+
     def find(self, tx_hash: bytes) -> int | None:
         """Return the position of a transaction in the block, or None."""
         position = self._positions.get(tx_hash)

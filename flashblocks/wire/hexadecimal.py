@@ -15,9 +15,8 @@ class WireError(ValueError):
     """A peer sent malformed data. The message names the field and the problem."""
 
 
-def quantity(value: int) -> str:
-    """Encode a non-negative integer as a QUANTITY, without leading zeros; 0 is "0x0"."""
-    return hex(value)
+quantity = hex
+"""Encode a non-negative integer as a QUANTITY, without leading zeros; 0 is "0x0"."""
 
 
 def data(value: bytes) -> str:

@@ -36,7 +36,7 @@ async def format_block[T](run: StepRunner, block: RpcBlock, size_bytes: int, ste
 
 def format_receipt(block: RpcBlock, index: int) -> dict[str, Any]:
     """Return the receipt of a block's transaction. Raises NoRoomError."""
-    claim_room(logs_json_bytes_min(LogTotals.of(block.receipts[index].logs)))
+    claim_room(logs_json_bytes_min(LogTotals.of_receipts(block.body_slice(index, index + 1)[1])))
     return receipt_json(block, index)
 
 

@@ -4,6 +4,7 @@ Most blocks are never decoded: a follower's builder only stores them, and most q
 header. A decoded transaction with its receipt takes over a kilobyte, so older blocks evict their bodies.
 """
 
+import sys
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
@@ -11,7 +12,14 @@ from flashblocks.execution.chain.store import StoreCorrupt, StoredBlock
 from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import Block, Header
 from flashblocks.execution.primitives.keccak import keccak256
-from flashblocks.execution.primitives.receipt import LogTotals, Receipt, log_addresses, pack_receipt, unpack_receipt
+from flashblocks.execution.primitives.receipt import (
+    LogTotals,
+    Receipt,
+    log_addresses,
+    pack_receipt,
+    packed_log_count,
+    unpack_receipt,
+)
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction, set_trusted_sender
 from flashblocks.execution.state.world import StateDiff, WorldState
 from flashblocks.wire.base_time import read_millis_part
@@ -55,7 +63,9 @@ class ChainBlock:
     __slots__ = (
         "_decoded",
         "_emitters",
+        "_has_encoded_body",
         "_listing",
+        "_log_counts",
         "_log_totals",
         "_read",
         "_senders",
@@ -76,8 +86,10 @@ class ChainBlock:
         self.transaction_count = len(transactions)
         self._decoded: _DecodedBody | None = _DecodedBody(transactions, receipts)
         self._read: Callable[[bytes], EncodedBody]  # loads the body by block hash when it is not decoded
+        self._has_encoded_body = False  # whether `_read` needs no disk
         self._senders = b""  # concatenated addresses, if known: sender recovery costs more than decoding
         self._listing: BlockSummary | None = None
+        self._log_counts: list[int] | None = None
         self._log_totals: LogTotals | None = None
         self._emitters: Collection[bytes] | None = None
 
@@ -99,6 +111,7 @@ class ChainBlock:
         block.transaction_count = len(body.transactions)
         block._decoded = None
         block._read = lambda _: body
+        block._has_encoded_body = True
         block._senders = b"".join(senders)
         block._emitters = emitters
         return block
@@ -143,7 +156,22 @@ class ChainBlock:
     @property
     def log_counts(self) -> list[int]:
         """The number of logs of each transaction."""
-        return [len(receipt.logs) for receipt in self.receipts]
+        counts = self._log_counts
+        if counts is None and self._decoded is None and self._has_encoded_body:
+            counts = self._log_counts = list(map(packed_log_count, self.body().receipts))
+        elif counts is None:
+            counts = self._log_counts = [len(receipt.logs) for receipt in self.receipts]
+        return counts
+
+    def body_slice(self, first: int, end: int | None) -> tuple[tuple[Transaction, ...], tuple[Receipt, ...]]:
+        """Return the transactions and receipts from `first` to `end` (exclusive).
+
+        A block that is loaded for one receipt thus does not decode its thousands of others.
+        """
+        if self._decoded is None and self._has_encoded_body and end is not None:
+            return self._decode_slice(first, end)
+        transactions, receipts = self._decoded or self._decode()
+        return transactions[first:end], receipts[first:end]
 
     @property
     def log_totals(self) -> LogTotals:
@@ -208,21 +236,26 @@ class ChainBlock:
             self.log_addresses()
             if not self._senders and not any([tx.sender_unknown for tx in decoded.transactions]):
                 self._senders = b"".join([tx.sender for tx in decoded.transactions])
+        self._has_encoded_body = False
         self._read = read
-        self._decoded = None
+        self._decoded = self._log_counts = None
 
     def _decode(self) -> _DecodedBody:
+        decoded = self._decoded = self._decode_slice(0, sys.maxsize)
+        return decoded
+
+    def _decode_slice(self, first: int, end: int) -> _DecodedBody:
         body = self._read(self.hash)
         try:
-            transactions = tuple(map(decode_transaction, body.transactions))
-            pairs = zip(body.receipts, transactions, strict=True)
+            transactions = tuple(map(decode_transaction, body.transactions[first:end]))
+            pairs = zip(body.receipts[first:end], transactions, strict=True)
             receipts = tuple([unpack_receipt(packed, tx.hash) for packed, tx in pairs])
         except (ExecutionError, ValueError) as error:
             raise StoreCorrupt(f"stored block {self.number} does not decode: {error}") from error
-        for tx, sender in zip(transactions, _split_fixed(self._senders, ADDRESS_BYTES), strict=False):
+        senders = _split_fixed(self._senders[first * ADDRESS_BYTES : end * ADDRESS_BYTES], ADDRESS_BYTES)
+        for tx, sender in zip(transactions, senders, strict=False):
             set_trusted_sender(tx, sender)
-        decoded = self._decoded = _DecodedBody(transactions, receipts)
-        return decoded
+        return _DecodedBody(transactions, receipts)
 
 
 def _summarize(block: Block, hashes: Iterable[bytes]) -> BlockSummary:

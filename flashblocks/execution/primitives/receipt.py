@@ -48,7 +48,7 @@ class LogTotals(NamedTuple):
     @staticmethod
     def of_packed(packed: Sequence[bytes]) -> LogTotals:
         """Estimate the totals of packed receipts without decoding them. The size is somewhat too high."""
-        log_count = sum(each.count(b'"address"') for each in packed)
+        log_count = sum(map(packed_log_count, packed))
         return LogTotals(log_count, (sum(map(len, packed)) - log_count * PACKED_EMPTY_LOG_BYTES) * 3 // 4)
 
 
@@ -122,6 +122,11 @@ def unpack_receipt(packed: bytes, tx_hash: bytes) -> Receipt:
     receipt = _unpack(packed)
     bloom = bloom_bits(receipt.logs).to_bytes(256, "big") if receipt.logs else ZERO_BLOOM
     return msgspec.structs.replace(receipt, bloom=bloom, tx_hash=tx_hash)
+
+
+def packed_log_count(packed: bytes) -> int:
+    """Return the number of logs of a packed receipt, without decoding it."""
+    return packed.count(b'"address"')
 
 
 def log_addresses(packed: Iterable[bytes]) -> set[bytes]:

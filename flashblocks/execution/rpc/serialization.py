@@ -76,10 +76,13 @@ class RpcBlock(Protocol):
     def state(self) -> WorldState | None:
         """The state after the block."""
 
+    def body_slice(self, first: int, end: int | None) -> tuple[tuple[Transaction, ...], tuple[Receipt, ...]]:
+        """Return the transactions and receipts from `first` to `end` (exclusive), perhaps without decoding others."""
+
 
 def block_time_ms(block: RpcBlock) -> int | None:
     """Return a Denim block's timestamp in Unix milliseconds, or None for a block without milliseconds."""
-    return _time_ms(block.header, read_millis_part([tx.raw for tx in block.transactions[:2]]))
+    return _time_ms(block.header, read_millis_part([tx.raw for tx in block.body_slice(0, 2)[0]]))
 
 
 def _time_ms(header: Header, part_ms: int | None) -> int | None:
@@ -133,9 +136,9 @@ def block_json(block: RpcBlock, *, full: bool) -> Json:
     hashes, size_bytes, part_ms = block.listing
     listed: list[Any] = []
     if full:
-        # Another thread may evict the body meanwhile, and each access would decode it again.
-        decoded = block.transactions, block.receipts, _time_ms(block.header, part_ms)
-        listed = [_included_json(block, index, *decoded) for index in range(block.transaction_count)]
+        time_ms = _time_ms(block.header, part_ms)
+        pairs = enumerate(zip(*block.body_slice(0, None), strict=True))
+        listed = [_included_json(block, index, tx, receipt, time_ms) for index, (tx, receipt) in pairs]
     elif hashes:
         listed = ("0x" + hashes.hex(" ", HASH_BYTES).replace(" ", " 0x")).split()
     return {
@@ -161,19 +164,14 @@ def raw_block(block: RpcBlock) -> bytes:
 
 def included_transaction_json(block: RpcBlock, index: int) -> Json:
     """Serialize a block's transaction at `index`. In an open block the block hash is zeros, as in the receipt."""
-    return _included_json(block, index, block.transactions, block.receipts, block_time_ms(block))
+    (tx,), (receipt,) = block.body_slice(index, index + 1)
+    return _included_json(block, index, tx, receipt, block_time_ms(block))
 
 
-def _included_json(
-    block: RpcBlock,
-    index: int,
-    transactions: tuple[Transaction, ...],
-    receipts: tuple[Receipt, ...],
-    time_ms: int | None,
-) -> Json:
+def _included_json(block: RpcBlock, index: int, tx: Transaction, receipt: Receipt, time_ms: int | None) -> Json:
     return transaction_json(
-        transactions[index],
-        receipts[index],
+        tx,
+        receipt,
         block_hash=block.hash,
         number=block.number,
         index=index,
@@ -344,7 +342,7 @@ def logs_json_bytes_min(totals: LogTotals) -> int:
 def matching_log_totals(block: RpcBlock, log_filter: LogFilter) -> LogTotals:
     """Add up the logs of a block that match a filter."""
     receipts = block.receipts if log_filter.may_match(block.header.logs_bloom) else ()
-    return LogTotals.of(log for receipt in receipts for log in receipt.logs if log_filter.matches(log))
+    return LogTotals.of(filter(log_filter.matches, [log for receipt in receipts for log in receipt.logs]))
 
 
 def receipt_json(block: RpcBlock, index: int) -> Json:
@@ -374,11 +372,11 @@ def _located_receipts(
 
     With a filter, transactions without a matching log are skipped.
     """
-    transactions, receipts = block.transactions, block.receipts
+    transactions, receipts = block.body_slice(first, end)
     timestamps = _timestamp_fields(block.header.timestamp, block_time_ms(block))
     in_block = {"blockHash": data(block.hash), "blockNumber": quantity(block.number), **timestamps}
-    log_index = sum(block.log_counts[:first])
-    for index, (tx, receipt) in enumerate(zip(transactions[first:end], receipts[first:end], strict=True), first):
+    log_index = sum(block.log_counts[:first]) if first else 0
+    for index, (tx, receipt) in enumerate(zip(transactions, receipts, strict=True), first):
         if log_filter is None or any(map(log_filter.matches, receipt.logs)):
             location = {**in_block, "transactionHash": data(tx.hash), "transactionIndex": quantity(index)}
             yield tx, receipt, location, log_index
@@ -386,10 +384,10 @@ def _located_receipts(
 
 
 def _log_json(log: Log, location: Json, log_index: int) -> Json:
-    return {
-        "address": data(log.address),
-        "topics": [data(topic) for topic in log.topics],
-        "data": data(log.data),
+    return {  # `data` is inlined, because a response may have tens of thousands of logs
+        "address": "0x" + log.address.hex(),
+        "topics": ["0x" + topic.hex() for topic in log.topics],
+        "data": "0x" + log.data.hex(),
         **location,
         "logIndex": quantity(log_index),
         "removed": False,

@@ -10,7 +10,7 @@ from flashblocks.execution.chain.persistence import ChainPersistence
 from flashblocks.execution.chain.store import ChainStore, StoreCorrupt
 from flashblocks.execution.primitives import transaction
 from flashblocks.execution.primitives.receipt import Log, LogTotals, Receipt, pack_receipt
-from flashblocks.execution.rpc.serialization import block_json, receipts_json
+from flashblocks.execution.rpc.serialization import block_json, included_transaction_json, receipt_json, receipts_json
 
 
 def rpc_views(block):
@@ -62,6 +62,22 @@ def test_stored_block_is_summarized_without_decoding(stored_chain):
     chain, expected, _ = stored_chain
     with patch.object(block_module, "decode_transaction", side_effect=AssertionError):
         assert block_json(chain.storage.load_block(chain.canonical_hash(3)), full=False) == expected[2][0]
+
+
+def test_one_receipt_of_an_encoded_block_decodes_only_its_transaction(block_factory):
+    """The first two are decoded too, because they have the block's time."""
+    header = block_factory.block.header
+    raws = tuple(block_factory.transfer(account, 0) for account in range(6))
+    receipts = [Receipt(2, 1, 0, 0, (Log(bytes(20), (), b'"address"'),) * count, b"", b"") for count in range(6)]
+    packed = tuple(map(pack_receipt, receipts))
+    whole = ChainBlock.from_encoded(header, EncodedBody(raws, packed), None)
+    expected = receipts_json(whole)[4], block_json(whole, full=True)["transactions"][4]
+    assert expected[0]["logs"][0]["logIndex"] == "0x6"
+    undecodable = b"\2\xc0"
+    block = ChainBlock.from_encoded(
+        header, EncodedBody((*raws[:2], undecodable, undecodable, raws[4], undecodable), packed), None
+    )
+    assert (receipt_json(block, 4), included_transaction_json(block, 4)) == expected
 
 
 def test_undecodable_body_raises_store_corrupt(block_factory):
