@@ -43,7 +43,7 @@ class UpstreamMetrics(Collector):
     def count(self, name: str, amount: float = 1, **labels: str) -> None:
         """Add to a counter."""
         row = self._values[name]
-        key = tuple(sorted(labels.items()))
+        key = tuple(sorted(labels.items())) if labels else ()
         row[key] = row.get(key, 0) + amount
 
     def set_count(self, name: str, amount: float, **labels: str) -> None:

@@ -260,6 +260,8 @@ class PendingDriver:
 
     def _is_contradicted(self) -> bool:
         protected = self._local.protected
+        if not protected.contradicting:  # every call asks twice
+            return False
         return protected.is_contradicted(self.peers.urls) or protected.is_contradicted_by_stream
 
     def streams_up(self) -> int:

@@ -21,7 +21,6 @@ from flashblocks.rpc_node.block_resolution import (
     BlockPrefix,
     ReceiptWatermarks,
     Resolution,
-    UseOpenBlock,
     UseSealedBlock,
     WaitForSeal,
     resolve_block,
@@ -108,23 +107,21 @@ class PreconfView(ChainView):
     async def _resolve(self, name: BlockId, resolver: Resolver) -> RpcBlock | None:
         if name.hash is not None or name.tag in ("earliest", "safe", "finalized"):
             return await super().find_block(name)
-        loop = asyncio.get_running_loop()
-        started_at = loop.time()
+        started_at = None
         while True:
             head = self.chain.head
             pending = self._driver.pending_on(head)
             prefix = None if pending is None else BlockPrefix(pending.number, len(pending.transactions))
-            match resolver(name, head.number, prefix, self._watermark()):
-                case UseSealedBlock(number):
-                    return head if number == head.number else self.by_number(number)
-                case UseOpenBlock():
-                    return pending
-                case WaitForSeal(number):
-                    block_s = 0 if pending is None else pending.header.timestamp - head.header.timestamp
-                    seconds = min(max(SEAL_WAIT_S, SEAL_WAIT_BLOCKS * block_s), SEAL_WAIT_S_MAX)
-                    await self._wait_for_seal(number, started_at + seconds - loop.time())
-                case None:
-                    return None
+            found = resolver(name, head.number, prefix, self._watermark())
+            if isinstance(found, UseSealedBlock):  # `match` is several times slower
+                return head if found.number == head.number else self.by_number(found.number)
+            if not isinstance(found, WaitForSeal):
+                return None if found is None else pending
+            now = asyncio.get_running_loop().time()
+            started_at = now if started_at is None else started_at
+            block_s = 0 if pending is None else pending.header.timestamp - head.header.timestamp
+            seconds = min(max(SEAL_WAIT_S, SEAL_WAIT_BLOCKS * block_s), SEAL_WAIT_S_MAX)
+            await self._wait_for_seal(found.number, started_at + seconds - now)
 
     async def _wait_for_seal(self, number: int, seconds: float) -> None:
         """Wait up to `seconds` for a head change or a rewind. Raise RpcError if no time is left."""

@@ -1,5 +1,6 @@
 """JSON-RPC 2.0 messages (jsonrpc.org) and Ethereum's error codes (EIP-1474)."""
 
+from types import NoneType
 from typing import Any
 
 import msgspec
@@ -16,6 +17,7 @@ LIMIT_EXCEEDED = -32005
 EXECUTION_REVERTED = 3
 PRUNED_HISTORY = 4444  # geth's error code (EIP-4444)
 REWIND_REFUSED = "cannot rewind to block"  # begins the message of a refusal that is pointless to retry
+REQUEST_ID_TYPES = (int, float, str, NoneType)
 
 
 class RpcError(Exception):
@@ -49,7 +51,7 @@ def read_request(obj: Any) -> Request:
     if not isinstance(obj, dict) or not isinstance(obj.get("method"), str):
         raise RpcError(INVALID_REQUEST, "invalid request")
     identifier = obj.get("id")
-    if isinstance(identifier, bool) or not isinstance(identifier, int | float | str | None):
+    if isinstance(identifier, bool) or not isinstance(identifier, REQUEST_ID_TYPES):
         raise RpcError(INVALID_REQUEST, "invalid request: id")
     params = obj.get("params")
     if params is None:

@@ -56,6 +56,7 @@ from flashblocks.wire.jsonrpc import (
     INVALID_REQUEST,
     METHOD_NOT_FOUND,
     PARSE_ERROR,
+    REQUEST_ID_TYPES,
     REQUEST_TIMED_OUT,
     RESPONSE_TOO_LARGE,
     Request,
@@ -74,11 +75,12 @@ STATUS_METHOD = "flashblocks_status"
 SHUTDOWN_S_MAX = 1.0
 LINGER_S_MAX = 1.0
 """How long to keep reading an already rejected request, so that the client receives the response."""
+BATCH_SLICE_S = 0.0002
+"""After this long, a batch lets other tasks run between two calls. A request of its own takes about as long."""
 
 WAITING_PREFIXES = tuple(prefix for prefix in READ_PREFIXES if not prefix.startswith(("flashblocks_sync", "ingress_")))
 """The reads that wait for room for a large response. Those with which components sync never wait."""
 CONSUMING_READ = "eth_getFilterChanges"  # its result cannot be computed again
-REQUEST_ID_TYPES = int | float | str | None
 DEFAULT_LIMITS = ServerLimits()
 TOO_LARGE_ERROR = RpcError(RESPONSE_TOO_LARGE, "response too large")
 TIMED_OUT_ERROR = RpcError(REQUEST_TIMED_OUT, "request timed out")
@@ -385,9 +387,6 @@ class RpcServer(RpcDispatcher):
     async def _handle_call(
         self, obj: Any, session: RpcSession | None, is_repeat: bool = False
     ) -> dict[str, Any] | None:
-        identifier = obj.get("id") if isinstance(obj, dict) else None
-        if not isinstance(identifier, REQUEST_ID_TYPES):
-            identifier = None  # do not echo an invalid id
         try:
             request = read_request(obj)
             if (call_filter := _FILTER.get()) is None:
@@ -399,13 +398,15 @@ class RpcServer(RpcDispatcher):
         except RpcError as error:
             self._errors.labels(str(error.code)).inc()
             strip_exception(error)  # a read that fails for its size has collected much
-            return error_response(identifier, error)
+            return error_response(_response_id(obj), error)
         except asyncio.CancelledError, NoRoomError:
             raise
         except Exception as error:
             self._errors.labels(str(INTERNAL_ERROR)).inc()
             self._log.error("rpc handler failed", rpc=self._name, method=str(obj.get("method")), exc_info=error)
-            return error_response(identifier, RpcError(INTERNAL_ERROR, f"internal error: {type(error).__name__}"))
+            return error_response(
+                _response_id(obj), RpcError(INTERNAL_ERROR, f"internal error: {type(error).__name__}")
+            )
 
     async def _handle_body(
         self, raw: bytes, session: RpcSession | None, state: RequestState, share: ResponseShare
@@ -435,6 +436,7 @@ class RpcServer(RpcDispatcher):
         may_exceed = True
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._limits.batch_s_max
+        slice_end = time.monotonic() + BATCH_SLICE_S
         for group in self._group_calls(calls):
             if session is None and state.is_disconnected():  # a session cancels its calls when it ends
                 return None
@@ -464,8 +466,9 @@ class RpcServer(RpcDispatcher):
                     size_bytes += len(part)
             parts, part = (), b""
             share.hold(len(body))
-            if len(group) == 1 and not is_late:
-                await asyncio.sleep(0)  # let other tasks run between calls
+            if time.monotonic() >= slice_end:
+                await asyncio.sleep(0)
+                slice_end = time.monotonic() + BATCH_SLICE_S
         return b"".join((body, b"]")) if body else None
 
     async def _respond(
@@ -784,6 +787,12 @@ class RpcServer(RpcDispatcher):
     async def _add_cors_headers(self, request: web.Request, response: web.StreamResponse) -> None:
         """Add the CORS headers to any response. Without them a browser hides even the status of an error."""
         response.headers.extend(cors_headers(self._origins, request.headers))
+
+
+def _response_id(call: Any) -> Any:
+    """Return the id of a call that may be invalid. An invalid id is not echoed."""
+    identifier = call.get("id") if isinstance(call, dict) else None
+    return identifier if isinstance(identifier, REQUEST_ID_TYPES) else None
 
 
 async def _with_filter(

@@ -1,6 +1,7 @@
 """The JSON-RPC server's limits on connections, bytes, time and concurrent calls."""
 
 import asyncio
+import time
 
 import aiohttp
 import orjson
@@ -8,7 +9,7 @@ import pytest
 import structlog
 
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
-from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.actors.links.jsonrpc.server import BATCH_SLICE_S, RpcServer
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("idle_clock")
@@ -180,6 +181,7 @@ async def test_other_work_runs_between_the_calls_of_a_batch():
 
     async def read():
         order.append("read")
+        time.sleep(BATCH_SLICE_S)  # noqa: ASYNC251 – the read takes its time on the event loop
         asyncio.get_running_loop().call_soon(order.append, "other work")
 
     server = await serve({"read": read})
