@@ -10,6 +10,7 @@ import pytest
 FOLDER = Path(__file__).parents[2] / "benchmarks"
 RUN_S_MAX = 170.0
 SHORT_RUN_ARGUMENTS = {
+    "anvil_race": "--samples 1 --blocks 10 --accounts 100",
     "busy_machine": "--loops 0 --seconds 2 --settle-seconds 0",
     "cluster_cost": "--groups 1 --tps 5 --seconds 3 --rates 5 --memory-minutes 0.1",
     "commit_cost": "--kilobytes 140 --seconds 2 --kills 1",
@@ -40,7 +41,7 @@ DURATIONS = {
     "receipts": ("web3.py",),
 }
 """Rows that a benchmark's table must have. A short run has too few samples for their p99."""
-HELPER_MODULES = ("helpers", "execution_workloads", "resource_growth", "swap_blocks")
+HELPER_MODULES = ("helpers", "execution_workloads", "request_cases", "resource_growth", "swap_blocks", "timed_client")
 NEED_ROOT = ("regions",)
 
 
