@@ -199,7 +199,7 @@ def test_built_in_drill_waits_for_a_victim_whose_host_is_lost(chain, infrastruct
     class Reboot(NotedFault):
         async def recovered(self, run):
             infrastructure.lose_host()
-            await chain.target.wait_for_actor(GROUP, "conductor", 0, 0)
+            await chain.target.wait_for_actor(GROUP, "conductor", 0, 0.3)
 
     drill = Drill(name="noted", title="", row="", fault=lambda context: Reboot(hold_s=0))
     with pytest.raises(ClusterError, match=f"{GROUP}/conductor .* is not running"):
@@ -207,7 +207,7 @@ def test_built_in_drill_waits_for_a_victim_whose_host_is_lost(chain, infrastruct
 
 
 def test_host_must_return_after_the_users_fault_is_lifted(chain, infrastructure, monkeypatch):
-    monkeypatch.setattr(custom, "RESTORED_S_MAX", 0)
+    monkeypatch.setattr(custom, "RESTORED_S_MAX", 0.3)
     with pytest.raises(ClusterError, match=f"{GROUP}/conductor .* is not running"), chain.checked() as report:
         chain.fault("reboot", inject=infrastructure.lose_host, lift=lambda: None, target=HOST)
     assert report.result.verdict == "fail"

@@ -34,14 +34,8 @@ def test_host_is_powered_off_and_restarts(flashblocks):
     assert len(restarted) == 5 * len(old.host.instances)
 
 
-def group_on_a_host(chain, *, with_controller):
-    urls = chain.target.endpoints().keeper
-    (host,) = (urlsplit(url).hostname for url in urls if real_time.run(fetch_first([f"{url}/endpoints.json"], 60)))
-    return [group for group in chain.groups() if (group.host.name == host) == with_controller][-1]
-
-
 def test_leaders_host_is_lost_for_good(flashblocks):
-    old = flashblocks.transfer(group_on_a_host(flashblocks, with_controller=Path("lose-the-controller").exists()))
+    old = flashblocks.leader()
     with flashblocks.checked() as report:
         flashblocks.wait_for_stake()
         cut_power(old.host)
@@ -60,3 +54,15 @@ def test_survivors_are_checked_after_a_failed_assertion(flashblocks):
     print(report)
     assert report.violations == ["given up: AssertionError('my invariant')"]
     assert report.result.down and report.result.honoured > 0
+
+
+def test_controllers_host_is_lost_for_good(flashblocks):
+    """Needs two edge hosts. Only the agents can report the restart of the killed conductor."""
+    urls = flashblocks.target.endpoints().keeper
+    (address,) = (urlsplit(url).hostname for url in urls if real_time.run(fetch_first([f"{url}/endpoints.json"], 60)))
+    (host,) = (each for each in flashblocks.hosts() if each.name == address)
+    with flashblocks.checked(tps=0) as report:  # the load's rpc-node may be on that host
+        cut_power(host)
+        flashblocks.kill_leader()
+    print(report)
+    assert report.passed and report.result.other_outages == [host.name]

@@ -83,7 +83,7 @@ def test_group_may_stay_unhealthy_only_if_it_was_so_before_the_soak(tmp_path, mo
         health = "builder is down" if group.name in degraded else "healthy"
         return msgspec.structs.replace(await conductor_status(cluster, group), health=health)
 
-    async def status(cluster, url, component):
+    async def status(*_):
         return Status()
 
     def degrade_another(text):
