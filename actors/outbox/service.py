@@ -106,6 +106,7 @@ class OutboxService:
         self._chain = chain
         chain.listener = self
         self.pools = PeerGroup("pool", platform.rpc_client, platform.monotonic)
+        self.pools.listeners.append(lambda _: self._bypass_absent_pools())
         self._trace = trace
         self._tasks = Tasks()
         self.targets = ClientList(
@@ -245,7 +246,10 @@ class OutboxService:
         return self.next_queued_nonce(sender, first_free_nonce(await self._query_pools(sender), nonce))
 
     async def _query_pools(self, sender: bytes) -> list[NonceAnswer]:
-        """Return the answer of the active builder, or else those of the other pools."""
+        """Return the answer of the active builder, or else those of the other pools.
+
+        The query starts again if another builder takes over, so that it waits no longer than one that arrives then.
+        """
         # Shortly after a start, any pool may have the only copy of a transaction.
         is_restored = self._now() - self._started_at_s >= RELINK_S_MAX and not self._pool_reads_in_progress
         builder = self.outbox.router.active_builder if is_restored else None
@@ -256,14 +260,18 @@ class OutboxService:
         def ask(pool: Peer) -> Awaitable[NonceAnswer]:
             return query_pool(clients[pool], sender, position, lists_pooled=pool.url != builder)
 
+        def has_new_builder() -> bool:
+            return is_restored and self.outbox.router.active_builder not in (None, builder)
+
         with HedgedRequest[NonceAnswer]("nonce", partial(self._trace.peer_waits.add, sender)) as request:
             for pools in builders, clients:
-                if not request.results:
+                if not request.results and not has_new_builder():
                     request.ask(pools, ask)
-                    await request.wait(lambda: request.is_exhausted)
+                    await request.wait(lambda: request.is_exhausted or has_new_builder())
             if not request.results or not is_restored:
-                await request.wait(lambda: not request.pending)
-        return list(request.results.values())
+                await request.wait(lambda: not request.pending or has_new_builder())
+        later_answers = await self._query_pools(sender) if has_new_builder() else []
+        return [*request.results.values(), *later_answers]
 
     # ChainListener callbacks
 
@@ -317,9 +325,10 @@ class OutboxService:
                 self._tasks.spawn(self._restore_from_pool(target), "restore from pool")
 
     def on_building(self, url: str) -> None:
-        """Forward to this target first from now on."""
+        """Forward to this target first from now on, and ask it for nonces, also for the queries in progress."""
         if url in self.targets.by_url:
             self._execute_actions(self.outbox.on_target_building(self._now(), url))
+            self.pools.wake_requests()
 
     def on_unincludable(self, tx_hash: bytes, message: str) -> None:
         """Drop a transaction that a pool reports it can never include."""
@@ -587,11 +596,14 @@ class OutboxService:
             for tx_hash in self.admission.overdue_hashes(self._now()):
                 self._execute_actions(self.outbox.on_reply_timeout(tx_hash))
                 self.admission.resolve(tx_hash, None)
-            if absent := {each.url for each in self.targets if self.pools[each.url].is_silent or not each.is_up}:
-                self._execute_actions(self.outbox.bypass_targets(self._now(), absent, self.admission.awaiting_hashes()))
+            self._bypass_absent_pools()
             self._execute_actions(self.outbox.tick(self._now()))
             self.admission.gate.tick(self._now())
             await self._sleep_if_idle()
+
+    def _bypass_absent_pools(self) -> None:
+        absent = {each.url for each in self.targets if self.pools[each.url].is_silent or not each.is_up}
+        self._execute_actions(self.outbox.bypass_targets(self._now(), absent, self.admission.awaiting_hashes()))
 
     async def _expiry_loop(self) -> None:
         interval_s = max(self.settings.lifetime_s / CHECKS_PER_LIFETIME, TICK_S)

@@ -317,19 +317,17 @@ class Outbox:
     def bypass_targets(self, now: float, absent: Collection[str], hashes: Iterable[bytes]) -> list[Action]:
         """Do without the `absent` targets, which are silent or down. The senders of `hashes` wait for a reply.
 
-        One other target stands in for the active builder: the one that is listed before it, which in our clusters is
-        the fallback EL that continues its block. The rejections of all others are final, unless an absent target may
-        still accept: it may be the active builder, or the transaction is on its way there.
+        Until the next call, one other target stands in for an absent active builder. The rejections of all others are
+        final, unless an absent target may still accept: it may be the active builder, or the transaction is on its way
+        there.
         """
-        targets = self.queues.targets
-        present = [target for target in targets if target not in absent]
-        builder = self.router.active_builder
+        self.router.absent = absent
+        present = [target for target in self.queues.targets if target not in absent]
         actions: list[Action] = []
-        if present and builder is not None and builder in absent:
-            stand_in = [*present, *(each for each in targets[: targets.index(builder)] if each in present)][-1]
+        if (stand_in := self.router.stand_in(self.queues.targets)) is not None:
             for entry in self._unincluded([*self.router.newest_deferred(BATCH_TRANSACTIONS_MAX), *hashes]):
                 self._queue_for(entry, () if stand_in in entry.pool_results else (stand_in,))
-        elif present and builder is not None:
+        elif absent and present and self.router.active_builder is not None:
             for entry in self._unincluded(hashes):
                 is_unknown = any(self.queues.is_in_flight(target, entry.transaction.hash) for target in absent)
                 if not entry.replied and not is_unknown and all(target in entry.pool_results for target in present):

@@ -11,7 +11,7 @@ restarts or wakes up. The previous builder therefore gets transactions at once t
 
 import math
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
 
 BROADCAST_AFTER_S = 1.0
@@ -66,6 +66,8 @@ class TargetRouter:
         self._builder_reported_at = 0.0
         self._linked: set[str] = set()  # targets with a link, which report when they build
         self._deferred: deque[tuple[float, bytes]] = deque()
+        self.absent: Collection[str] = ()
+        """The targets that are silent or down."""
         self.extra_delay_s = 0.0
         """Time added to the broadcast and resend delays while inclusion is slow."""
 
@@ -92,9 +94,19 @@ class TargetRouter:
         if target == self._previous_builder:
             self._previous_builder = None
 
-    def immediate_targets(self, targets: Iterable[str]) -> list[str]:
+    def stand_in(self, targets: Sequence[str]) -> str | None:
+        """Return the target that stands in for the active builder, if that is absent.
+
+        It is the one that is listed before it, which in our clusters is the fallback EL that continues its block.
+        """
+        if self._builder is None or self._builder not in self.absent:
+            return None
+        candidates = [*targets, *targets[: targets.index(self._builder)]]
+        return next((each for each in reversed(candidates) if each not in self.absent), None)
+
+    def immediate_targets(self, targets: Sequence[str]) -> list[str]:
         """Return the targets that receive every transaction immediately."""
-        builders = self._builder, self._previous_builder
+        builders = self._builder, self._previous_builder, self.stand_in(targets)
         if self._builder is None or self._broadcasts:
             return list(targets)
         return [target for target in targets if target in builders or target not in self._linked]

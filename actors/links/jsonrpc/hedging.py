@@ -94,6 +94,12 @@ class PeerGroup:
         now = self.now()
         return sorted(map(self.__getitem__, urls), key=lambda peer: (peer.is_silent, peer.deprioritized_until > now))
 
+    def wake_requests(self) -> None:
+        """Make the requests that wait for any of these peers evaluate their conditions again."""
+        for peer in self._peers.values():
+            for wake in peer.requests:
+                wake()
+
     async def retain(self, urls: Iterable[str]) -> None:
         """Stop watching all other peers."""
         kept = set(urls)

@@ -293,6 +293,21 @@ async def test_other_pool_accepts_for_a_silent_builder(world: World, tmp_path: P
     assert edge.pooled() == [2, 1, 0], "it also has what the builder had accepted"
 
 
+@pytest.mark.parametrize("offset_s", [0.0, 0.03, 0.06])
+@on_virtual_clock
+async def test_other_pool_gets_transactions_at_once_while_the_builder_is_silent(world, tmp_path, offset_s) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    await edge.send(0)
+    await asyncio.sleep(offset_s)
+    edge.hang(edge.builder, 0.6)
+    assert await seconds_for(edge.send(1)) < DETECTION_S
+    for nonce in 2, 3:
+        assert await seconds_for(edge.send(nonce)) < PROMPT_S
+    await asyncio.sleep(0.25)
+    await edge.send(4)
+    assert edge.pooled() == [4, 5, 0], "only the builder gets them once it responds again"
+
+
 @pytest.mark.parametrize("ingresses", [0, 1])
 @on_virtual_clock
 async def test_rejection_waits_only_for_a_silent_pool_that_was_sent_it(world, tmp_path, ingresses: int) -> None:
@@ -388,6 +403,35 @@ async def test_nonce_waits_while_both_copies_are_silent(world, tmp_path, ingress
     started_at = now()
     assert await edge.pending_nonce(edge.nodes[1]) == 1
     assert now() - started_at < min(ingress_s, builder_s or 0) + 2 * DETECTION_S
+
+
+@pytest.mark.parametrize("failover_s", [0.1, 0.3, 0.5])
+@on_virtual_clock
+async def test_nonce_waits_for_a_hung_group_only_until_another_builder_takes_over(world, tmp_path, failover_s) -> None:
+    edge = await Edge.start(world, tmp_path)
+    await edge.send()
+    for pool in edge.pools[:2]:
+        pool.pause()
+    nonce = asyncio.create_task(edge.pending_nonce(edge.nodes[1]))
+    await asyncio.sleep(failover_s)
+    await announce_builder(edge.pools[2])
+    assert await seconds_for(nonce) < PROMPT_S
+    assert nonce.result() == 1
+
+
+@on_virtual_clock
+async def test_nonce_counts_what_a_new_builder_has_got_since_its_first_answer(world: World, tmp_path: Path) -> None:
+    async def includes_one(*_: Any) -> str:
+        return "0x1"
+
+    edge = await Edge.start(world, tmp_path, 1)
+    for pool in edge.pools[:2]:
+        pool.pause()
+    nonce = asyncio.create_task(edge.pending_nonce(edge.nodes[0]))
+    await asyncio.sleep(DETECTION_S + PROMPT_S)
+    edge.pools[2].component.server.methods["eth_getTransactionCount"] = includes_one  # it has caught up
+    await announce_builder(edge.pools[2])
+    assert await nonce == 1
 
 
 @on_virtual_clock
