@@ -9,7 +9,6 @@ from functools import partial
 from typing import Any
 
 from flashblocks.actors.execution.rpc.formatting import (
-    INLINE_TRANSACTIONS_MAX,
     collect_in_steps,
     format_block,
     format_receipt,
@@ -255,12 +254,14 @@ class RpcReads:
         first = max(self._view.chain.earliest_number, found.number - min(max(wanted, 1), FEE_HISTORY_BLOCKS_MAX) + 1)
         length = max(1, found.number - first + 1)
         steps = self.fees.steps(self._reference(found), length, values)
-        if length == 1 and found.transaction_count <= INLINE_TRANSACTIONS_MAX:
-            return run_to_completion(steps)  # as clients ask before each transaction
+        claim_room(size_bytes := length * (len(values) + 4) * FEE_JSON_BYTES)
+        if is_small(found, size_bytes):
+            try:
+                next(steps)  # the only step, if no earlier block needs loading
+            except StopIteration as finished:
+                return dict(finished.value)
         del found
-        claim_room(length * (len(values) + 4) * FEE_JSON_BYTES)
-        result: dict[str, Any] = await self._run(steps)
-        return result
+        return dict(await self._run(steps))
 
     def _reference(self, block: RpcBlock) -> Callable[[], RpcBlock]:
         """Return a function that returns the block. A read that waits in a queue must not keep one from the disk."""

@@ -104,7 +104,10 @@ class FeeHistory:
             self._cache[block.hash] = BlockFees.of(block)
 
     def steps(self, newest: Callable[[], RpcBlock], count: int, percentiles: Percentiles) -> Steps[dict[str, Any]]:
-        """Return the history of `count` blocks up to the newest, or of fewer if the others have been pruned."""
+        """Return the history of `count` blocks up to the newest, or of fewer if the others have been pruned.
+
+        A step ends before each earlier block that is not cached.
+        """
         block = newest()
         header = block.header
         history = [BlockFees.of(block, with_tips=bool(percentiles))]

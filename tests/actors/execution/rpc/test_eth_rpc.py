@@ -22,6 +22,7 @@ from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.execution.primitives.transaction import LEGACY_TYPE, SET_CODE_TYPE, decode_transaction
 from flashblocks.execution.rpc import txpool
 from flashblocks.wire.hexadecimal import data, to_bytes
+from flashblocks.wire.jsonrpc import LIMIT_EXCEEDED, RpcError
 from tests.actors.execution.execution_driver import Driver, running_fallback_el
 from tests.execution.block_factory import BlockFactory
 from tests.support.transactions import balance_of_calldata, sign_authorization
@@ -69,6 +70,18 @@ async def test_log_queries_are_queued_and_block_fetches_are_not(
         with pytest.raises(RpcRejected, match="the node is busy"):
             await driver.rpc.call("eth_getLogs", {})
         assert (await driver.rpc.call("eth_getBlockByNumber", "latest", True))["number"] == "0x0"
+
+
+async def test_fee_history_is_queued_only_to_load_blocks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def reject(*_: Any) -> None:
+        raise RpcError(LIMIT_EXCEEDED, call_queue.BUSY_MESSAGE)
+
+    async with chain_with_token(tmp_path) as (_, driver, _):
+        newer = await driver.rpc.call("eth_feeHistory", 2, "latest", [50])
+        monkeypatch.setattr(call_queue.CallQueue, "enter", reject)
+        assert await driver.rpc.call("eth_feeHistory", 2, "latest", [51]) == newer
+        with pytest.raises(RpcRejected, match="the node is busy"):
+            await driver.rpc.call("eth_feeHistory", 3, "latest", [50])
 
 
 def read_with_web3(url: str, token: str) -> None:
