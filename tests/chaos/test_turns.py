@@ -15,7 +15,7 @@ pytestmark = pytest.mark.extended
 
 # Each line on its input is a statement, and it prints "done" after each.
 USER = f"""
-import os, subprocess, sys
+import os, subprocess, sys, warnings
 from flashblocks.chaos.api import connect
 from tests.chaos.scripted_cluster import NotedFault
 from tests.chaos.shared_cluster import use_scripted_cluster
@@ -26,6 +26,7 @@ def start(statement):
     assert child.stdout.readline() == "done\\n"
     return child
 
+warnings.filterwarnings("ignore", ".*use of fork")  # one test forks on purpose, although the chain has a thread
 use_scripted_cluster()
 with connect({NAME!r}) as chain:
     for line in sys.stdin:
