@@ -17,14 +17,15 @@ import yaml
 
 from flashblocks.chaos.target import DrillTarget
 from tests.hosts.capture import Capture
-from tests.hosts.machine import HOME, Machine, MachineError
+from tests.hosts.machine import HOME, ROOT_USER, Machine, MachineError, User
 from tests.hosts.machines import Machines
 from tests.hosts.network import REPOSITORY
 
 CLUSTER_FILE = Path(os.environ.get("FLASHBLOCKS_CLUSTER_YAML", REPOSITORY / "cluster.yaml"))
 EXAMPLE_EDGE_ADDRESS = "192.0.2.31"
 NAME = "hosts"
-RUN_DIRECTORY = f"/tmp/flashblocks-0/{NAME}"
+RUN_ROOT = "/tmp/flashblocks-{user.id}"
+RUN_DIRECTORY = f"{RUN_ROOT.format(user=ROOT_USER)}/{NAME}"
 DATA_DIRECTORY = f"{HOME}/data"  # survives a reboot, as docs/runbooks/host-failure.md requires
 OPERATOR = "operator"
 HEAD = "head"
@@ -91,7 +92,7 @@ class Deployment:
     @property
     def endpoints_path(self) -> Path:
         """The path of endpoints.json on the edge host, which the controller rewrites after every change."""
-        return self.machines[self.edge].file(f"{RUN_DIRECTORY}/endpoints.json")
+        return run_root(self.machines[self.edge]) / NAME / "endpoints.json"
 
     def target(self) -> DrillTarget:
         """Return a `Target` for drills that run outside the hosts."""
@@ -129,6 +130,7 @@ class Deployment:
                 target.parent.mkdir(exist_ok=True)
                 shutil.copy(source, target)
         operator.file(f"{SOURCES}/cluster.yaml").write_text(self._cluster_yaml(launcher))
+        operator.chown_home()
 
     def ray_up(self) -> None:
         """Run `ray up` on the operator's host and wait until all hosts have joined Ray."""
@@ -225,6 +227,7 @@ class Deployment:
         edges = ",".join((address(self._edges[0]), *self._edges[1:]))
         config = yaml.safe_load(launcher.read_text().replace(f"--edge {EXAMPLE_EDGE_ADDRESS}", f"--edge {edges}"))
         config["provider"] |= {"head_ip": address(HEAD), "worker_ips": [address(name) for name in self.workers]}
+        config["auth"]["ssh_user"] = self.machines[HEAD].user.name
         if not self._installs:
             config["setup_commands"] = []
         return str(yaml.safe_dump(config, sort_keys=False))
@@ -248,9 +251,10 @@ def deployed(
     edges: Sequence[str] = (EDGE,),
     others: Sequence[str] = (SPARE,),
     installs: bool = False,
+    user: User = ROOT_USER,
 ) -> Iterator[Deployment]:
     """Deploy a cluster and tear it down on exit. Raise MachineError if a host has leftover files or processes."""
-    with Machines((OPERATOR, HEAD, *sequencers, *edges, *others), seed) as machines:
+    with Machines((OPERATOR, HEAD, *sequencers, *edges, *others), seed, user) as machines:
         deployment = Deployment(machines, sequencers, edges, installs=installs)
         deployment.capture = Capture(machines) if installs else None
         deployment.ray_up()
@@ -266,9 +270,14 @@ def deployed(
             raise MachineError("left behind:\n" + "\n".join(left))
 
 
+def run_root(machine: Machine) -> Path:
+    """Return the local path of the directory in which a host's user has the run directories."""
+    return machine.file(RUN_ROOT.format(user=machine.user))
+
+
 def run_files(machine: Machine) -> list[str]:
     """Return the paths under a host's run root."""
-    root = machine.file(RUN_DIRECTORY).parent
+    root = run_root(machine)
     return [str(path.relative_to(root)) for path in root.rglob("*")] if root.exists() else []
 
 

@@ -32,4 +32,4 @@ def close_undocumented_ports(machines: Machines, sequencers: Sequence[str]) -> N
             if name in hosts[role] and (sources := allowed_addresses(phrase, roles))
         ]
         chain = ["type filter hook input priority 0", "iif lo accept", *rules, "tcp flags & (syn | ack) == syn drop"]
-        machines[name].run("nft", f"table inet documented {{ chain input {{ {'; '.join(chain)}; }}; }}")
+        machines[name].run("nft", f"table inet documented {{ chain input {{ {'; '.join(chain)}; }}; }}", as_root=True)

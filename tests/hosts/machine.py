@@ -13,11 +13,11 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import IO
+from typing import IO, NamedTuple
 
 from tests.hosts.network import REPOSITORY, Network
 
-HOME = "/root"  # sshd reads it from /etc/passwd
+HOME = "/root"  # of every user; sshd reads it from /etc/passwd
 VENV = f"{HOME}/.flashblocks/venv"  # where cluster.yaml installs
 PRIVATE_DIRECTORIES = (HOME, "/tmp", "/run", "/var/tmp")  # each host has its own copy
 CLEARED_ON_BOOT = ("/tmp", "/run", "/var/tmp")
@@ -26,6 +26,7 @@ SHARED_READ_ONLY = (
     Path(sys.base_prefix),
     REPOSITORY,
 )  # visible even if they are under a private directory
+OWN_ETC_FILES = ("hosts", "resolv.conf", "passwd", "group")
 SHARED_MEMORY = "512m"
 SSH_PORT = 22
 BOOT_S_MAX = 30.0
@@ -56,6 +57,17 @@ MaxSessions 100
 _BOOT_THREAD = ThreadPoolExecutor(max_workers=1)
 
 
+class User(NamedTuple):
+    """The account that SSH logs in to, and that runs a host's commands. Its group has the same name and id."""
+
+    name: str
+    id: int
+
+
+ROOT_USER = User("root", 0)
+ORDINARY_USER = User("deploy", 4711)
+
+
 class MachineError(RuntimeError):
     """A host failed to boot, or a command on it failed. The message includes the output."""
 
@@ -63,10 +75,11 @@ class MachineError(RuntimeError):
 class Machine:
     """A simulated host `name` at `address` (10.77.x.y), whose files are stored under `private`."""
 
-    def __init__(self, name: str, address: str, device: str, private: Path, network: Network) -> None:
+    def __init__(self, name: str, address: str, device: str, private: Path, network: Network, user: User) -> None:
         self.name = name
         self.address = address
         self.private = private
+        self.user = user
         self._device = device
         self._network = network
         self._unshare_process: subprocess.Popen[str] | None = None
@@ -81,6 +94,8 @@ class Machine:
         """Create the host's files: the authorized public *key*, an SSH host key, and /etc/hosts from *names*."""
         for directory in PRIVATE_DIRECTORIES:
             self._private_path(directory).mkdir(parents=True, exist_ok=True)
+        for directory in ("/tmp", "/var/tmp"):
+            self._private_path(directory).chmod(0o1777)
         ssh = self._private_path(HOME) / ".ssh"
         ssh.mkdir(mode=0o700)
         shutil.copy(key.with_suffix(".pub"), ssh / "authorized_keys")
@@ -90,6 +105,16 @@ class Machine:
         lines = ["127.0.0.1 localhost", *(f"{address} {name}" for name, address in names.items())]
         (self.private / "hosts").write_text("\n".join(lines) + "\n")
         (self.private / "resolv.conf").write_text("")  # no name servers, so lookups fail immediately
+        name, number = ORDINARY_USER
+        entries = {"passwd": f"{name}:*:{number}:{number}::{HOME}:/bin/bash", "group": f"{name}:*:{number}:"}
+        for file, entry in entries.items():
+            (self.private / file).write_text(f"{entry}\n{Path('/etc', file).read_text()}")
+        self.chown_home()
+
+    def chown_home(self) -> None:
+        """Make the host's user the owner of the files that this process has written to HOME."""
+        if self.user != ROOT_USER:
+            subprocess.run(["chown", "-R", f"{self.user.id}:{self.user.id}", self._private_path(HOME)], check=True)
 
     def boot(self) -> None:
         """Boot the host, keeping its HOME, and wait until sshd responds. Raise MachineError on failure."""
@@ -140,15 +165,19 @@ class Machine:
         self._network.unplug(self.name)
 
     def run(
-        self, *words: str, check: bool = True, timeout_s: float = COMMAND_S_MAX, **environment: str
+        self,
+        *words: str,
+        check: bool = True,
+        timeout_s: float = COMMAND_S_MAX,
+        as_root: bool = False,
+        **environment: str,
     ) -> subprocess.CompletedProcess[str]:
-        """Run a command on the host as root in HOME, bypassing the network.
+        """Run a command on the host as its user in HOME, bypassing the network.
 
         With `check`, raise MachineError on failure.
         """
-        done = subprocess.run(
-            self.wrap_command(*words, **environment), capture_output=True, text=True, timeout=timeout_s, check=False
-        )
+        command = self.wrap_command(*words, as_root=as_root, **environment)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
         if check and done.returncode:
             raise MachineError(f"{self.name}: {' '.join(words)}: {done.returncode}\n{done.stdout}{done.stderr}")
         return done
@@ -157,14 +186,15 @@ class Machine:
         """Run a command with the variables of the host's shells, which Ray's own commands and drivers need."""
         return self.run("bash", "-c", '. ~/.bashrc; exec "$@"', "bash", *words, check=check, RAY_AUTH_MODE="token")
 
-    def wrap_command(self, *words: str, **environment: str) -> list[str]:
+    def wrap_command(self, *words: str, as_root: bool = False, **environment: str) -> list[str]:
         """Return a command line for `subprocess` that runs *words* on the host."""
         if not self.is_up:
             raise MachineError(f"{self.name} is down")
+        user = ROOT_USER if as_root else self.user
         variables = {
             "PATH": f"{VENV}/bin:{SEARCH_PATH}{_stub_search_path()}",
             "HOME": HOME,
-            "USER": "root",
+            "USER": user.name,
             "SHELL": "/bin/bash",
             "LANG": "C.UTF-8",
             "TERM": "dumb",
@@ -172,6 +202,7 @@ class Machine:
         }
         return [
             *("nsenter", "--target", str(self._init_pid), "--net", "--pid", "--mount", "--uts", "--ipc"),
+            *(f"--setuid={user.id}", f"--setgid={user.id}"),
             *("env", "--ignore-environment", f"--chdir={HOME}"),
             *(f"{name}={text}" for name, text in variables.items()),
             *words,
@@ -217,7 +248,7 @@ class Machine:
             "mount -t tmpfs -o size=" + SHARED_MEMORY + " tmpfs /dev/shm",
             "mount -t devpts -o newinstance,ptmxmode=0666,mode=0620 devpts /dev/pts",
         ]
-        lines += [f"mount --bind {self.private / name} /etc/{name}" for name in ("hosts", "resolv.conf")]
+        lines += [f"mount --bind {self.private / name} /etc/{name}" for name in OWN_ETC_FILES]
         for path in SHARED_READ_ONLY:
             for directory in PRIVATE_DIRECTORIES:
                 if str(path).startswith(f"{directory}/"):

@@ -10,10 +10,10 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from tests.hosts.machine import Machine, generate_key
+from tests.hosts.machine import ROOT_USER, Machine, User, generate_key
 from tests.hosts.network import Network, free_subnet
 
 PREFIX = "fbh-"
@@ -54,11 +54,12 @@ def missing_requirement() -> str | None:
 class Machines:
     """A set of simulated hosts, by name, and their network. This process is the network's host `outside`."""
 
-    def __init__(self, names: Sequence[str], seed: int = 1) -> None:
+    def __init__(self, names: Sequence[str], seed: int = 1, user: User = ROOT_USER) -> None:
         self.names = list(names)
         self.network: Network
         self.outside_address = ""
         self._seed = seed
+        self._user = user
         self._machines: dict[str, Machine] = {}
         self._root = Path()
         self._stack = ExitStack()
@@ -71,7 +72,7 @@ class Machines:
 
     @property
     def key(self) -> Path:
-        """The private SSH key that every host accepts for root."""
+        """The private SSH key that every host accepts for its user."""
         return self._root / "id_ed25519"
 
     def __enter__(self) -> Machines:
@@ -79,7 +80,8 @@ class Machines:
         with ExitStack() as stack:
             self._root = Path(tempfile.mkdtemp(prefix=f"{PREFIX}{os.getpid()}-", dir=ROOT))
             stack.callback(shutil.rmtree, self._root)
-            stack.callback(self._save_logs)
+            if folder := os.environ.get(KEEP_LOGS_VARIABLE):
+                stack.callback(self.save_logs, Path(folder))
             generate_key(self.key)
             self.network = stack.enter_context(Network(self._seed))
             subnet = free_subnet()
@@ -90,7 +92,7 @@ class Machines:
             addresses = {name: f"{subnet}.{FIRST_NUMBER + place}" for place, name in enumerate(self.names)}
             for place, name in enumerate(self.names):
                 port = f"{device}{FIRST_NUMBER + place}"
-                machine = Machine(name, addresses[name], port, self._root / name, self.network)
+                machine = Machine(name, addresses[name], port, self._root / name, self.network, self._user)
                 self._machines[name] = machine
                 machine.prepare(self.key, addresses)
                 stack.callback(machine.kill)
@@ -109,10 +111,8 @@ class Machines:
         """Return the name of the host at *address*. Raise KeyError if there is none."""
         return {machine.address: name for name, machine in self._machines.items()}[address]
 
-    def _save_logs(self) -> None:
-        folder = os.environ.get(KEEP_LOGS_VARIABLE)
-        if not folder:
-            return
+    def save_logs(self, folder: Path) -> None:
+        """Copy each host's logs and traces to a directory of its name in *folder*."""
         for machine in self._machines.values():
             for path in machine.private.rglob("*"):
                 if (
@@ -120,9 +120,10 @@ class Machines:
                     and not path.is_symlink()
                     and path.suffix in (".log", ".jsonl", ".out", ".err", ".json")
                 ):
-                    target = Path(folder) / machine.name / path.relative_to(machine.private)
+                    target = folder / machine.name / path.relative_to(machine.private)
                     target.parent.mkdir(parents=True, exist_ok=True)
-                    shutil.copy(path, target)
+                    with suppress(FileNotFoundError):  # a running host has removed it
+                        shutil.copy(path, target)
 
 
 def _remove_stale_directories() -> None:

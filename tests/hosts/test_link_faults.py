@@ -1,21 +1,23 @@
-"""Faults of links, clocks and files on hosts behind the documented firewall, and what ends them there."""
+"""Faults of links, clocks and files on hosts of a user who is not root, and what ends them there."""
 
 import json
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 
 import pytest
 
-from tests.hosts.deployment import HEAD, NAME, SEQUENCERS, Deployment, deployed
-from tests.hosts.firewall import close_undocumented_ports
+from flashblocks.chaos.drills.catalogue import ON_VICTIMS_HOSTS, select_drills
+from tests.hosts.deployment import HEAD, NAME, SEQUENCERS, Deployment
+from tests.hosts.fault_site import GRANTED_PROGRAM, deployed_for_faults, effects, grant_rights, pytest_command
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(1800)]
 
-GROUP_HOSTS = SEQUENCERS
-DRILLS_S_MAX = 1500.0
+DRILL_S_MAX = 600.0
 ENDED_S_MAX = 120.0
+DRILLS = select_drills(["partition-*", "leader-*", "everybody-alone", "*-groups-dead", *ON_VICTIMS_HOSTS])
 CHECKED = f"""
 import json
 from flashblocks.chaos.api import connect
@@ -29,14 +31,24 @@ with connect({NAME!r}) as chain, chain.checked() as report:
         chain.leader(other_than=new)
 print(json.dumps([report.violations, [each.fault for each in report.result.faults], old.name, new.name]))
 """
-WITHOUT_END = f"""
+AFTER_POWER_OFF = """
+def test_kill(flashblocks):
+    flashblocks.power_off("sequencer-2").lift()
+    flashblocks.kill("sequencer-2", "builder").wait()
+    flashblocks.wait_until_healthy()
+"""
+REFUSED = """
+def test_partition(flashblocks):
+    flashblocks.partition("sequencer-0")
+"""
+WITHOUT_END = """
 import os, signal, sys
-from flashblocks.chaos.api import connect
-os.setpgid(0, 0)
-with connect({NAME!r}) as chain:
-    chain.partition("sequencer-0")
-    chain.slow("sequencer-1", to="edge", delay_ms=10, mbit=100)
-    chain.hang("sequencer-0", "builder")
+
+def test_faults_without_end(flashblocks):
+    os.setpgid(0, 0)
+    flashblocks.partition("sequencer-0")
+    flashblocks.slow("sequencer-1", to="edge", delay_ms=10, mbit=100)
+    flashblocks.hang("sequencer-0", "builder")
     print("injected", flush=True)
     sys.stdin.read()
     os.killpg(0, signal.SIGKILL)
@@ -45,28 +57,37 @@ with connect({NAME!r}) as chain:
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Deployment]:
-    with deployed("--allow-faults", "--groups", str(len(GROUP_HOSTS)), sequencers=GROUP_HOSTS, others=()) as found:
-        close_undocumented_ports(found.machines, GROUP_HOSTS)
+    with deployed_for_faults() as found:
         yield found
 
 
-def effects(site: Deployment) -> set[str]:
-    """Return what faults have changed on any host. The firewall must be there too."""
-    found = set()
-    for name in site.workers:
-        text = site.machines[name].run("sh", "-c", "nft list tables; tc qdisc; ps -e -o stat=").stdout
-        assert "table inet documented" in text
-        signs = {"rules": "table inet flashblocks", "queue discipline": "htb", "stopped process": "\nT"}
-        found |= {effect for effect, sign in signs.items() if sign in text}
-    return found
-
-
 def inject_faults_without_end(site: Deployment) -> subprocess.Popen[str]:
-    command = site.machines[HEAD].wrap_command(sys.executable, "-c", WITHOUT_END)
+    head = site.machines[HEAD]
+    command = head.wrap_command(*pytest_command(head, WITHOUT_END))
     test = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     assert test.stdout is not None and test.stdout.readline() == "injected\n"
     assert effects(site) == {"rules", "queue discipline", "stopped process"}
     return test
+
+
+def test_only_sshd_runs_as_root(site: Deployment) -> None:
+    for name in (HEAD, *site.workers):
+        lines = site.machines[name].run("ps", "-e", "-o", "user=,comm=").stdout.splitlines()
+        assert "raylet" in "".join(lines)
+        assert [line for line in lines if line.startswith("root") and "sshd" not in line] == []
+
+
+def test_a_host_without_the_rights_refuses_and_says_what_to_grant(site: Deployment) -> None:
+    head = site.machines[HEAD]
+    host = site.machines[SEQUENCERS[-1]]
+    host.run("rm", GRANTED_PROGRAM, as_root=True)
+    try:
+        done = head.run(*pytest_command(head, REFUSED), check=False)
+    finally:
+        grant_rights(host)
+    assert done.returncode == pytest.ExitCode.TESTS_FAILED
+    assert host.address in done.stdout and f"sudo setcap cap_net_admin=p {GRANTED_PROGRAM}" in done.stdout
+    assert effects(site) == set()
 
 
 def test_overlapping_faults_depose_leaders_and_are_reported(site: Deployment) -> None:
@@ -82,26 +103,23 @@ def test_overlapping_faults_depose_leaders_and_are_reported(site: Deployment) ->
     assert effects(site) == set()
 
 
-@pytest.mark.parametrize(
-    "drills",
-    [
-        ["partition-*", "leader-*", "everybody-alone"],
-        ["clock-ahead-all", "wrong-clock-back", "slow-disk-follower", "torn-journal", "reset-follower"],
-        ["dies-before-publish", "blocked-event-loop", "builder-diverges", "missing-database", "hang-conductor"],
-    ],
-    ids=["links", "clocks-and-disks", "processes"],
-)
-def test_drills_run_and_pass(site: Deployment, drills: list[str]) -> None:
-    words = ("flashblocks", "drill", "run", *drills, "--name", NAME, "--tps", "10", "--json")
-    done = site.machines[HEAD].run(*words, timeout_s=DRILLS_S_MAX)
-    assert "skipped" not in done.stderr
-    assert {result["verdict"] for result in json.loads(done.stdout)} == {"pass"}
+def test_a_fault_right_after_a_power_off_waits_for_the_new_process(site: Deployment) -> None:
+    head = site.machines[HEAD]
+    head.run(*pytest_command(head, AFTER_POWER_OFF))
+
+
+@pytest.mark.parametrize("drill", [drill.name for drill in DRILLS])
+def test_drills_run_and_pass(site: Deployment, drill: str) -> None:
+    words = ("flashblocks", "drill", "run", drill, "--name", NAME, "--tps", "10", "--json")
+    done = site.machines[HEAD].run(*words, timeout_s=DRILL_S_MAX)
+    assert [result["verdict"] for result in json.loads(done.stdout)] == ["pass"]
     assert effects(site) == set()
 
 
 def test_nothing_is_left_after_sigkill_of_the_test(site: Deployment) -> None:
-    with inject_faults_without_end(site):
-        pass
+    with inject_faults_without_end(site) as test:
+        test.communicate()
+    assert test.returncode == -signal.SIGKILL
     wait_until(lambda: effects(site) == set(), wait_s_max=ENDED_S_MAX)
 
 
