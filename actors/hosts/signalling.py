@@ -40,6 +40,12 @@ def has_ended(pid: int) -> bool:
     return is_killed(pid)
 
 
+def note_ended(pids: Iterable[int]) -> None:
+    """Tell `has_ended` of processes that their own hosts have killed, which ``endpoints.json`` shows only later."""
+    if _remote_hosts:
+        _remote_hosts[-1].ended_pids.update(pids)
+
+
 def record_process_fault(pid: int) -> None:
     """Record a fault in the group that the local process *pid* belongs to, if any."""
     for run in all_runs():

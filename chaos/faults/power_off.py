@@ -8,6 +8,7 @@ from collections.abc import Collection, Sequence
 
 from flashblocks.actors.cluster.net_admin import describe_missing_rights
 from flashblocks.actors.component.processes import identify_process
+from flashblocks.actors.hosts.signalling import note_ended
 from flashblocks.chaos.faults.holds import Effects, Hold, read_effects
 from flashblocks.chaos.faults.link_rules import LinkRules
 from flashblocks.chaos.faults.on_hosts import DelegatedFault, host_faults_skip_reason, own_hosts
@@ -29,6 +30,7 @@ class PowerOff(DelegatedFault):
         whole = KeepDown(target, _processes_of(target, instances), hold_s, is_silent=True)
         super().__init__(target, whole, DOWN, seconds, hosts_to_cut=hosts_to_cut)
         self._hold = Hold(target, HANG)
+        self._silenced_pids: list[int] = []
 
     async def inject(self) -> None:
         """Silence the victims. Other injectors learn of it from the hold, and the end of a hang resumes none."""
@@ -36,20 +38,26 @@ class PowerOff(DelegatedFault):
         with self._hold.take(dict.fromkeys(names, 1), _leave_to_hosts):
             pass
         await super().inject()
+        self._silenced_pids = [each.pid for each in self.victims]
 
     async def lift(self) -> None:
         """Have the victims restarted."""
         try:
             await super().lift()
         finally:
-            self._hold.run()
+            self._release_victims()
 
     def abandon(self) -> None:
         """Have the victims restarted."""
         try:
             super().abandon()
         finally:
-            self._hold.run()
+            self._release_victims()
+
+    def _release_victims(self) -> None:
+        note_ended(self._silenced_pids)  # so that the next fault waits for their replacements
+        self._silenced_pids = []
+        self._hold.run()
 
 
 class SilentHost(KeepDown):

@@ -40,7 +40,7 @@ def pytest_command(head: Machine, source: str) -> tuple[str, ...]:
     """Save a user's test on the head, and return the command that runs it against the cluster."""
     head.file(f"{HOME}/test_mine.py").write_text(source)
     options = "-qs", "-rN", f"--flashblocks-cluster={NAME}", f"--basetemp={EVIDENCE}", "-p", "no:cacheprovider"
-    return sys.executable, "-B", "-m", "pytest", "test_mine.py", *options
+    return sys.executable, "-BP", "-m", "pytest", "test_mine.py", *options  # HOME has a copy of the sources
 
 
 def effects(site: Deployment) -> set[str]:

@@ -32,9 +32,9 @@ with connect({NAME!r}) as chain, chain.checked() as report:
 print(json.dumps([report.violations, [each.fault for each in report.result.faults], old.name, new.name]))
 """
 AFTER_POWER_OFF = """
-def test_kill(flashblocks):
+def test_hang(flashblocks):
     flashblocks.power_off("sequencer-2").lift()
-    flashblocks.kill("sequencer-2", "builder").wait()
+    flashblocks.hang("sequencer-2", seconds=1).wait()
     flashblocks.wait_until_healthy()
 """
 REFUSED = """
