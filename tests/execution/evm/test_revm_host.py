@@ -55,6 +55,21 @@ def code_override(source: str, **more: Any) -> dict[str, Any]:
     return {"overrides": {TARGET: AccountOverride(code=assemble(source), **more)}}
 
 
+@pytest.mark.parametrize(
+    ("source", "error"),
+    [
+        ("dup1", "stack underflow"),
+        ("1 dup2", "stack underflow"),
+        ("1 swap1", "stack underflow"),
+        ("push0 " * 1_024 + "dup16", "stack limit reached 1024 (1023)"),
+    ],
+    ids=lambda value: value[-16:],
+)
+def test_stack_underflow_is_not_reported_as_an_overflow(chain: Any, source: str, error: str) -> None:
+    on_revm, interpreted = call_on_both_engines(chain, **code_override(source))
+    assert on_revm == interpreted and on_revm[2] == error
+
+
 def precompile_inputs(number: int, rng: random.Random) -> list[bytes]:
     if number == BLAKE2F:
         rounds = [0, 1, 9, 10, 11, 25, 10_003]

@@ -7,7 +7,7 @@ use crate::{
 };
 use revm::interpreter::{
     GasTable, Instruction, InstructionContext, InstructionExecResult, InstructionTable, Interpreter, InterpreterAction,
-    InstructionResult, instruction_table,
+    InstructionResult, STACK_LIMIT, instruction_table,
     interpreter::EthInterpreter,
     interpreter_types::{Jumps, LegacyBytecode, LoopControl},
 };
@@ -60,7 +60,7 @@ pub fn run(
     tracer: &mut Tracer,
 ) -> InterpreterAction {
     let mut work = host.journaled_state.database.work;
-    let error = loop {
+    let mut error = loop {
         if let Err(error) = step(interpreter, gas_table, host, &mut work, tracer) {
             break error;
         }
@@ -78,6 +78,9 @@ pub fn run(
         let at = interpreter.bytecode.pc().saturating_sub(1);
         let opcode = interpreter.bytecode.bytecode_slice().get(at).copied().unwrap_or(0);
         host.journaled_state.database.last_opcode = opcode;
+        if error == InstructionResult::StackOverflow && interpreter.stack.len() < STACK_LIMIT {
+            error = InstructionResult::StackUnderflow; // revm reports both failures of DUP as an overflow
+        }
         if tracer.is_active() && error.is_halt() && error != InstructionResult::FatalExternalError {
             tracer.fail_step(opcode, gas_table[opcode as usize].into(), interpreter);
         }
