@@ -83,7 +83,9 @@ class Tab:
 
     async def evaluate(self, expression: str) -> Any:
         """Evaluate a JavaScript expression on the page and return its value."""
-        response = await self.call("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)
+        # DevTools holds a promise only weakly, and fails if that is collected before it has the result.
+        kept = f"globalThis.lastEvaluated = globalThis.eval({json.dumps(expression)})"
+        response = await self.call("Runtime.evaluate", expression=kept, returnByValue=True, awaitPromise=True)
         assert "exceptionDetails" not in response, f"{expression}: {response}"
         return response["result"].get("value")
 
