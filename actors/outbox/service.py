@@ -245,10 +245,11 @@ class OutboxService:
         nonce = self.next_queued_nonce(sender, from_nonce)
         return self.next_queued_nonce(sender, first_free_nonce(await self._query_pools(sender), nonce))
 
-    async def _query_pools(self, sender: bytes) -> list[NonceAnswer]:
+    async def _query_pools(self, sender: bytes, *, may_restart: bool = True) -> list[NonceAnswer]:
         """Return the answer of the active builder, or else those of the other pools.
 
         The query starts again if another builder takes over, so that it waits no longer than one that arrives then.
+        It does so only once, because builders may alternate faster than their pools answer.
         """
         # Shortly after a start, any pool may have the only copy of a transaction.
         is_restored = self._now() - self._started_at_s >= RELINK_S_MAX and not self._pool_reads_in_progress
@@ -261,7 +262,7 @@ class OutboxService:
             return query_pool(clients[pool], sender, position, lists_pooled=pool.url != builder)
 
         def has_new_builder() -> bool:
-            return is_restored and self.outbox.router.active_builder not in (None, builder)
+            return may_restart and is_restored and self.outbox.router.active_builder not in (None, builder)
 
         with HedgedRequest[NonceAnswer]("nonce", partial(self._trace.peer_waits.add, sender)) as request:
             for pools in builders, clients:
@@ -270,7 +271,7 @@ class OutboxService:
                     await request.wait(lambda: request.is_exhausted or has_new_builder())
             if not request.results or not is_restored:
                 await request.wait(lambda: not request.pending or has_new_builder())
-        later_answers = await self._query_pools(sender) if has_new_builder() else []
+        later_answers = await self._query_pools(sender, may_restart=False) if has_new_builder() else []
         return [*request.results.values(), *later_answers]
 
     # ChainListener callbacks

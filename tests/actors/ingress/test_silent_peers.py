@@ -420,6 +420,20 @@ async def test_nonce_waits_for_a_hung_group_only_until_another_builder_takes_ove
 
 
 @on_virtual_clock
+async def test_nonce_is_answered_while_builders_alternate_faster_than_they_answer(world: World, tmp_path: Path) -> None:
+    edge = await Edge.start(world, tmp_path, 1)
+    await edge.send()
+    for pool in edge.pools:
+        delay_method(pool, "eth_getTransactionCount", 0.3)
+    nonce = asyncio.create_task(edge.pending_nonce(edge.nodes[1]))
+    for turn in range(6):
+        await asyncio.sleep(0.1)
+        await announce_builder(edge.pools[2 - turn % 2])
+    assert nonce.done()
+    assert nonce.result() == 1
+
+
+@on_virtual_clock
 async def test_nonce_counts_what_a_new_builder_has_got_since_its_first_answer(world: World, tmp_path: Path) -> None:
     async def includes_one(*_: Any) -> str:
         return "0x1"
