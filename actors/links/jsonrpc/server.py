@@ -76,7 +76,7 @@ SHUTDOWN_S_MAX = 1.0
 LINGER_S_MAX = 1.0
 """How long to keep reading an already rejected request, so that the client receives the response."""
 BATCH_SLICE_S = 0.0002
-"""After this long, a batch lets other tasks run between two calls. A request of its own takes about as long."""
+"""After this long, a batch lets other tasks run between two calls. Batches that run together share this time."""
 
 WAITING_PREFIXES = tuple(prefix for prefix in READ_PREFIXES if not prefix.startswith(("flashblocks_sync", "ingress_")))
 """The reads that wait for room for a large response. Those with which components sync never wait."""
@@ -304,6 +304,7 @@ class RpcServer(RpcDispatcher):
         self._waiting_prefixes = WAITING_PREFIXES if self._secret is None else ()  # the Engine API never waits
         self._reads = ReadCanceller()
         self._pacer = ReadPacer()
+        self._paused_batch_count = 0
 
     def _create_app(self) -> web.Application:
         app = web.Application(
@@ -436,7 +437,7 @@ class RpcServer(RpcDispatcher):
         may_exceed = True
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._limits.batch_s_max
-        slice_end = time.monotonic() + BATCH_SLICE_S
+        resumed_at = time.monotonic()
         for group in self._group_calls(calls):
             if session is None and state.is_disconnected():  # a session cancels its calls when it ends
                 return None
@@ -466,10 +467,17 @@ class RpcServer(RpcDispatcher):
                     size_bytes += len(part)
             parts, part = (), b""
             share.hold(len(body))
-            if time.monotonic() >= slice_end:
-                await asyncio.sleep(0)
-                slice_end = time.monotonic() + BATCH_SLICE_S
+            if time.monotonic() >= resumed_at + BATCH_SLICE_S / (1 + self._paused_batch_count):
+                await self._pause_batch()
+                resumed_at = time.monotonic()
         return b"".join((body, b"]")) if body else None
+
+    async def _pause_batch(self) -> None:
+        self._paused_batch_count += 1
+        try:
+            await asyncio.sleep(0)
+        finally:
+            self._paused_batch_count -= 1
 
     async def _respond(
         self,

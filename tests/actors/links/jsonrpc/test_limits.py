@@ -2,12 +2,14 @@
 
 import asyncio
 import time
+from types import SimpleNamespace
 
 import aiohttp
 import orjson
 import pytest
 import structlog
 
+from flashblocks.actors.links.jsonrpc import server as server_module
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.server import BATCH_SLICE_S, RpcServer
 from tests.support.waiting import until
@@ -187,6 +189,27 @@ async def test_other_work_runs_between_the_calls_of_a_batch():
     server = await serve({"read": read})
     await post(server, b"[" + b",".join([b'{"id":1,"method":"read"}'] * 3) + b"]")
     assert order == ["read", "other work"] * 3
+    await server.close()
+
+
+async def test_batches_that_run_together_share_a_slice(monkeypatch):
+    now_s = [0.0]
+    monkeypatch.setattr(server_module, "time", SimpleNamespace(monotonic=lambda: now_s[0], time=time.time))
+    together = asyncio.Barrier(4)
+    order = []
+
+    async def meet():
+        await together.wait()
+        now_s[0] += 2 * BATCH_SLICE_S
+
+    async def read(batch):
+        order.append(batch)
+        now_s[0] += BATCH_SLICE_S / 3
+
+    server = await serve({"meet": meet, "read": read})
+    batches = [[{"id": 1, "method": "meet"}, *[{"id": 1, "method": "read", "params": [n]}] * 9] for n in range(4)]
+    await asyncio.gather(*(post(server, orjson.dumps(batch)) for batch in batches))
+    assert sorted(order[4:8]) == [0, 1, 2, 3]
     await server.close()
 
 
