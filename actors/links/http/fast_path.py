@@ -129,7 +129,7 @@ class FastPostProtocol(asyncio.Protocol):
         """Buffer incoming data, and parse it unless a request is still being handled."""
         self._received += data
         if self._handler_task is None:
-            self._parse_request(eager_start=True)
+            self._parse_request()
         elif len(self._received) > PIPELINED_BYTES_MAX and self.transport is not None:
             self.transport.pause_reading()
 
@@ -150,11 +150,8 @@ class FastPostProtocol(asyncio.Protocol):
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
 
-    def _parse_request(self, *, eager_start: bool = False) -> None:
-        """Start handling the next request once it has arrived completely.
-
-        An eager start saves an iteration of the event loop. A pipelined request instead lets other clients go first.
-        """
+    def _parse_request(self) -> None:
+        """Start handling the next request once it has arrived completely."""
         received = self._received
         transport = self.transport
         if not received or transport is None:
@@ -178,14 +175,8 @@ class FastPostProtocol(asyncio.Protocol):
         self._release_partial_body()
         body = bytes(received[head_end:end])
         del received[:end]
-        handling = self._handle_request(handler, body, closes=head.closes)
-        task = self._loop.create_task(handling, eager_start=eager_start)
-        if not eager_start:
-            self._track(task)
-
-    def _track(self, task: asyncio.Task[None]) -> None:
-        self._handler_task = task
-        self._handler_tasks.add(task)
+        self._handler_task = self._loop.create_task(self._handle_request(handler, body, closes=head.closes))
+        self._handler_tasks.add(self._handler_task)
 
     def _find_handler(self, transport: asyncio.Transport, head: _Head, head_bytes: int) -> PostHandler | None:
         if self._reusable is not None and self._reusable[0] == (head.path, head.headers):
@@ -213,9 +204,6 @@ class FastPostProtocol(asyncio.Protocol):
             self._hand_off(transport, bytes(received))
 
     async def _handle_request(self, handler: PostHandler, body: bytes, *, closes: bool) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        self._track(task)
         reservation = self._service.request_budget.reserve(self._address, self._cancel_and_abort)
         reservation.grow(len(body))
         try:
@@ -238,7 +226,8 @@ class FastPostProtocol(asyncio.Protocol):
                 self.transport.close()
         finally:
             reservation.shrink()
-            self._handler_tasks.discard(task)
+            if self._handler_task is not None:
+                self._handler_tasks.discard(self._handler_task)
             self._handler_task = None
         self._idle_since = self._loop.time()
         if self.transport is not None and not self.transport.is_closing():

@@ -131,6 +131,24 @@ async def test_pipelined_requests_are_answered_in_order(server):
     writer.close()
 
 
+async def test_work_that_is_ready_runs_before_a_request_that_has_just_been_read(server):
+    """Otherwise each iteration of the event loop serves every busy connection, and a flashblock needs several."""
+    order = []
+
+    async def note(text):
+        order.append(text)
+
+    server.methods["say"] = note
+    reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+    await until(lambda: server._limiter._connections)
+    (transport,) = server._limiter._connections
+    asyncio.get_running_loop().call_soon(order.append, "other work")
+    transport.get_protocol().data_received(request(CALL))
+    await read_response(reader)
+    assert order == ["other work", "x"]
+    writer.close()
+
+
 async def test_reads_request_split_across_packets(server):
     reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
     whole = request(CALL)
