@@ -80,6 +80,7 @@ class RpcReads:
         run_formatting: Replaces `run` for formatting one block.
         logs_bytes_max: Limits the JSON of the logs in a range of several blocks.
         overload_tip: Returns a tip that outbids the backlog, or 0 if the chain is not overloaded.
+        inlines_proofs: Whether small proofs skip `run`. That halves their time, but many of them delay flashblocks.
     """
 
     def __init__(
@@ -92,7 +93,10 @@ class RpcReads:
         run_formatting: StepRunner | None = None,
         logs_bytes_max: int = ANSWER_SIZE_BYTES_DEFAULT,
         overload_tip: Callable[[], Awaitable[int]] | None = None,
+        *,
+        inlines_proofs: bool = False,
     ) -> None:
+        self._inlines_proofs = inlines_proofs
         self._logs_bytes_max = logs_bytes_max
         self._clock = clock
         self._view = view
@@ -434,7 +438,8 @@ class RpcReads:
             raise RpcError(SERVER_ERROR, "header not found")
         state = await self._view.state_after(found)
         steps = as_single_step(lambda: account_proof(state, owner, requested))
-        return run_to_completion(steps) if len(requested) <= INLINE_PROOF_KEYS_MAX else dict(await self._run(steps))
+        is_inline = self._inlines_proofs and len(requested) <= INLINE_PROOF_KEYS_MAX
+        return run_to_completion(steps) if is_inline else dict(await self._run(steps))
 
     # Logs
 

@@ -1,5 +1,6 @@
 """Tests of the rpc-node over real sockets, with real execution, a real fallback EL and a scripted stream."""
 
+import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
@@ -323,6 +324,20 @@ async def test_eth_call_on_pending_runs_in_the_pending_block(
     with pytest.raises(RpcRejected) as reverted:
         await wallet.call("eth_call", {"to": where}, "pending", {where: {"code": "0x5f5ffd"}})
     assert reverted.value.code == 3
+
+
+async def test_small_proof_waits_for_its_turn(node: RpcNode, wallet: RpcClient) -> None:
+    queue = node._background.queue
+    running = []
+    while not queue.is_congested:
+        running.append(asyncio.create_task(queue.run("127.0.0.1", asyncio.Event().wait)))
+        await asyncio.sleep(0)
+    proof = asyncio.create_task(wallet.call("eth_getProof", data(BOB.address), [], "latest"))
+    await until(lambda: proof.done() or queue.call_count > len(running))
+    assert not proof.done()
+    for each in running:
+        each.cancel()
+    assert (await proof)["accountProof"]
 
 
 async def test_proofs_and_access_lists_use_pending_state(
