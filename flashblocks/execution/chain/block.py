@@ -62,8 +62,8 @@ class ChainBlock:
 
     __slots__ = (
         "_decoded",
+        "_decodes_slices",
         "_emitters",
-        "_has_encoded_body",
         "_listing",
         "_log_counts",
         "_log_totals",
@@ -86,7 +86,7 @@ class ChainBlock:
         self.transaction_count = len(transactions)
         self._decoded: _DecodedBody | None = _DecodedBody(transactions, receipts)
         self._read: Callable[[bytes], EncodedBody]  # loads the body by block hash when it is not decoded
-        self._has_encoded_body = False  # whether `_read` needs no disk
+        self._decodes_slices = False  # a block that stays in memory instead decodes all, and only once
         self._senders = b""  # concatenated addresses, if known: sender recovery costs more than decoding
         self._listing: BlockSummary | None = None
         self._log_counts: list[int] | None = None
@@ -111,7 +111,6 @@ class ChainBlock:
         block.transaction_count = len(body.transactions)
         block._decoded = None
         block._read = lambda _: body
-        block._has_encoded_body = True
         block._senders = b"".join(senders)
         block._emitters = emitters
         return block
@@ -125,7 +124,9 @@ class ChainBlock:
             raise StoreCorrupt(f"stored block {stored.number} does not decode: {error}") from error
         if block.hash != stored.hash:
             raise StoreCorrupt(f"stored block {stored.number} does not match its stored hash")
-        return ChainBlock.from_encoded(block.header, EncodedBody(block.transactions, stored.receipts), state)
+        loaded = ChainBlock.from_encoded(block.header, EncodedBody(block.transactions, stored.receipts), state)
+        loaded._decodes_slices = True
+        return loaded
 
     def to_stored(self, diff: StateDiff) -> StoredBlock:
         """Return the block as a record of the block log."""
@@ -157,7 +158,7 @@ class ChainBlock:
     def log_counts(self) -> list[int]:
         """The number of logs of each transaction."""
         counts = self._log_counts
-        if counts is None and self._decoded is None and self._has_encoded_body:
+        if counts is None and self._decoded is None and self._decodes_slices:
             counts = self._log_counts = list(map(packed_log_count, self.body().receipts))
         elif counts is None:
             counts = self._log_counts = [len(receipt.logs) for receipt in self.receipts]
@@ -168,7 +169,7 @@ class ChainBlock:
 
         A block that is loaded for one receipt thus does not decode its thousands of others.
         """
-        if self._decoded is None and self._has_encoded_body and end is not None:
+        if self._decoded is None and self._decodes_slices and end is not None:
             return self._decode_slice(first, end)
         transactions, receipts = self._decoded or self._decode()
         return transactions[first:end], receipts[first:end]
@@ -236,7 +237,7 @@ class ChainBlock:
             self.log_addresses()
             if not self._senders and not any([tx.sender_unknown for tx in decoded.transactions]):
                 self._senders = b"".join([tx.sender for tx in decoded.transactions])
-        self._has_encoded_body = False
+        self._decodes_slices = False
         self._read = read
         self._decoded = self._log_counts = None
 

@@ -64,7 +64,7 @@ def test_stored_block_is_summarized_without_decoding(stored_chain):
         assert block_json(chain.storage.load_block(chain.canonical_hash(3)), full=False) == expected[2][0]
 
 
-def test_one_receipt_of_an_encoded_block_decodes_only_its_transaction(block_factory):
+def test_one_receipt_of_a_stored_block_decodes_only_its_transaction(block_factory):
     """The first two are decoded too, because they have the block's time."""
     header = block_factory.block.header
     raws = tuple(block_factory.transfer(account, 0) for account in range(6))
@@ -74,10 +74,19 @@ def test_one_receipt_of_an_encoded_block_decodes_only_its_transaction(block_fact
     expected = receipts_json(whole)[4], block_json(whole, full=True)["transactions"][4]
     assert expected[0]["logs"][0]["logIndex"] == "0x6"
     undecodable = b"\2\xc0"
-    block = ChainBlock.from_encoded(
-        header, EncodedBody((*raws[:2], undecodable, undecodable, raws[4], undecodable), packed), None
-    )
+    body = EncodedBody((*raws[:2], undecodable, undecodable, raws[4], undecodable), packed)
+    no_changes = block_factory.state.diff(block_factory.state)
+    block = ChainBlock.from_stored(ChainBlock.from_encoded(header, body, None).to_stored(no_changes))
     assert (receipt_json(block, 4), included_transaction_json(block, 4)) == expected
+
+
+def test_followed_block_is_decoded_once_for_all_its_receipts(block_factory):
+    raws = tuple(block_factory.transfer(account, 0) for account in range(3))
+    packed = (pack_receipt(Receipt(2, 1, 0, 0, (), b"", b"")),) * 3
+    block = ChainBlock.from_encoded(block_factory.block.header, EncodedBody(raws, packed), None)
+    with patch.object(block_module, "unpack_receipt", wraps=block_module.unpack_receipt) as unpack:
+        assert [receipt_json(block, index)["transactionIndex"] for index in range(3)] == ["0x0", "0x1", "0x2"]
+    assert unpack.call_count == 3
 
 
 def test_undecodable_body_raises_store_corrupt(block_factory):
