@@ -75,7 +75,8 @@ class BlockFees(NamedTuple):
     def positions(self, percentiles: Sequence[float]) -> list[int]:
         """Return the index of the tip at each percentile of the block's gas."""
         gas = self.cumulative_gas
-        return [bisect_left(gas, gas[-1] * percentile / 100, hi=len(gas) - 1) for percentile in percentiles]
+        total, last = gas[-1], len(gas) - 1
+        return [bisect_left(gas, total * percentile / 100, 0, last) for percentile in percentiles]
 
     def restricted_to(self, percentiles: Sequence[float]) -> BlockFees:
         """Return the fees without the tips that these percentiles do not need."""
