@@ -159,6 +159,28 @@ async def test_polled_filters_have_the_log_of_a_receipt(
     assert log["blockHash"] == block_hash == data(sealed.header.hash)
 
 
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="eth_blockNumber waits for the seal of the event's block")
+async def test_watcher_that_first_reads_the_block_number_gets_the_event_of_a_later_transaction(
+    node: RpcNode, sequencer: SingleSequencer, client: RpcClient
+) -> None:
+    async def watch_as_viem_does() -> str:
+        await client.call("eth_blockNumber")
+        return await client.call("eth_newFilter", {"address": TOKEN})
+
+    sequencer.start_block()
+    sequencer.publish_flashblock(DEPLOY_TX)
+    await wait_for_pending(node, 1, 1)
+    await client.call("eth_getTransactionReceipt", data(keccak256(DEPLOY_TX)))
+    watching = asyncio.create_task(watch_as_viem_does())
+    await asyncio.wait([watching], timeout=0.2)
+    sequencer.publish_flashblock(TRANSFER_TX)
+    await wait_for_pending(node, 1, 2)
+    await client.call("eth_getTransactionReceipt", data(keccak256(TRANSFER_TX)))
+    await sequencer.seal()
+    sequencer.start_block()
+    assert len(await client.call("eth_getFilterChanges", await watching)) == 1
+
+
 @pytest.mark.parametrize("paused_after", ["_index_transactions", "set_head"])
 async def test_reads_and_filters_agree_while_a_block_becomes_the_head(
     node: RpcNode, sequencer: SingleSequencer, monkeypatch: pytest.MonkeyPatch, paused_after: str

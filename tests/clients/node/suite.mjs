@@ -106,20 +106,22 @@ async function withViem() {
   await check('viem token, events and pending logs', async () => {
     const head = []
     const logs = []
-    const heads = await socket.transport.subscribe({
-      params: ['newHeads'], onData: (message) => head.push(message.result), onError: assert.ifError,
-    })
-    const pending = await socket.transport.subscribe({
-      params: ['pendingLogs', {}], onData: (message) => logs.push(message.result), onError: assert.ifError,
-    })
+    await using cleanup = new AsyncDisposableStack() // closing the socket would fail a subscription, and hide the cause
+    for (const [params, received] of [[['newHeads'], head], [['pendingLogs', {}], logs]]) {
+      const { unsubscribe } = await socket.transport.subscribe({
+        params, onData: (message) => received.push(message.result), onError: assert.ifError,
+      })
+      cleanup.defer(unsubscribe)
+    }
     const deployed = await client.waitForTransactionReceipt({
       hash: await wallet.deployContract({ abi, bytecode: token }), pollingInterval,
     })
     const address = deployed.contractAddress
     const watched = []
-    const unwatch = client.watchContractEvent({
+    cleanup.defer(client.watchContractEvent({
+      fromBlock: deployed.blockNumber, // see "An app misses an event" in docs/reference/known-limits.md
       address, abi, eventName: 'Transfer', onLogs: (found) => watched.push(...found), onError: assert.ifError,
-    })
+    }))
     const to = randomAddress()
     const hash = await wallet.writeContract({ address, abi, functionName: 'transfer', args: [to, 123n] })
     const receipt = await client.waitForTransactionReceipt({ hash, pollingInterval })
@@ -130,9 +132,6 @@ async function withViem() {
     await until(() => logs.some((log) => log.transactionHash === hash), 'the pending log is pushed')
     await until(() => watched.some((log) => log.transactionHash === hash), 'the sealed log is polled')
     await until(() => head.length > 0, 'a new head is pushed')
-    unwatch()
-    await heads.unsubscribe()
-    await pending.unsubscribe()
   })
 
   await check('viem sends and waits in one call', () =>
