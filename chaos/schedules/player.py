@@ -1,6 +1,7 @@
 """Plays a schedule on a `Chain`, and records what each role meant."""
 
 import asyncio
+import math
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import Any, Final
@@ -96,7 +97,8 @@ class Player:
     @property
     def record(self) -> Schedule:
         """The schedule, with the outcome of each step that has begun."""
-        return replace(self._schedule, steps=tuple(self._steps))
+        seconds = self._schedule.seconds if len(self._steps) == len(self._schedule.steps) else 0.0
+        return replace(self._schedule, steps=tuple(self._steps), seconds=seconds, ends_on_time=False)
 
     def play(self) -> None:
         """Return once every fault has ended. An exception lifts those that remain.
@@ -105,10 +107,15 @@ class Player:
         that no more faults overlap than planned.
         """
         start = time.monotonic()
+        deadline = start + self._schedule.seconds if self._schedule.ends_on_time else math.inf
         ends: list[tuple[float, float]] = []  # the planned offset, and the actual time
         with ExitStack() as faults:
             for index, step in enumerate(self._schedule.steps):
                 _sleep_until(max([start + step.at, *(actual for planned, actual in ends if planned <= step.at)]))
+                if index and time.monotonic() > deadline:
+                    self._say(f"the time is up after {index} of {len(self._steps)} steps, because some had to wait")
+                    del self._steps[index:]
+                    break
                 if (fault := self._inject(index, step)) is not None:
                     faults.enter_context(fault)
                 ends = [end for end in ends if end[0] > step.at] + [(step.end, time.monotonic() + step.lasts_s)]

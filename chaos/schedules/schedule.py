@@ -23,6 +23,8 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, fo
     seed: int | None = None
     seconds: Offset = 0.0
     """The least time that playing takes."""
+    ends_on_time: bool = False
+    """Whether the steps that have not begun after `seconds` are left out. A replay needs every step, however late."""
     best_effort: bool = False
     """Whether the faults that a cluster cannot have are left out. Otherwise the schedule is refused."""
     call: Annotated[int, msgspec.Meta(ge=1)] = 1
@@ -61,7 +63,13 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, fo
                 steps.append(step)
         if not steps:
             raise ValueError(f"no fault of seed {seed} fits into {seconds} s; give the schedule more `seconds`")
-        return cls(seed=seed, seconds=seconds or 0.0, best_effort=faults is None, steps=tuple(steps))
+        return cls(
+            seed=seed,
+            seconds=seconds or 0.0,
+            ends_on_time=count is None,
+            best_effort=faults is None,
+            steps=tuple(steps),
+        )
 
     def __post_init__(self) -> None:
         msgspec.structs.force_setattr(self, "steps", tuple(sorted(self.steps, key=lambda step: step.at)))

@@ -20,7 +20,7 @@ from tests.support.seeds import seeds
 
 SCHEDULES = int(os.environ.get("FLASHBLOCKS_SCHEDULES", "1"))
 SCHEDULE_S = float(os.environ.get("FLASHBLOCKS_SCHEDULE_S", "300"))
-SCHEDULE_S_MAX = 2 * SCHEDULE_S + 600
+SCHEDULE_S_MAX = SCHEDULE_S + 600
 INTERRUPT_S_MAX = 60
 START_S_MAX = 600
 SUMMARY_STARTS = ("PASS", "FAIL", "INCONCLUSIVE", "at stake", "longest silence")

@@ -80,6 +80,22 @@ def test_late_step_delays_the_one_that_was_to_follow_it_and_play_takes_its_secon
     assert time.time() - started_at >= 0.25
 
 
+def test_schedule_of_a_given_length_ends_on_time_and_its_replay_has_every_played_step(chain):
+    steps = hang("leader"), hang("follower-1", at=0.02), hang("follower-2", at=0.04)
+    said = []
+
+    def say_late(text):
+        said.append(text)
+        time.sleep(0.1)
+
+    played = chain.play(Schedule(steps=steps, seconds=0.05, ends_on_time=True), say_late)
+    assert (hits(played), played.seconds, played.ends_on_time) == (["0"], 0, False)
+    assert said[-1] == "the time is up after 1 of 3 steps, because some had to wait"
+    assert hits(chain.play(Schedule(steps=steps, seconds=0.05), say_late)) == ["0", "1", "2"]
+    assert Schedule.random(1, 60).ends_on_time
+    assert not Schedule.random(1, count=60).ends_on_time
+
+
 def test_refused_transfer_is_recorded_and_the_schedule_goes_on(chain, capsys):
     chain.target.refuses_transfers = chain.target.is_broken = True
     played = chain.play(Schedule(steps=(TRANSFER, hang("leader"))))
