@@ -4,9 +4,11 @@ Evaluation is a pure function, so a saved history gives the same result later an
 """
 
 import math
+from bisect import bisect_right
 from collections.abc import Iterator, Sequence, Set
 from fnmatch import fnmatchcase
 from itertools import pairwise
+from operator import attrgetter
 from typing import NamedTuple
 
 import msgspec
@@ -48,6 +50,7 @@ from flashblocks.chaos.history import (
     DrillAborted,
     DrillStarted,
     EvidenceMissing,
+    FailoverTraced,
     FaultInjected,
     FaultLifted,
     FlashblockSeen,
@@ -209,7 +212,7 @@ class Silence(NamedTuple):
 
 
 class FirstSighting(msgspec.Struct, frozen=True):
-    """The first time any subscriber saw a flashblock on the public stream. `epoch` is 0 if no stream carried it."""
+    """The first time any subscriber saw a flashblock on the public stream, and the newest epoch by then, or 0."""
 
     at: float
     number: int
@@ -342,18 +345,14 @@ def fault_runs(
     """Yield the measurements of each fault whose observation completed, in order."""
     sightings = first_sightings(history)
     progress = _progress(history)
-    failovers = measured_failovers(history)
-    numbers = sorted({event.run for event in history if isinstance(event, FaultInjected)})
-    for number in numbers:
-        faults = [event for event in history if isinstance(event, FaultInjected) and event.run == number]
-        ends = [event.at for event in history if isinstance(event, ObservationEnded) and event.run == number]
-        if not ends:
+    for number, events in sorted(events_by_fault(history).items()):
+        faults = [event for event in events if isinstance(event, FaultInjected)]
+        ends = [event.at for event in events if isinstance(event, ObservationEnded)]
+        if not faults or not ends:
             continue
-        lifted = min(
-            (event.at for event in history if isinstance(event, FaultLifted) and event.run == number), default=0.0
-        )
-        restored = [event.at for event in history if isinstance(event, ActorRestored) and event.run == number]
-        leaders = {event.after: event for event in history if isinstance(event, LeaderObserved) and event.run == number}
+        lifted = min((event.at for event in events if isinstance(event, FaultLifted)), default=0.0)
+        restored_at = max([ends[0], *(event.at for event in events if isinstance(event, ActorRestored))])
+        leaders = {event.after: event for event in events if isinstance(event, LeaderObserved)}
         before = leaders.get(False)
         after = leaders.get(True)
         injected_at = faults[0].at
@@ -367,11 +366,28 @@ def fault_runs(
             leader=before.group if before is not None else "",
             new_leader=after.group if after is not None else "",
             epoch=after.epoch if after is not None else 0,
-            gap_ms=_resume_ms(sightings, since, ends[0], expect),
-            silence_ms=longest_silence_ms(progress, injected_at, max([ends[0], *restored])),
-            restored_ms=round((max([ends[0], *restored]) - injected_at) * 1000, 1),
-            failover_pauses_ms=[each.took_ms for each in failovers if each.run == number],
+            gap_ms=_resume_ms(_around(sightings, since, ends[0]), since, ends[0], expect),
+            silence_ms=longest_silence_ms(_around(progress, injected_at, restored_at), injected_at, restored_at),
+            restored_ms=round((restored_at - injected_at) * 1000, 1),
+            failover_pauses_ms=[each.took_ms for each in measured_failovers(events)],
         )
+
+
+def events_by_fault(history: Sequence[HistoryEvent]) -> dict[int, list[HistoryEvent]]:
+    """Return the events that belong to each fault, by its number."""
+    events: dict[int, list[HistoryEvent]] = {}
+    for event in history:
+        if isinstance(
+            event, FaultInjected | FaultLifted | ObservationEnded | ActorRestored | LeaderObserved | FailoverTraced
+        ):
+            events.setdefault(event.run, []).append(event)
+    return events
+
+
+def _around(sightings: Sequence[FirstSighting], since: float, until: float) -> Sequence[FirstSighting]:
+    """Return the sightings of a period, with the one before it and the one after it."""
+    first, last = (bisect_right(sightings, at, key=attrgetter("at")) for at in (since, until))
+    return sightings[max(first - 1, 0) : last + 1]
 
 
 def first_sightings(history: Sequence[HistoryEvent]) -> list[FirstSighting]:
@@ -382,10 +398,12 @@ def first_sightings(history: Sequence[HistoryEvent]) -> list[FirstSighting]:
             epochs.setdefault((event.number, event.index), event.epoch)
     sightings: list[FirstSighting] = []
     newest = (-1, -1)
+    epoch = 0
     for event in history:
         if isinstance(event, FlashblockSeen) and event.edge and (event.number, event.index) > newest:
             newest = (event.number, event.index)
-            sightings.append(FirstSighting(event.at, event.number, event.index, epochs.get(newest, 0)))
+            epoch = max(epoch, epochs.get(newest, 0))
+            sightings.append(FirstSighting(event.at, event.number, event.index, epoch))
     return sightings
 
 

@@ -7,7 +7,7 @@ from html import escape
 
 import msgspec
 
-from flashblocks.chaos.checking.evaluation import INTERRUPTION_S, FaultRun, first_sightings
+from flashblocks.chaos.checking.evaluation import INTERRUPTION_S, FaultRun, events_by_fault, first_sightings
 from flashblocks.chaos.checking.fault_durations import describe_fault
 from flashblocks.chaos.history import (
     ActorRestored,
@@ -72,6 +72,7 @@ class TimelineChart:
                 if not event.edge:
                     self._conductor_sources.add(event.source)
         self._history = [event for event in history if not isinstance(event, FlashblockSeen | ObservedBlock)]
+        self._by_fault = events_by_fault(history)
         times = [event.at for event in self._history] + [event.at for event in self.sightings]
         self.full_window = TimeWindow(min(times, default=0.0), max(times, default=1.0))
         self.leader_spans = _leader_spans(self._by_source, self._conductor_sources, self.full_window.end)
@@ -97,8 +98,7 @@ class TimelineChart:
 
     def close_up(self, run: FaultRun) -> str:
         """Return a chart of the seconds around one fault."""
-        faults = [event.at for event in self._history if isinstance(event, FaultInjected) and event.run == run.run]
-        injected_at = min(faults)
+        injected_at = min(event.at for event in self._by_fault[run.run] if isinstance(event, FaultInjected))
         window = TimeWindow(
             injected_at - CLOSE_UP_BEFORE_S, injected_at + max(CLOSE_UP_AFTER_S, run.silence_ms / 1000 + 1.2)
         )
@@ -145,18 +145,11 @@ class TimelineChart:
 
         A span ends at recovery, or when the fault was lifted.
         """
-        faults: dict[int, list[FaultInjected]] = defaultdict(list)
-        for event in self._history:
-            if isinstance(event, FaultInjected) and event.group == group:
-                faults[event.run].append(event)
         spans = []
-        for run, injected in faults.items():
-            ends = [
-                event.at
-                for event in self._history
-                if isinstance(event, ActorRestored | FaultLifted) and event.run == run
-            ]
-            spans.append((injected[0].at, max(ends, default=self.full_window.end), describe_fault(injected)))
+        for events in self._by_fault.values():
+            if injected := [event for event in events if isinstance(event, FaultInjected) and event.group == group]:
+                ends = [event.at for event in events if isinstance(event, ActorRestored | FaultLifted)]
+                spans.append((injected[0].at, max(ends, default=self.full_window.end), describe_fault(injected)))
         return spans
 
     def _subscriber_lanes(self, window: TimeWindow, indices: bool = False) -> list[tuple[str, str]]:

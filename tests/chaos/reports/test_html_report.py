@@ -2,6 +2,7 @@
 
 import json
 import re
+import sys
 from html.parser import HTMLParser
 from xml.etree import ElementTree
 
@@ -13,13 +14,13 @@ from flashblocks.chaos.drills.catalogue import CATALOGUE
 from flashblocks.chaos.expectation import StreamExpectation
 from flashblocks.chaos.faults.network import NetworkPartition
 from flashblocks.chaos.faults.process import fault_events
-from flashblocks.chaos.history import FaultInjected, GapAnnounced, UpgradeActivated, write
+from flashblocks.chaos.history import FaultInjected, GapAnnounced, ObservationEnded, UpgradeActivated, write
 from flashblocks.chaos.reports.html_report import render_report
 from flashblocks.chaos.reports.result_store import HISTORY_SUFFIX, REPORT_FILE, ResultStore, load_results
 from flashblocks.chaos.reports.summary import format_run
 from flashblocks.chaos.reports.timeline_svg import TimelineChart, TimeWindow, gap_bars
 from flashblocks.chaos.target import DrillError
-from tests.chaos.histories import drill_started, failover, seen
+from tests.chaos.histories import chain, drill_started, failover, seen, stream
 
 VOID_TAGS = {"meta", "br", "hr", "img", "link"}
 
@@ -44,6 +45,35 @@ class NestingChecker(HTMLParser):
 
 def outcome(history):
     return "kill-conductor", history, evaluate(history)
+
+
+def lines_to_report(faults):
+    """Return how many lines of Python it takes to evaluate and draw a history with a fault in every block."""
+    blocks = range(1, faults + 1)
+    events = stream(100.0, blocks, 1, "sequencer-0/conductor")
+    for run in blocks:
+        at = 98.5 + 2 * run
+        events += FaultInjected(at, run, "kill", "builder", "sequencer-1", run), ObservationEnded(at + 1, run)
+    history = [drill_started(count=faults), *sorted(events, key=lambda event: event.at), *chain(blocks)]
+    lines = 0
+
+    def count(*_):
+        nonlocal lines
+        lines += 1
+        return count
+
+    earlier = sys.gettrace()
+    sys.settrace(count)
+    try:
+        render_report([outcome(history)], CATALOGUE)
+    finally:
+        sys.settrace(earlier)
+    return lines
+
+
+@pytest.mark.extended
+def test_cost_of_a_report_grows_no_faster_than_its_history():
+    assert lines_to_report(120) < 10 * lines_to_report(15)
 
 
 def test_report_is_well_formed_and_self_contained():
