@@ -84,7 +84,10 @@ class FaultLifecycle:
 
     async def _wait_for_stake(self, recorder: Recorder) -> None:
         groups = {each.group for each in self.fault.victims}.union(self.fault.peers)
-        await recorder.wait_before_fault(self.fault.kind, groups, stake_wait_s_max(self._faults))
+        if self.fault.has_slow_setup:
+            await recorder.renew_stake(self.fault.kind, groups, stake_wait_s_max(self._faults))
+        else:
+            await recorder.wait_before_fault(self.fault.kind, groups, stake_wait_s_max(self._faults))
         recorder.note_fault(self._number, self.fault.kind, groups)
 
     def was_held_after(self, at: float) -> bool:

@@ -7,8 +7,9 @@ import asyncio
 import math
 import random
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -60,6 +61,8 @@ STAKE_INDEX_MIN = 2
 """A new leader that wrongly restarts the block may rebuild flashblocks 0 and 1 as they were, which shows no loss."""
 STAKE_LEAD_S = 1.0
 """How much of a block's time must remain, or else half of it, so that a fault that follows comes before the seal."""
+SEAL_MARGIN_S = 0.3
+"""A fault that is applied this close to a block's end may come after the seal."""
 SETTLE_S_MAX = 60.0
 ABORTED_SETTLE_S_MAX = 15.0
 """How long an aborted run waits for the seal of what it has seen. It allows for a failover or a restart."""
@@ -158,6 +161,7 @@ class Recorder:
         self._public_urls: dict[str, str] = {}  # by each rpc-node's own URL
         self._checks_traces = checks_traces
         self._has_faulted_leader = False
+        self._repeat_stake_wait: Callable[[], Awaitable[None]] | None = None  # until the next fault of the leader
         self._blamed_run = 0  # the last fault of the leader, or else the last fault
         self._down: set[str] = set()
 
@@ -377,6 +381,7 @@ class Recorder:
         Return at once if there is no load, or if every block is a single flashblock. The wait ends at a random moment
         between two flashblocks, because the silence that a fault causes depends on that moment.
         """
+        self._repeat_stake_wait = partial(self.wait_for_stake, phase, index_min)
         endpoints = self._target.endpoints()
         block_s = endpoints.block_time_s
         interval_s = endpoints.interval_ms / 1000
@@ -388,12 +393,35 @@ class Recorder:
             lead_s = min(block_s / 2, STAKE_LEAD_S if is_selective else 3 * interval_s)
             is_index_in_time = index_min * interval_s < block_s - lead_s
             self._raise_background_error()
-            self._stream.update()
-            index = self._stream.index_with_stake(index_min if is_selective and is_index_in_time else 0)
-            if index is not None and index * interval_s + time.time() - self._stream.newest_seen_at < block_s - lead_s:
+            if self._stake_age_s(index_min if is_selective and is_index_in_time else 0, interval_s) < block_s - lead_s:
                 await asyncio.sleep(phase.uniform(0, interval_s))
                 return
             await asyncio.sleep(POLL_S)
+
+    def _stake_age_s(self, index_min: int, interval_s: float) -> float:
+        """Return how long the block has been open, or infinity unless it has a transaction from `index_min` on."""
+        self._stream.update()
+        index = self._stream.index_with_stake(index_min)
+        return math.inf if index is None else index * interval_s + time.time() - self._stream.newest_seen_at
+
+    async def renew_stake(self, kind: str, groups: set[str], timeout_s: float) -> None:
+        """Repeat the last `wait_for_stake` if the setup of a fault of the leader has lasted until the block's end."""
+        self._stream.update()
+        block = self._stream.open_block
+        if self._repeat_stake_wait is None or not block.is_leader_hit(kind, groups) or not self._stake_timeout_s():
+            return
+        number = block.number
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s if timeout_s < math.inf else None):
+                while self._is_seal_near() and block.number == number:  # noqa: ASYNC110
+                    await asyncio.sleep(POLL_S)
+                if block.number != number or not block.unsealed:
+                    await self._repeat_stake_wait()
+
+    def _is_seal_near(self) -> bool:
+        """Return whether a block with a stake is about to end. One that is long overdue has stalled instead."""
+        endpoints = self._target.endpoints()
+        return abs(self._stake_age_s(0, endpoints.interval_ms / 1000) - endpoints.block_time_s) < SEAL_MARGIN_S
 
     async def wait_before_fault(self, kind: str, groups: set[str], timeout_s: float = math.inf) -> None:
         """Wait until a preconfirmed transaction is unsealed, if this would be the user's first fault of the leader.
@@ -411,9 +439,10 @@ class Recorder:
             self._stream.update()
 
     def note_fault(self, run: int, kind: str, groups: set[str]) -> None:
-        """Note a fault that is being injected. After one of the leader, no fault waits."""
-        is_leader_hit = self._stream.open_block.is_leader_hit(kind, groups)
-        self._has_faulted_leader |= is_leader_hit
+        """Note a fault that is being injected. After one of the leader, no fault waits unless the caller asks again."""
+        if is_leader_hit := self._stream.open_block.is_leader_hit(kind, groups):
+            self._has_faulted_leader = True
+            self._repeat_stake_wait = None
         if is_leader_hit or not self._has_faulted_leader:
             self._blamed_run = run
 

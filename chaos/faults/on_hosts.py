@@ -38,6 +38,7 @@ class HostFault(Fault):
     No host applies the fault before all have accepted it. With `seconds`, each also ends it by itself.
     """
 
+    has_slow_setup = True  # each holder is a new interpreter
     skips_lost_hosts = False
     """Whether the other hosts apply the fault if one is lost. Otherwise that is an error."""
 
@@ -112,6 +113,7 @@ class DelegatedFault(HostFault):
         self.kind = fault.kind
         self.victims = fault.victims
         self.hold_s = fault.hold_s
+        self.has_slow_setup = type(fault).prepare is Fault.prepare  # otherwise it waits for its moment, as a crash does
         self._fault = fault
 
     async def inject(self) -> None:

@@ -53,6 +53,8 @@ class Fault:
     """How long the fault lasts before it is lifted, in seconds."""
     peers: tuple[str, ...] = ()
     """The other end of a link fault, unless that is all other groups."""
+    has_slow_setup = False
+    """Whether `prepare` may take a good part of a block, without choosing the fault's moment."""
     skipped_transfer = False
     """Whether the fault is an operation that has finished without a leadership transfer."""
 
