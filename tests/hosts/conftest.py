@@ -20,6 +20,7 @@ FIRST_FILES = (
     "test_link_faults.py",
     "test_lost_hosts.py",
     "test_random_schedules.py",
+    "test_shrunk_schedule.py",
 )
 """They have hosts of their own, which should not compete with the shared deployment for the cores."""
 LAST_FILES = ("test_ray_head_failure.py", "test_host_power_loss.py", "test_with_a_spare_host.py")

@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
@@ -252,10 +252,19 @@ def deployed(
     others: Sequence[str] = (SPARE,),
     installs: bool = False,
     user: User = ROOT_USER,
+    replaced_sources: Mapping[str, str] | None = None,
 ) -> Iterator[Deployment]:
-    """Deploy a cluster and tear it down on exit. Raise MachineError if a host has leftover files or processes."""
+    """Deploy a cluster and tear it down on exit. Raise MachineError if a host has leftover files or processes.
+
+    `replaced_sources` has the text that the hosts see in some of the repository's files, until they reboot.
+    """
     with Machines((OPERATOR, HEAD, *sequencers, *edges, *others), seed, user) as machines:
         deployment = Deployment(machines, sequencers, edges, installs=installs)
+        for machine in machines:
+            for name, text in (replaced_sources or {}).items():
+                replacement = f"/var/tmp/{name.replace('/', '-')}"
+                machine.file(replacement).write_text(text)
+                machine.run("mount", "--bind", replacement, str(REPOSITORY / name), as_root=True)
         deployment.capture = Capture(machines) if installs else None
         deployment.ray_up()
         deployment.up(*options)

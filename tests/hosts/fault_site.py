@@ -1,7 +1,7 @@
 """A deployment that allows faults, as the manual describes it: with its firewall, and a user who is not root."""
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
 from tests.docs.pages import ROOT, code_blocks
@@ -19,10 +19,14 @@ PRINTING_SUDO = """sudo() { printf '%q ' "$@"; echo; }"""
 
 
 @contextmanager
-def deployed_for_faults() -> Iterator[Deployment]:
+def deployed_for_faults(groups: int = 5, replaced_sources: Mapping[str, str] | None = None) -> Iterator[Deployment]:
     """Deploy a cluster, and grant the rights while it runs. The head gets none."""
-    with deployed("--allow-faults", others=(), user=ORDINARY_USER) as site:
-        close_undocumented_ports(site.machines, SEQUENCERS)
+    sequencers = SEQUENCERS[:groups]
+    options = "--allow-faults", f"--groups={groups}"
+    with deployed(
+        *options, sequencers=sequencers, others=(), user=ORDINARY_USER, replaced_sources=replaced_sources
+    ) as site:
+        close_undocumented_ports(site.machines, sequencers)
         for name in site.workers:
             site.machines[name].run("sh", "-ec", MAKE_WRITABLE, as_root=True)
             grant_rights(site.machines[name])

@@ -15,37 +15,12 @@ from pathlib import Path
 import pytest
 
 from tests.docs.pages import CODE_BLOCK, ROOT
+from tests.support.planted_loss import VIOLATION, faulty_files
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 
 RUNS_MAX = 5
 PACKAGES = ("actors", "chaos", "cli", "flashblocks", "raft", "tracing")
-BUG = {
-    # The claim forgets the open block, as under op-conductor.
-    "flashblocks/replicated_state/state_machine.py": (
-        "epoch=claim.epoch, owner=claim.node)",
-        "epoch=claim.epoch, owner=claim.node, open_block=None)",
-    ),
-    # That alone loses nothing, because the new leader's other components have the flashblocks too.
-    "actors/builder/source.py": (
-        'Raises InvalidAttributes."""\n        followed = ',
-        'Raises InvalidAttributes."""\n'
-        "        if self.core.payload_id != payload_id:\n"
-        "            self._live.executor._followed.pop(payload_id, None)\n"
-        "        followed = ",
-    ),
-    "actors/rollup_boost/engine.py": (
-        '        identifier = b"" if requested is None else payload_id(forkchoice.head, requested)\n',
-        '        identifier = b"" if requested is None else payload_id(forkchoice.head, requested)\n'
-        "        followed = self._dispatch.__self__.core.blocks.get(identifier)\n"
-        "        if followed is not None and followed.attributes is None:\n"
-        "            followed.truncate_from(0)\n",
-    ),
-    "flashblocks/execution/chain/flashblock_executor.py": (
-        "            if known.committed:\n",
-        "            if False:\n",
-    ),
-}
 
 
 @pytest.fixture(scope="module")
@@ -53,10 +28,8 @@ def faulty_source(tmp_path_factory):
     copy = tmp_path_factory.mktemp("faulty")
     for package in PACKAGES:
         shutil.copytree(ROOT / package, copy / package, symlinks=True)
-    for name, (right, wrong) in BUG.items():
-        text = (copy / name).read_text()
-        assert text.count(right) == 1, f"{name} has changed; plant the bug anew"
-        (copy / name).write_text(text.replace(right, wrong))
+    for name, text in faulty_files().items():
+        (copy / name).write_text(text)
     return copy
 
 
@@ -82,7 +55,7 @@ def test_the_readme_test_fails(faulty_source, tmp_path):
     runs = (run(faulty_source, tmp_path, "pytest", "-qs", f"--basetemp={tmp_path}/kept") for _ in range(RUNS_MAX))
     done = next(each for each in runs if "\nat stake: " in each.stdout)
     assert done.returncode == 1
-    assert re.search(r"(?m)^FAIL: 1 fault.*\n  violation: (equivocation|lost|reordered|came later)", done.stdout)
+    assert re.search(rf"(?m)^FAIL: 1 fault.*\n{VIOLATION}", done.stdout)
 
 
 @pytest.mark.release
