@@ -20,6 +20,7 @@ from tests.support.seeds import seeds
 
 SCHEDULES = int(os.environ.get("FLASHBLOCKS_SCHEDULES", "1"))
 SCHEDULE_S = float(os.environ.get("FLASHBLOCKS_SCHEDULE_S", "300"))
+GROUPS = int(os.environ.get("FLASHBLOCKS_SCHEDULE_GROUPS", "3"))  # five hosts that keep restarting starve two cores
 SCHEDULE_S_MAX = SCHEDULE_S + 600
 INTERRUPT_S_MAX = 60
 START_S_MAX = 600
@@ -47,7 +48,7 @@ class Sites:
 
     @contextmanager
     def lend(self) -> Iterator[Deployment]:
-        site = self._site or self._stack.enter_context(deployed_for_faults())
+        site = self._site or self._stack.enter_context(deployed_for_faults(GROUPS))
         self._site = None
         with ExitStack() as on_failure:
             on_failure.push(self._stack)
