@@ -16,6 +16,8 @@ from flashblocks.wire.payload_id import payload_era
 SILENCES_TRACKED_MAX = 8  # each may become a span in hundreds of transactions of one flashblock
 BASE_FEES_TRACKED_MAX = 1_024
 SENDERS_TRACKED_MAX = 4_096
+INTERVALS_TRACKED_MAX = 256
+INTERVALS_MIN = 4
 
 
 class SignedTransaction(Protocol):
@@ -82,6 +84,8 @@ class DelayTracker:
         self._silences = deque[_Silence](maxlen=SILENCES_TRACKED_MAX)
         self._failovers = deque[_Silence](maxlen=SILENCES_TRACKED_MAX)  # which other silences must not displace
         self._silent_until = 0.0
+        self._intervals_s = deque[float](maxlen=INTERVALS_TRACKED_MAX)
+        self._silence_s_min = DELAYED_S
         self._base_fee = 0
         self._earlier_base_fees = deque[tuple[int, float]](maxlen=BASE_FEES_TRACKED_MAX)  # each with its end
         self._last_nonces = BoundedDict[bytes, tuple[int, NonceArrival]](SENDERS_TRACKED_MAX)
@@ -98,7 +102,8 @@ class DelayTracker:
         """Record a new flashblock and its transactions. A new epoch without a rewind shows a failover."""
         era = payload_era(payload_id)
         failover = failover_root(chain_id, epoch) if 0 < self._epoch < epoch and era == self._era else None
-        if failover is not None or 0 < self._arrived <= arrived - DELAYED_S:
+        is_silence = self._arrived > 0 and self._observe_interval(arrived - self._arrived)
+        if failover is not None or is_silence:
             silences = self._silences if failover is None else self._failovers
             silences.append(_Silence(self._arrived, arrived, epoch, failover))
             self._silent_until = arrived
@@ -146,8 +151,18 @@ class DelayTracker:
             if silence.failover is not None and start < silence.end:
                 epoch: dict[str, Attribute] = {names.FAILOVER_EPOCH: silence.epoch, names.STAGE: names.FAILOVER_WAIT}
                 yield Wait(names.FAILOVER, names.FAILOVER, since, silence.end, epoch, silence.failover)
-            elif silence.end - silence.start >= DELAYED_S and silence.end - since >= WAIT_S_MIN:
+            elif silence.end - silence.start >= self._silence_s_min and silence.end - since >= WAIT_S_MIN:
                 yield Wait(names.NO_FLASHBLOCKS, "the next flashblock", since, silence.end)
+
+    def _observe_interval(self, seconds: float) -> bool:
+        """Return whether the time between two flashblocks is a silence: at least twice what is usual on this chain.
+
+        An ingress has no setting for that. Its estimate is the lower quartile, which ignores outages.
+        """
+        if seconds >= DELAYED_S and len(self._intervals_s) >= INTERVALS_MIN:
+            self._silence_s_min = max(DELAYED_S, 2 * sorted(self._intervals_s)[len(self._intervals_s) // 4])
+        self._intervals_s.append(seconds)
+        return seconds >= self._silence_s_min
 
     def _has_just_included(self, sender: bytes, nonce: int) -> bool:
         if self._included_nonces is None:

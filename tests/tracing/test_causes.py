@@ -135,6 +135,17 @@ def test_silent_stream_outranks_the_peer_that_waited_for_it_too(node, is_streame
     assert node.explain(Transaction(0))[:2] == ["cause: no flashblocks", "waited 2.0 s for the next flashblock"]
 
 
+@pytest.mark.parametrize(("interval_s", "is_silence"), [(1.0, False), (3.0, True)])
+def test_silence_is_relative_to_the_flashblock_time_of_the_chain(node, interval_s, is_silence):
+    for _ in range(8):
+        node.now += 1 - INTERVAL_S
+        node.stream()
+    node.send(Transaction(0))
+    node.now += interval_s - INTERVAL_S
+    node.stream(Transaction(0))
+    assert ("cause: no flashblocks" in node.explain(Transaction(0))) == is_silence
+
+
 @pytest.mark.parametrize("is_known_before", [True, False])
 async def test_wait_links_to_the_events_that_overlap_it(node, is_known_before):
     fault = TraceContext(7 << 64, 7)
@@ -160,6 +171,7 @@ async def test_wait_links_to_the_events_that_overlap_it(node, is_known_before):
 
 async def test_flashblock_with_many_long_waits_records_few_spans_at_once(node):
     transactions = [Transaction(0, number.to_bytes(20, "big")) for number in range(50)]
+    node.stream(count=64)
     for transaction in transactions:
         node.send(transaction)
     node.sends.on_flashblock(901, 5, PAYLOAD, node.now + 0.1)
