@@ -1,5 +1,6 @@
 """Read the waits in a transaction's trace, and decide which cause explains most of its time."""
 
+import itertools
 from collections.abc import Sequence
 
 from flashblocks.tracing import names
@@ -34,10 +35,11 @@ def main_cause(spans: Sequence[Span]) -> str | None:
     if root.name != names.SEND or root.parent_id:
         return None
     waits: list[Span] = []
-    seconds: dict[str, float] = {}
-    for cause in CAUSES:
-        waits += (span for span in spans if wait_cause(span) == cause)
-        seconds[cause] = covered_s(waits, root.start, root.end) - sum(seconds.values())
+    seconds = dict.fromkeys(CAUSES, 0.0)
+    for is_estimate, cause in itertools.product((False, True), CAUSES):
+        own = (span for span in spans if wait_cause(span) == cause)
+        waits += (span for span in own if (names.WAIT_ESTIMATED in span.attributes) == is_estimate)
+        seconds[cause] += covered_s(waits, root.start, root.end) - sum(seconds.values())
     explained_s = sum(seconds.values())
     if root.error is None and root.seconds - explained_s >= max(DELAYED_S, explained_s):
         hops = hop_durations(root, spans)

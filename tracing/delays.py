@@ -61,6 +61,7 @@ class NonceArrival(msgspec.Struct, frozen=True, gc=False):
 
     nonce: int
     at: float
+    is_estimate: bool = False  # it was sent to another node, at any time until then
 
 
 class _Silence(NamedTuple):
@@ -122,10 +123,11 @@ class DelayTracker:
         sender = submission.sender
         latest = NonceArrival(submission.nonce, submission.arrival.at)
         previous_nonce, previous = self._last_nonces.get(sender) or (None, latest)
+        passed_over_s = self._previous_arrived - max(latest.at, self._silent_until)
         if previous_nonce == submission.nonce - 1:
             latest = previous if previous.at > latest.at else latest
-        elif self._previous_arrived - latest.at >= DELAYED_S and self._has_just_included(sender, submission.nonce - 1):
-            latest = NonceArrival(submission.nonce - 1, self._previous_arrived)  # it was sent to another node
+        elif passed_over_s >= DELAYED_S and self._has_just_included(sender, submission.nonce - 1):
+            latest = NonceArrival(submission.nonce - 1, self._previous_arrived, is_estimate=True)
         self._last_nonces[sender] = submission.nonce, latest
         return latest
 
@@ -139,7 +141,10 @@ class DelayTracker:
                 yield Wait(names.SOCKET_QUEUE, f"{self._instance} to read the request", arrival.at, arrival.read_at)
                 start = max(start, arrival.read_at)  # until then, this process did not read the stream either
             if latest is not None and latest.nonce != submission.nonce and latest.at - start >= WAIT_S_MIN:
-                missing = {names.OUTCOME: f"nonce {latest.nonce} was missing"}
+                missing: dict[str, Attribute] = {names.OUTCOME: f"nonce {latest.nonce} was missing"}
+                if latest.is_estimate:
+                    outcome = f"nonce {latest.nonce} was sent to another node, and may have been missing"
+                    missing = {names.OUTCOME: outcome, names.WAIT_ESTIMATED: True}
                 yield Wait(names.NONCE_GAP, "an earlier nonce", start, latest.at, missing)
             if (until := self._underpriced_until(submission.fee_cap, start, end)) - start >= WAIT_S_MIN:
                 fee_cap = {names.OUTCOME: f"its fee cap is {submission.fee_cap} wei"}

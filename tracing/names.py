@@ -66,6 +66,8 @@ LOW_FEE_CAP = "low fee cap"
 FULL_FLASHBLOCKS = "full flashblocks"
 NO_FLASHBLOCKS = "no flashblocks"
 SLOW_PEER = "slow peer"
+WAIT_ESTIMATED = "wait.estimated"
+"""Marks a wait that is inferred, and that any other may explain."""
 WAIT_TRACE_ID = "wait.trace_id"
 """The trace that a wait links to. Jaeger cannot search for links."""
 

@@ -106,6 +106,21 @@ def test_nonce_gap_that_was_filled_through_another_node(node):
     assert node.explain(Transaction(1))[0] == "cause: nonce gap"
 
 
+def test_previous_nonce_through_another_node_is_no_gap_during_a_silence(node):
+    node.send(Transaction(1))
+    node.now += 3
+    node.stream()
+    node.stream(Transaction(0), Transaction(1))
+    assert node.explain(Transaction(1)) == ["cause: no flashblocks", "waited 3.2 s for the next flashblock"]
+
+
+def test_full_flashblocks_outrank_a_gap_that_is_only_inferred(node):
+    node.send(Transaction(1))
+    node.stream(count=15, is_full=True)
+    node.stream(Transaction(0), Transaction(1))
+    assert node.explain(Transaction(1))[0] == "cause: full flashblocks"
+
+
 def test_fee_cap_below_the_base_fee(node):
     node.stream(base_fee=120)
     node.send(Transaction(0))
