@@ -29,7 +29,8 @@ def wait_cause(span: Span) -> str:
 def main_cause(spans: Sequence[Span]) -> str | None:
     """Return why the transaction of a trace, root first, was delayed, or None if it was not.
 
-    That is the cause with the most time, or else the longest hop, such as "slow hop commit".
+    That is the cause with the most time, or else the longest hop, such as "slow hop commit". A rejected or dropped
+    transaction lacks the hops.
     """
     root = spans[0]
     if root.name != names.SEND or root.parent_id:
@@ -41,7 +42,7 @@ def main_cause(spans: Sequence[Span]) -> str | None:
         waits += (span for span in own if (names.WAIT_ESTIMATED in span.attributes) == is_estimate)
         seconds[cause] += covered_s(waits, root.start, root.end) - sum(seconds.values())
     explained_s = sum(seconds.values())
-    if root.error is None and root.seconds - explained_s >= max(DELAYED_S, explained_s):
+    if root.seconds - explained_s >= max(DELAYED_S, explained_s):
         hops = hop_durations(root, spans)
-        return f"slow hop {max(hops, key=hops.__getitem__)}"
+        return None if root.error else f"slow hop {max(hops, key=hops.__getitem__)}"
     return max(seconds, key=seconds.__getitem__) if explained_s else None

@@ -209,3 +209,11 @@ def test_delay_without_a_known_wait_is_attributed_to_its_hop(node):
     node.stream(count=10)
     node.stream(Transaction(0))
     assert node.explain(Transaction(0)) == ["cause: slow hop pool"]
+
+
+def test_brief_wait_is_not_the_cause_of_a_late_drop(node):
+    node.send(Transaction(5))
+    node.now += 0.3
+    node.stream(count=50)
+    node.sends.on_dropped(Transaction(5).hash, node.now, "not included within 10 s")
+    assert node.explain(Transaction(5)) == ["waited 500 ms for the next flashblock"]
