@@ -28,9 +28,9 @@ class TraceBudget:
     def select_slow(self, waits_s: Mapping[bytes, float], now: float, count_max: int) -> list[bytes]:
         """Return the slow transactions of a flashblock to trace, given how long each has waited.
 
-        The slowest comes first, because reports name it. The others follow by hash, so that every process selects the
-        same ones, and percentiles are not biased.
+        The slowest comes first, and needs no budget, because reports name it. The others follow by hash, so that every
+        process selects the same ones, and percentiles are not biased.
         """
         slowest = max(waits_s, key=waits_s.__getitem__, default=None)
         ordered = sorted(waits_s, key=lambda tx_hash: (tx_hash != slowest, tx_hash))
-        return [tx_hash for tx_hash in ordered[:count_max] if self.try_spend(SLOW, now)]
+        return [tx_hash for tx_hash in ordered[:count_max] if self.try_spend(SLOW, now) or tx_hash == slowest]

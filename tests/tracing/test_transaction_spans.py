@@ -10,6 +10,7 @@ from flashblocks.tracing.transaction_spans import SendTrace
 from tests.tracing.tracer_harness import TracerHarness
 
 HASHES = [number.to_bytes(32, "big") for number in range(1, 2 * KEPT_AT_ONCE_MAX + 1)]
+SLOWEST = b"\xff" * 32
 PAYLOAD = b"\3" * 8
 NONE_LISTED = FrameContext(block_root(901, PAYLOAD)).text
 
@@ -66,6 +67,15 @@ def test_lasting_overload_is_traced_at_the_limit_in_every_flashblock(harness, se
         sends.on_included(NONE_LISTED, 7, index, HASHES, 5 + index / 4, 5 + index / 4)
     indexes = [span.attributes[names.FLASHBLOCK_INDEX] for span in roots(harness)]
     assert [indexes.count(index) for index in range(9)] == [KEPT_AT_ONCE_MAX] + 8 * [KEPT_PER_S_MAX / 4]
+
+
+def test_slowest_is_traced_in_each_of_the_flashblocks_that_arrive_together(harness, sends):
+    for tx_hash in HASHES:
+        sends.on_accepted(tx_hash, 2.0, 2.0, "")
+    sends.on_accepted(SLOWEST, 1.0, 1.0, "")
+    sends.on_included(NONE_LISTED, 7, 1, HASHES[1:], 5.0, 5.0)
+    sends.on_included(NONE_LISTED, 7, 2, [HASHES[0], SLOWEST], 5.0, 5.0)
+    assert [span.seconds for span in roots(harness)[KEPT_AT_ONCE_MAX:]] == [4.0]
 
 
 def test_flood_of_rejections_is_counted_and_displaces_no_other_kind(harness, sends):
