@@ -8,9 +8,12 @@ KEPT_PER_S_MAX = 100
 """For each kind, so that a flood of rejections displaces no slow or dropped transaction."""
 KEPT_AT_ONCE_MAX = 3 * KEPT_PER_S_MAX
 """The transactions that a fault has delayed all end in the same flashblock."""
+UNDECODED_COST = 10
+"""A send that is rejected before it is decoded counts tenfold. It is free to make, and no search finds its trace."""
 
 SLOW = "slow"
 REJECTED = "rejected"
+UNDECODED = "undecoded"
 DROPPED = "dropped"
 ORDINARY = "ordinary"
 
@@ -23,7 +26,7 @@ class TraceBudget:
 
     def try_spend(self, kind: str, now: float) -> bool:
         """Return whether one more transaction of this kind may be traced, and count it if so."""
-        return self._limiter.try_acquire(kind, now)
+        return self._limiter.try_acquire(kind, now, UNDECODED_COST if kind == UNDECODED else 1)
 
     def select_slow(self, waits_s: Mapping[bytes, float], now: float, count_max: int) -> list[bytes]:
         """Return the slow transactions of a flashblock to trace, given how long each has waited.

@@ -27,7 +27,7 @@ from flashblocks.tracing.context import (
 from flashblocks.tracing.delays import Arrival, DelayTracker, NonceArrival, SignedTransaction, Submission
 from flashblocks.tracing.event_links import EventLinks
 from flashblocks.tracing.peer_waits import PeerWaits
-from flashblocks.tracing.sampling import DROPPED, KEPT_AT_ONCE_MAX, ORDINARY, REJECTED, SLOW, TraceBudget
+from flashblocks.tracing.sampling import DROPPED, KEPT_AT_ONCE_MAX, ORDINARY, REJECTED, SLOW, UNDECODED, TraceBudget
 from flashblocks.tracing.span_record import Attribute
 from flashblocks.tracing.stages import MESSAGING, StageRecorder, jsonrpc_attributes
 from flashblocks.tracing.tracer import new_trace
@@ -142,7 +142,8 @@ class SendTrace:
         if waiting is not None and waiting.call_start == start:  # otherwise it belongs to an earlier, accepted call
             del self._waiting[tx_hash]
         sent = self._create_entry(tx_hash, start, end, traceparent)
-        if sent.records_root and (attributes := self._sample_error(sent, REJECTED, end, error)):
+        kind = REJECTED if tx_hash or sent.is_requested else UNDECODED
+        if sent.records_root and (attributes := self._sample_error(sent, kind, end, error)):
             trace = new_trace()
             self._record_root(trace, sent, end, end, {**attributes, **_identify(tx_hash, sent)}, error)
             self.peer_waits.record(tx_hash, trace, is_final=False)

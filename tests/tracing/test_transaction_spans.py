@@ -5,7 +5,7 @@ import pytest
 from flashblocks.tracing import names
 from flashblocks.tracing.builder_spans import BuildTrace
 from flashblocks.tracing.context import TRACED_TRANSACTIONS_MAX, FrameContext, block_root, parse_frame_context
-from flashblocks.tracing.sampling import KEPT_AT_ONCE_MAX, KEPT_PER_S_MAX
+from flashblocks.tracing.sampling import KEPT_AT_ONCE_MAX, KEPT_PER_S_MAX, UNDECODED_COST
 from flashblocks.tracing.transaction_spans import SendTrace
 from tests.tracing.tracer_harness import TracerHarness
 
@@ -82,10 +82,19 @@ def test_flood_of_rejections_is_counted_and_displaces_no_other_kind(harness, sen
     for tx_hash in HASHES[:2]:
         sends.on_accepted(tx_hash, 1.0, 1.0, "")
     for _ in range(KEPT_AT_ONCE_MAX + 7):
-        sends.on_rejected(b"", 5.0, 5.0, "", "invalid signature")
+        sends.on_rejected(HASHES[2], 5.0, 5.0, "", "nonce too low")
     sends.on_dropped(HASHES[0], 5.0, "evicted")
     sends.on_included(NONE_LISTED, 7, 1, HASHES[1:2], 5.0, 5.0)
-    sends.on_rejected(b"", 6.0, 6.0, "", "invalid signature")
+    sends.on_rejected(HASHES[2], 6.0, 6.0, "", "nonce too low")
     kept = roots(harness)
-    assert [span.error for span in kept[KEPT_AT_ONCE_MAX:]] == ["evicted", None, "invalid signature"]
+    assert [span.error for span in kept[KEPT_AT_ONCE_MAX:]] == ["evicted", None, "nonce too low"]
     assert (kept[-1].attributes[names.SAMPLE_WEIGHT], untraced(harness, "rejected")) == (8, 7)
+
+
+def test_flood_of_garbage_gets_few_traces_and_displaces_no_rejected_transaction(harness, sends):
+    for _ in range(1000):
+        sends.on_rejected(b"", 5.0, 5.0, "", "invalid RLP")
+    sends.on_rejected(HASHES[0], 5.0, 5.0, "", "nonce too low")
+    kept = KEPT_AT_ONCE_MAX // UNDECODED_COST
+    assert [span.error for span in roots(harness)] == kept * ["invalid RLP"] + ["nonce too low"]
+    assert untraced(harness, "undecoded") == 1000 - kept
