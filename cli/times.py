@@ -29,6 +29,10 @@ _TIME = re.compile(
     r"\s*(?P<zone>[a-z+-][\w/:+-]*)?)?",
     re.IGNORECASE,
 )
+_BARE_NUMBER = re.compile(r"\d+(\.\d+)?")
+_TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\d(t[\d:]+| \d\d:\d\d:\d\d)([.,]\d+)?-\d\d:\d\d", re.IGNORECASE)
+_SEPARATOR = re.compile(r"\.\.|–|\s(?:to|-)\s", re.IGNORECASE)
+_HYPHEN = re.compile(r"(?<=[\dm])-(?=\d\d?(?::\d|\s*[ap]m))", re.IGNORECASE)  # between two times of day
 
 
 class Period(NamedTuple):
@@ -58,11 +62,13 @@ def parse_period(text: str, now: float, around_s: float = AROUND_S) -> Period:
     """Return the period that *text* names at the Unix time *now*, or raise ValueError.
 
     A duration ends now, and a date is that whole day. A single time stands for *around_s* before and after it. In
-    ``FROM..TO``, TO may be empty for now, or ``+DURATION``.
+    ``FROM..TO``, TO may be empty for now, or ``+DURATION``. ``14:00-14:05`` is a period too, unless it has the form of
+    a program's timestamp, which ends with an offset from UTC.
     """
-    first, separator, last = (part.strip() for part in text.partition(".."))
-    if not separator:
-        if not _UNIX.fullmatch(first):
+    first, *others = _split_period(text.strip())
+    if not others:
+        is_decimal = "." in first and _BARE_NUMBER.fullmatch(first)  # 14.03 is more likely a time of day
+        if not is_decimal and not _UNIX.fullmatch(first):
             with suppress(ValueError):
                 return Period(max(0.0, now - parse_duration(first)), now)
         at = parse_time(first, now)
@@ -70,16 +76,24 @@ def parse_period(text: str, now: float, around_s: float = AROUND_S) -> Period:
             next_day = datetime.fromtimestamp(at) + timedelta(days=1)
             return Period(at, next_day.timestamp())
         return Period(at - around_s, at + around_s)
-    since = parse_time(first, now)
+    last = others[0]
     if last.startswith("+"):
+        since = parse_time(first, now)
         return Period(since, min(since + parse_duration(last[1:]), UNIX_S_MAX))
     return period_between(first, last or "now", now)
 
 
 def period_between(first: str, last: str, now: float) -> Period:
-    """Return the period between two times, or raise ValueError. A time of day in *last* is the next after *first*."""
-    since = parse_time(first, now)
-    until = _parse_time(last.strip(), now, since + 86_400 - 1e-3)
+    """Return the period between two times, or raise ValueError. A time of day in *last* is the next after *first*.
+
+    A zone that only one of them names applies to both. If only one has am or pm, the shorter period is meant.
+    """
+    periods = [
+        Period(since := parse_time(start, now), _parse_time(end, now, since + 86_400 - 1e-3))
+        for start in _complete(first.strip(), last.strip())
+        for end in _complete(last.strip(), first.strip())
+    ]
+    since, until = min(periods, key=lambda period: period.until - period.since)
     if until <= since:
         raise ValueError(f"the period ends at {format_time(until)}, which is not after its start {format_time(since)}")
     return Period(since, until)
@@ -98,6 +112,26 @@ def format_time(at: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(at))
 
 
+def _split_period(text: str) -> list[str]:
+    """Return the two ends of a period, or only *text*."""
+    parts = _SEPARATOR.split(text, maxsplit=1)
+    if len(parts) == 1 and not _TIMESTAMP.fullmatch(text):
+        parts = _HYPHEN.split(text, maxsplit=1)
+    return [part.strip() for part in parts]
+
+
+def _complete(text: str, other_text: str) -> list[str]:
+    """Return what one end of a period can mean, given the other: 2:00 beside 2:05pm UTC is am or pm, in UTC."""
+    own = _TIME.fullmatch(text)
+    other = _TIME.fullmatch(other_text)
+    if own is None or other is None or not own["clock"]:
+        return [text]
+    is_ambiguous = other["half"] and not (own["half"] or own["day"]) and 1 <= int(own["clock"].partition(":")[0]) <= 12
+    halves = ("am", "pm") if is_ambiguous else (f"{own['half']}m" if own["half"] else "",)
+    zone = own["zone"] or other["zone"] or ""
+    return [f"{text[: own.end('clock')]}{half} {zone}".strip() for half in halves]
+
+
 def _parse_time(text: str, now: float, latest: float) -> float:
     """Parse a time. A time of day without a date is its last occurrence up to *latest*."""
     with suppress(ValueError, OverflowError, KeyError, OSError):  # the last two: an unknown zone
@@ -107,7 +141,7 @@ def _parse_time(text: str, now: float, latest: float) -> float:
             at = float(text.removeprefix("@")) / 10 ** (len(unix[1]) - 10)
         elif text and (found := _TIME.fullmatch(text)):
             at = _parse_calendar_time(found, now, latest)
-        elif text.isdigit():  # an hour, or seconds ago?
+        elif _BARE_NUMBER.fullmatch(text):  # an hour, or seconds ago?
             at = math.nan
         else:
             at = now - parse_duration(text.lower().removesuffix("ago").removeprefix("now").removeprefix("-"))
@@ -139,6 +173,8 @@ def _parse_zone(name: str) -> tzinfo | None:
     if name.upper() in ("Z", "UTC", "GMT"):
         return UTC
     if offset := re.fullmatch(r"(?:UTC|GMT)?([+-])(\d\d?):?(\d\d)?", name.upper()):
+        if offset[3] not in (None, "00", "30", "45"):
+            raise ValueError("no zone has this offset, so it is the end of a period")
         return datetime.strptime(f"{offset[1]}{offset[2]:0>2}{offset[3] or '00'}", "%z").tzinfo
     own_offsets_s = {time.tzname[1]: -time.altzone, time.tzname[0]: -time.timezone}
     if name.upper() in own_offsets_s:

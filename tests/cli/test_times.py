@@ -82,6 +82,14 @@ def test_anything_else_is_refused_with_examples(text):
         ("14:03..", (MOMENT, NOW)),
         ("10m ago..5m ago", (NOW - 600, NOW - 300)),
         ("23:58..00:03", (at("2026-03-09T23:58+01:00"), at("2026-03-10T00:03+01:00"))),
+        *((text, (MOMENT, MOMENT + 120)) for text in ("14:03-14:05", "14:03 - 14:05", "14:03–14:05", "14:03 to 14:05")),
+        *((text, (MOMENT, MOMENT + 120)) for text in ("2026-03-10 14:03-14:05", "2:03pm-2:05pm", "2:03-2:05pm")),
+        *((text, (MOMENT, MOMENT + 120)) for text in ("13:03..13:05 UTC", "13:03 UTC..13:05", "1:03pm..1:05 UTC")),
+        *((text, (MOMENT - 120, MOMENT + 120)) for text in ("08:03 -05:00", "08:03 UTC-5", "08:03 UTC-05:00")),
+        *((text, (MOMENT - 120, MOMENT + 120)) for text in ("2026-03-10T08:03-05:00", "2026-03-10 08:03:00.0-05:00")),
+        ("2026-03-10T08:03-05:00..2026-03-10T08:05-05:00", (MOMENT, MOMENT + 120)),
+        ("09:00-10:00", (at("2026-03-10T09:00+01:00"), at("2026-03-10T10:00+01:00"))),
+        ("11:50-12:10pm", (at("2026-03-10T11:50+01:00"), at("2026-03-10T12:10+01:00"))),
         ("2026-01-01 14:00..14:05", (at("2026-01-01T14:00+01:00"), at("2026-01-01T14:05+01:00"))),
     ],
 )
@@ -92,6 +100,12 @@ def test_periods(text, period):
 def test_period_that_ends_before_it_begins_is_refused():
     with pytest.raises(ValueError, match="ends at 2026-03-10 14:50:00 CET, which is not after"):
         parse_period("5m ago..10m ago", NOW)
+
+
+@pytest.mark.parametrize(("parse", "text"), [(parse_period, "14.03"), (parse_time, "14:00-14:05")])
+def test_what_would_silently_mean_another_time_is_refused(parse, text):
+    with pytest.raises(ValueError, match="such as 14:03"):
+        parse(text, NOW)
 
 
 def test_durations():
