@@ -22,7 +22,14 @@ from flashblocks.cli.discovery import add_name_option, find_cluster, is_url
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.cli.times import PERIOD_EXAMPLES, duration_argument, parse_period
 from flashblocks.cli.trace.last_failover import wait_for_last_failover
-from flashblocks.cli.trace.timeline_options import EVENTS, add_timeline_options, is_period, selects_timeline
+from flashblocks.cli.trace.timeline_options import (
+    COMPARE,
+    EVENTS,
+    SUMMARY,
+    add_timeline_options,
+    is_period,
+    selects_timeline,
+)
 from flashblocks.tracing.cluster_variables import EXPORT_S
 from flashblocks.tracing.pause import PAUSE_MEANING, format_pause
 from flashblocks.wire.hexadecimal import data
@@ -32,8 +39,6 @@ if TYPE_CHECKING:
     from flashblocks.cli.trace.source import Source
 
 LAST_FAILOVER = "last-failover"
-SUMMARY = "summary"
-COMPARE = "compare"
 KINDS = ("transactions", "blocks", "failovers")
 TRACE_ID_BYTES = 16
 SUBJECTS = (
@@ -398,10 +403,7 @@ def find_trace(source: Source, subject: str) -> list[Any]:
     elif (number := parse_block_number(subject)) is not None:
         found = _find_block_span(source, names.BLOCK_NUMBER, str(number))
     else:
-        raise CommandError(
-            f"{subject!r} is not a transaction hash, a block number or hash, a trace id, {LAST_FAILOVER} or {SUMMARY}",
-            status=2,
-        )
+        raise CommandError(f"{subject!r} is not {SUBJECTS}", status=2)
     return [] if found is None else reader.select_trace(source.by_id(found.trace_id), found.trace_id)
 
 

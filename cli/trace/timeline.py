@@ -37,6 +37,8 @@ def show_timeline(source: Source, options: argparse.Namespace, *, is_running: bo
     notes = window.notes
     if stopped_at is not None and stopped_at < period.since:
         notes.append(f"The last span {source.location} is from {format_time(stopped_at)}.")
+    if not window.spans and is_running and not source.read_events(0, time.time()).spans:  # not even its start
+        notes.append(f"There are no events of any time {source.location}; check that tracing is on.")
     jaeger = source.url if is_running or isinstance(source, Jaeger) else None
     events = [describe_event(span, jaeger) for span in window.spans]
     search = jaeger and _search_link(jaeger, period, window.spans)
@@ -100,7 +102,7 @@ def _search_link(jaeger: str, period: Period, spans: list[Span]) -> str:
 
 def _format_rows(events: list[dict[str, Any]]) -> list[str]:
     days = {time.localtime(each["started_at"])[:3] for each in events}
-    clock = "%m-%d %H:%M:%S" if len(days) > 1 else "%H:%M:%S"
+    clock = "%Y-%m-%d %H:%M:%S" if len(days) > 1 else "%H:%M:%S"
     rows = [
         (
             datetime.fromtimestamp(each["started_at"]).strftime(f"{clock}.%f")[:-3],

@@ -9,10 +9,12 @@ from flashblocks.cli.output import CommandError
 from flashblocks.cli.times import AROUND_S, PERIOD_EXAMPLES, TIME_EXAMPLES, duration_argument, parse_period
 
 EVENTS = "events"
+SUMMARY = "summary"
+COMPARE = "compare"
 LAST_S = 3600.0
 OWN_OPTIONS = ("at", "around", "since", "until")
 NUMBER_OR_ID = re.compile(r"\d+|[0-9a-fA-F]{32,}")  # an id such as 12d456… would also parse as days and seconds
-TIME_OF_DAY = re.compile(r"(\d{4}-\d\d-\d\d[T ])?\d\d?:\d")
+TIME_OF_DAY = re.compile(r"(^|\s|\dT)\d\d?:\d")
 
 
 def add_timeline_options(parser: argparse.ArgumentParser) -> None:
@@ -46,7 +48,7 @@ def is_period(text: str) -> bool:
     with suppress(ValueError):
         parse_period(text, time.time())
         return True
-    return TIME_OF_DAY.match(text) is not None  # the error then has examples
+    return TIME_OF_DAY.search(text) is not None  # the error then has examples
 
 
 def selects_timeline(options: argparse.Namespace) -> bool:
@@ -56,7 +58,7 @@ def selects_timeline(options: argparse.Namespace) -> bool:
         CommandError: If an option does not apply to the subject.
     """
     words = options.runs if options.what == EVENTS else [options.what, *options.runs]
-    if words and (options.what == EVENTS or is_period(" ".join(words))):
+    if words and options.what not in (SUMMARY, COMPARE) and (options.what == EVENTS or is_period(" ".join(words))):
         if "at" in options:
             raise CommandError("give the time either as an argument or with --at", status=2)
         options.at = " ".join(words)

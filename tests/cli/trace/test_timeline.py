@@ -12,7 +12,7 @@ from flashblocks.actors.cluster.host_requests import HostPaths, handle_host_requ
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.actors.operations.host_traces import HostTraces
 from flashblocks.cli.main import main
-from flashblocks.cli.trace.source import HostFiles
+from flashblocks.cli.trace.source import HostFiles, TraceFiles
 from flashblocks.cli.trace.timeline import show_timeline
 from flashblocks.tracing.events import Event, Kind
 from tests.tracing.tracer_harness import write_events, write_failover, write_fault
@@ -61,6 +61,12 @@ def test_value_of_an_option_is_no_subject(trace, tmp_path, monkeypatch):
     assert "failover detect" in trace("last-failover", "--save", "compare")
 
 
+def test_period_of_a_summary_or_comparison_selects_no_timeline(trace):
+    period = "2023-11-15 23:03-23:04"
+    assert trace("summary", period).startswith("Traces of the 60 s")
+    assert trace("compare", period, period, status=2) == ""  # too few samples are no error
+
+
 def test_comparison_needs_a_run(trace):
     assert "name what to compare" in trace("compare", status=2)
 
@@ -96,6 +102,20 @@ def test_periods(trace, words, expected):
     assert kinds(trace(*words, "--json")) == expected.split()
 
 
+def test_time_in_a_list_of_several_days_can_be_pasted(trace, tmp_path):
+    write_events(tmp_path, Event(Kind.HOST_LOST, "10.0.0.1", AT - 86_400, AT - 86_400))
+    day, clock, *_ = trace("events", "--last", "2d").splitlines()[1].split()
+    assert kinds(trace(day, clock, "--json")) == ["host-lost"]
+
+
+@pytest.mark.parametrize("is_tracing", [True, False])
+def test_running_cluster_without_tracing_is_not_taken_for_a_quiet_one(tmp_path, capsys, is_tracing):
+    if is_tracing:
+        write_events(tmp_path, Event(Kind.OPERATOR, "cluster", AT - 7200, AT - 7200, "up"))
+    show_timeline(TraceFiles(tmp_path), argparse.Namespace(at=str(AT), json=False), is_running=True)
+    assert ("check that tracing is on" in capsys.readouterr().out) != is_tracing
+
+
 def test_period_after_the_stop_says_when_that_was(trace):
     printed = trace("2023-11-16 23:03")
     assert printed.startswith("no events from") and "is from 2023-11-15 23:03:33 JST" in printed
@@ -105,6 +125,8 @@ def test_period_after_the_stop_says_when_that_was(trace):
     ("words", "advice"),
     [
         (["25:03"], "expected a time such as 14:03"),
+        (["Nov", "15", "14:03"], "expected a time such as 14:03"),
+        (["noon"], "a time, events"),
         (["14:03", "--last", "5m"], "name one period"),
         (["events", "--around", "5m"], "--around needs a time"),
         (["last-failover", "--since", "14:03"], "--since applies only to"),
