@@ -26,6 +26,7 @@ POLL_S = 0.1
 READ_PERIOD_S = 1.0
 PADDING_TRACES_MAX = 10_000  # in one request; a host that was cut off reports all its blocks at once
 OWN_QUOTAS = (Kind.FAULT, Kind.STALL)  # they can be frequent, and must not displace a crash
+UNCOMPRESSED = {"Accept-Encoding": "identity"}  # gzip nearly triples what a poll costs Jaeger
 STORE_S = 1.0
 """Time in which Jaeger stores a trace that it has received. Sending it again earlier would duplicate its spans."""
 
@@ -152,7 +153,8 @@ class FailoverKeeper:
 
         path = "api/traces" if self._spec.version == 1 else "api/v3/traces"
         with create_session() as session:
-            response = session.get(f"{self._spec.query_url}/{path}/{trace_id}", timeout=RESPONSE_S_MAX)
+            url = f"{self._spec.query_url}/{path}/{trace_id}"
+            response = session.get(url, headers=UNCOMPRESSED, timeout=RESPONSE_S_MAX)
         return response.status_code != HTTPStatus.NOT_FOUND
 
 

@@ -6,11 +6,12 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 
 @contextmanager
-def serving(respond, **headers):
+def serving(respond, on_headers=lambda _: None, **headers):
     """Yield the URL of a server whose responses are `respond(path, body)`, a status and a body, with `headers`."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
+            on_headers(self.headers)
             status, body = respond(self.path, self.rfile.read(int(self.headers.get("Content-Length", 0))))
             self.send_response(status)
             for name, value in headers.items():

@@ -26,6 +26,7 @@ class FakeJaeger:
     def __init__(self):
         self.spans = Counter()
         self.is_failing = False
+        self.headers = []
 
     def respond(self, path, body):
         if self.is_failing:
@@ -49,7 +50,7 @@ def keeper(tmp_path, jaeger):
         record_failover(FailoverTrace(StageRecorder(tracer), 901, "sequencer-1"), epoch, 10.0 * epoch)
         tracer.flush()
         tracer.close()
-    with serving(jaeger.respond) as url:
+    with serving(jaeger.respond, jaeger.headers.append) as url:
         spec = KeeperSpec(cluster_dir=str(tmp_path), query_url=url, collector_url=url, version=2, failovers_max=2)
         keeper = FailoverKeeper(spec)
         keeper.poll(0.0)
@@ -80,6 +81,12 @@ def test_stalls_and_faults_displace_no_crash(keeper, jaeger, tmp_path):
     keeper.poll(4.0)
     kept = [span.attributes["event.kind"] for span in read_events(tmp_path, 0) if span.trace_id in jaeger.spans]
     assert sorted(kept) == ["crash", *["failover"] * 2, *["fault"] * 2, *["stall"] * 2]
+
+
+def test_poll_does_not_make_jaeger_compress(keeper, jaeger):
+    jaeger.spans.update(NEWEST_TWO)
+    keeper.poll(2.0)
+    assert {headers["Accept-Encoding"] for headers in jaeger.headers} == {"identity"}
 
 
 def test_a_failure_of_jaeger_is_retried(keeper, jaeger):
