@@ -16,7 +16,7 @@ import subprocess
 import sys
 import threading
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -157,9 +157,10 @@ async def update_from_agents(endpoints: Endpoints, mirror: Path) -> Endpoints:
     return _with_pids(replace(endpoints, hosts=hosts), lambda process: pids.get(process, process.pid))
 
 
-def with_remote_pids(endpoints: Endpoints) -> Endpoints:
-    """Return ``endpoints.json`` with each pid replaced by its `remote_pid`. A pid of 0 stays 0."""
+def with_remote_pids(endpoints: Endpoints, local_hosts: Iterable[str] = ()) -> Endpoints:
+    """Return ``endpoints.json`` with each pid replaced by its `remote_pid`, except on `local_hosts`."""
     host_numbers = {host.address: index for index, host in enumerate(endpoints.hosts, start=1)}
+    host_numbers |= dict.fromkeys(local_hosts, 0)
     return _with_pids(endpoints, lambda process: remote_pid(host_numbers[process.host], process.pid))
 
 

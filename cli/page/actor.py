@@ -21,12 +21,13 @@ from flashblocks.actors.links.jsonrpc.operator_methods import Operators, require
 from flashblocks.actors.links.jsonrpc.server import CallRules, ExtraPaths, Method
 from flashblocks.actors.links.jsonrpc.session import RpcSession
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
-from flashblocks.chaos.target import DrillError, DrillTarget
+from flashblocks.chaos.target import DrillError
 from flashblocks.cli.output import CommandError
 from flashblocks.cli.page.drill_runner import DrillRunner
 from flashblocks.cli.page.fault_injector import FaultInjector
 from flashblocks.cli.page.guarantees import GuaranteeTracker
 from flashblocks.cli.page.monitor import ClusterMonitor
+from flashblocks.cli.page.page_target import PageTarget
 from flashblocks.cli.page.static_files import ROUTES, serve_index
 from flashblocks.cli.page.timeline import TimelineReader, read_local_timeline
 from flashblocks.cli.trace.command import read_trace
@@ -87,7 +88,7 @@ class Page:
         self._log = log
         self._platform = platform
         self._clock = platform.schedule_time
-        self._target = DrillTarget(Path(settings.endpoints_path), rpc_client=platform.rpc_client)
+        self._target = PageTarget(Path(settings.endpoints_path), rpc_client=platform.rpc_client)
         self._genesis_hash: str | None = None  # of the chain that the event log and the guarantees describe
         self._event_log = EventLog()
         self._guarantees = GuaranteeTracker()

@@ -11,6 +11,7 @@ from typing import Any
 from flashblocks.actors.cluster.ray_actor import mark_planned_stop
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.tasks import Tasks
+from flashblocks.actors.hosts.remote_signals import is_remote_pid
 from flashblocks.actors.hosts.signalling import has_ended, send_signal
 from flashblocks.chaos.fault_span import FaultSpan
 from flashblocks.chaos.faults import network
@@ -184,6 +185,8 @@ class FaultInjector:
         ]
         if not victims or any(has_ended(victim.pid) for victim in victims):
             raise DrillError(f"{_full_name(name, component)}: no running component with that name")
+        if any(is_remote_pid(victim.pid) for victim in victims):
+            raise DrillError(f"{name} runs on another host, where the page cannot signal it; run a drill on the head")
         if kind == RESTART:
             pid_dir = RunDirectory(self._target.endpoints().name).pid_dir
             for victim in victims:

@@ -15,6 +15,7 @@ from flashblocks.chaos.faults import process as faults
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.cli.page.fault_injector import FaultInjector
 from flashblocks.cli.page.monitor import DOWN, HEALTHY, HUNG, process_state
+from flashblocks.cli.page.page_target import PageTarget
 from flashblocks.page.events import FaultEvent
 from tests.chaos.scripted_cluster import NotedSpans
 from tests.support.endpoints import write_endpoints
@@ -42,6 +43,29 @@ def processes(tmp_path: Path) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
 def wait_for(condition: Callable[[], bool]) -> None:
     while not condition():
         time.sleep(0.01)
+
+
+@pytest.mark.parametrize("kind", ["kill", "hang", "restart"])
+async def test_pid_of_another_host_is_not_taken_for_a_local_process(processes, tmp_path, kind):
+    bystander, own, _ = processes.values()
+    pids = {"192.0.2.7": bystander.pid, "127.0.0.1": own.pid}
+    groups = [
+        {"name": f"sequencer-{number}", "actors": {"builder": {"pid": pid, "host": host}}}
+        for number, (host, pid) in enumerate(pids.items())
+    ]
+    hosts = [{"address": host, "for": "sequencer", "alive": True, "instances": []} for host in pids]
+    target = PageTarget(write_endpoints(tmp_path / "endpoints.json", hosts=hosts, groups=groups))
+    target.fault_reporter = NotedSpans()
+    injector = FaultInjector(target, lambda _: None)
+    with pytest.raises(DrillError, match="sequencer-0 runs on another host"):
+        await injector.inject(kind, "sequencer-0/builder")
+    await injector.inject(kind, "sequencer-1/builder")
+    wait_for(lambda: process_state(own.pid) != HEALTHY)
+    await injector.close()
+    assert process_state(bystander.pid) == HEALTHY
+    bystander.kill()
+    bystander.wait()
+    assert process_state(target.groups()[0].actors["builder"].pid) == HEALTHY
 
 
 async def test_faults_hit_a_proxy_a_component_or_a_whole_group(
