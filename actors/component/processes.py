@@ -1,6 +1,7 @@
 """Whether another process on this machine is running, and a wait for its exit."""
 
 import asyncio
+import ctypes
 import os
 import re
 import signal
@@ -8,16 +9,14 @@ import signal
 import psutil
 
 EXIT_POLL_S = 0.1
+SYS_PIDFD_OPEN = 434  # on every architecture; the Pythons of uv and conda-forge lack os.pidfd_open
 START_TIME_FIELD = 19  # of /proc/PID/stat, counted after the program's name
 
 
 async def wait_for_exit(pid: int) -> None:
     """Wait until process *pid* has exited, using a pidfd if available and polling otherwise."""
-    try:
-        descriptor = os.pidfd_open(pid)
-    except ProcessLookupError:
-        return
-    except AttributeError, OSError:  # Python built for older kernels (such as conda-forge's), or a kernel before 5.3
+    descriptor = ctypes.CDLL(None).syscall(SYS_PIDFD_OPEN, pid, 0)
+    if descriptor < 0:  # the process has gone, or the kernel is older than 5.3
         while is_alive(pid):  # noqa: ASYNC110
             await asyncio.sleep(EXIT_POLL_S)
         return

@@ -1,4 +1,4 @@
-"""The state and identity of a process, and its exit with or without pidfd support in Python and the kernel."""
+"""The state and identity of a process, and its exit with or without pidfd support in the kernel."""
 
 import asyncio
 import os
@@ -7,6 +7,7 @@ import subprocess
 
 import pytest
 
+from flashblocks.actors.component import processes
 from flashblocks.actors.component.processes import (
     identify_process,
     is_alive,
@@ -16,16 +17,13 @@ from flashblocks.actors.component.processes import (
 )
 
 
-def raise_enosys(_: int) -> int:
-    raise OSError(38, "Function not implemented")
-
-
-@pytest.mark.parametrize("has", ["pidfd", "no function", "no system call"])
-async def test_detects_process_exit_with_and_without_pidfd(has: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    if has == "no function":
-        monkeypatch.delattr(os, "pidfd_open", raising=False)
-    elif has == "no system call":
-        monkeypatch.setattr(os, "pidfd_open", raise_enosys, raising=False)
+@pytest.mark.parametrize("has_pidfd", [True, False])
+async def test_detects_process_exit_with_and_without_pidfd(has_pidfd: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(os, "pidfd_open", raising=False)
+    if has_pidfd:
+        monkeypatch.setattr(processes, "EXIT_POLL_S", 600)
+    else:
+        monkeypatch.setattr(processes, "SYS_PIDFD_OPEN", -1)
     with subprocess.Popen(["sleep", "600"]) as process:  # noqa: ASYNC220
         waiting = asyncio.create_task(wait_for_exit(process.pid))
         assert not (await asyncio.wait([waiting], timeout=0.3))[0]
