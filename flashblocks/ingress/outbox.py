@@ -295,7 +295,8 @@ class Outbox:
             elif entry.stuck_since is None:
                 entry.stuck_since = now
             elif now >= entry.stuck_since + self._lifetime_s:
-                actions.append(self._remove(entry, "expired", f"not included within {self._lifetime_s:.0f} s"))
+                cause = f": nonce {first_gap} is missing" if entry.transaction.nonce > first_gap else ""
+                actions.append(self._remove(entry, "expired", f"not included within {self._lifetime_s:.0f} s{cause}"))
         return actions
 
     # Timers

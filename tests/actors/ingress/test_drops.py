@@ -15,7 +15,7 @@ from tests.actors.ingress.ingress_harness import DELIVERY_S, IngressHarness, has
 from tests.support.stubs import raising
 from tests.support.virtual_clock import on_virtual_clock
 
-EXPIRED = "not included within 2 s"
+EXPIRED = "not included within 2 s: nonce 0 is missing"
 
 
 @on_virtual_clock
