@@ -27,7 +27,6 @@ class CoreContext:
     now: float = 0.0
     must_resend_health: bool = False  # send the health to the conductor even if it is unchanged
     builder_last_seen_s: float = 0.0  # time of the builder's latest flashblock, or of becoming the leader
-    builder_stopped_s: float = 0.0  # when getPayload last ended a block that the builder was to stream
     builder_silent_at_s: float | None = None  # when a late builder counts as silent, unless it is heard from
     actions: list[Action] = field(default_factory=list)
     is_builder_external: bool = False  # it streamed JSON when it was last connected

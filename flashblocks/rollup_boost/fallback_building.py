@@ -72,7 +72,7 @@ def next_build_time_s(context: CoreContext, block: BlockState) -> float | None:
             return None
         at_s = last_s
     elif not _is_builder_unavailable(context, block):
-        at_s = max(_builder_deadline_s(context, block), block.heartbeat_deadline_s)
+        at_s = max(block.last_flashblock_s + BUILDER_TIMEOUT_INTERVALS * interval_s, block.heartbeat_deadline_s)
     elif not block.entries:
         at_s = block.opened_s
     else:
@@ -110,13 +110,6 @@ def on_build_result(context: CoreContext, event: FallbackBuildResultEvent) -> No
     block.append_from_fallback(event.frame, event.flashblock, context.now)
     block.fallback_failures = 0
     context.count("stand_in_flashblocks")
-
-
-def _builder_deadline_s(context: CoreContext, block: BlockState) -> float:
-    """Return when the builder is overdue. Its silence at the end of a block counts, but not the time between blocks."""
-    interval_s = context.config.flashblock_time_s
-    silent_s = 0.0 if block.entries else max(context.builder_stopped_s - context.builder_last_seen_s, 0.0)
-    return block.last_flashblock_s + max(BUILDER_TIMEOUT_INTERVALS * interval_s - silent_s, interval_s)
 
 
 def _may_build(context: CoreContext, block: BlockState) -> bool:

@@ -70,10 +70,7 @@ class GetPayloadHandler:
         block.payload_requested = True
         self._assess_builder(block)
         blocks = self._context.blocks
-        if not block.sent_to_builder or block.is_single_flashblock:
-            return
-        self._context.builder_stopped_s = self._context.now
-        if self._builder_payload_id(block) is None:
+        if block.sent_to_builder and not block.is_single_flashblock and self._builder_payload_id(block) is None:
             self._context.actions.append(StopBuilderJobAction(blocks.builder_id(block.payload_id) or block.payload_id))
 
     def on_client_payloads(self, event: ClientPayloadsEvent) -> None:

@@ -32,7 +32,6 @@ from flashblocks.rollup_boost.events import (
 )
 from flashblocks.rollup_boost.fallback_building import BUILD_CUTOFF_S, BUILDER_TIMEOUT_INTERVALS, FAILURES_MAX, RETRY_S
 from flashblocks.rollup_boost.selection import ExecutionMode, PayloadSummary
-from flashblocks.wire.payload_id import payload_id
 from tests.rollup_boost.core_harness import BUILDER, EL, T0, CoreHarness, counted_reasons, of_type
 
 INTERVAL_S = 0.2
@@ -131,20 +130,6 @@ def test_fallback_replaces_hung_builder_after_timeout(harness: CoreHarness) -> N
     deliver_fallback_flashblock(harness, 2)
     assert requested_indices(harness.dispatch(TickEvent(), after=INTERVAL_S)) == [3]
     assert harness.core.health.status == 200, "being late is not a violation"
-
-
-@pytest.mark.parametrize(("silent_s", "timeout_s"), [(0.0, SILENCE_S), (0.25, SILENCE_S - 0.25), (0.55, INTERVAL_S)])
-def test_silence_at_the_end_of_a_block_counts_but_not_the_time_between_blocks(harness, silent_s, timeout_s) -> None:
-    start_block(harness)
-    harness.dispatch(TickEvent(), after=0.1)
-    harness.receive_validate_commit(0, 1)
-    harness.get_payload(after=silent_s)
-    head, attributes = harness.frame(1).block_hash, harness.samples.attributes(timestamp=int(T0) + 4)
-    next_id = payload_id(head, attributes)
-    harness.dispatch(ForkchoiceUpdatedEvent(2, head, attributes, next_id), after=1.0)
-    harness.dispatch(PayloadIdReceivedEvent(EL, next_id, next_id))
-    assert requested_indices(harness.dispatch(TickEvent(), after=timeout_s - 0.01)) == []
-    assert requested_indices(harness.dispatch(TickEvent(), after=0.011)) == [0]
 
 
 @pytest.mark.parametrize(("news", "status"), [("none", 206), ("flashblock", 200), ("busy", 200), ("deposed", 200)])
