@@ -243,16 +243,22 @@ class ExecutionLayer:
         """Read the blocks on every damaged disk, and yield the components that fail to. That makes them repair it."""
         for name, chain in self.chains().items():
             try:
-                for number in range(chain.head.number + 1) if self._network.slots[name].disk.is_damaged else ():
-                    chain.by_number(number)
+                if self._network.slots[name].disk.is_damaged and not self._keeps_damage(name):
+                    for number in range(chain.head.number + 1):
+                        chain.by_number(number)
             except StoreCorrupt:
                 yield name
+
+    def _keeps_damage(self, name: str) -> bool:
+        """Return whether a client has a damaged disk, and like op-rbuilder no peers to replace its old blocks."""
+        slot = self._network.slots[name]
+        return slot.disk.is_damaged and isinstance(slot.component, _OpRbuilder)
 
     def observe_blocks(self) -> Iterator[ObservedBlock]:
         """Yield the canonical blocks of every chain. Those that it has pruned come from the clients that had them."""
         for name, chain in self.chains().items():
             for block in self._branch(chain):
-                if block.number >= chain.earliest_number:
+                if block.number >= chain.earliest_number and not self._keeps_damage(name):
                     own = chain.by_number(block.number)
                     assert own is not None and _describe(own) == block, f"{name} has lost its block {block.number}"
                 yield msgspec.structs.replace(block, source=name)

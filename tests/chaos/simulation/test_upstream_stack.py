@@ -84,3 +84,10 @@ def test_wrong_results_are_rewound_and_the_checker_fails_a_conductor_that_seals_
     monkeypatch.setattr("flashblocks.conductor.sealing.has_same_results", lambda first, second: True)
     with pytest.raises(AssertionError, match=CHANGED_RESULT):
         simulate(fault)
+
+
+@pytest.mark.release
+def test_builder_without_peers_need_not_repair_an_old_block():
+    cluster = Selection().create_cluster(14700000278)
+    assert str(cluster.schedule[0]).split()[2:4] == ["bad-sector", "leader/builder"]
+    assert not cluster.run().report.violations
