@@ -215,6 +215,7 @@ class ClientSync:
             return False
         numbers = range(request.first, last + 1)
         batches = BlockFetcher(self._peers, url).batches(numbers, BACKFILL_BATCH_BLOCKS, self._backfill_timeout_s)
+        timed_out_at = self._peers.group.now() + self._backfill_timeout_s
         try:
             async for batch in batches:
                 for block in batch:
@@ -226,7 +227,8 @@ class ClientSync:
         except RpcRejected:
             return False
         except RpcNoResponse:
-            self._backfill_timeout_s = min(1.5 * self._backfill_timeout_s, BACKFILL_RESPONSE_S_MAX)
+            if self._peers.group.now() >= timed_out_at:  # a refused connection does not call for more time
+                self._backfill_timeout_s = min(1.5 * self._backfill_timeout_s, BACKFILL_RESPONSE_S_MAX)
             raise
         return bool(numbers)
 

@@ -5,6 +5,7 @@ from functools import partial
 import pytest
 
 from flashblocks.chaos.history import FlashblockSeen, GapAnnounced
+from flashblocks.chaos.simulation.cli import Selection
 from flashblocks.chaos.simulation.operations import replace_disks
 from flashblocks.chaos.simulation.schedule import COMPONENTS
 from flashblocks.conductor.events import BuilderState, BuilderStateEvent
@@ -147,3 +148,11 @@ def test_conductor_sends_an_external_builder_the_blocks_that_it_lacks():
         events = s.record_calls(s.conductor(group).control, "dispatch")
         assert s.until(lambda: has_head(s, f"{group}/builder"), 1.5)
         assert BuilderStateEvent(BuilderState.BEHIND) in [event for _, event, *_ in events]
+
+
+@pytest.mark.extended
+def test_refused_connections_do_not_lengthen_a_nodes_wait_for_a_silent_client():
+    """Every client is down for seconds. Then the rpc-nodes' backfill meets one that is cut off from them."""
+    cluster = Selection().create_cluster(14700000450)
+    assert {"majority", "edge-cut"} <= {plan.kind for plan in cluster.schedule}
+    assert not cluster.run().report.violations
