@@ -35,3 +35,8 @@ def test_upstreams_op_nodes_reset_once_if_all_groups_lose_power_just_after_a_rew
 @pytest.mark.xfail(strict=True, raises=AssertionError, reason="each leader gives that block a whole block time")
 def test_development_chain_streams_again_although_two_leaders_fail_in_the_first_block_of_a_fork():
     assert_passes(12000000109, STALLED, timing=11)
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the new leader's op-node keeps committing one block")
+def test_one_of_two_groups_builds_at_once_if_the_others_op_node_dies_after_an_override():
+    assert_passes(14700000610, STALLED, timing=0)
