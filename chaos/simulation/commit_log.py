@@ -61,6 +61,8 @@ class CommitLog:
         self._flashblocks: dict[tuple[bytes, int], tuple[str, ...]] = {}  # the newest, by payload id and index
         self._received: dict[object, int] = {}  # the newest rewind's epoch, by process
         self._rejoin_epochs: set[int] = set()
+        self._first_epochs: dict[int, int] = {}  # by era
+        self._repeating_epochs: set[int] = set()  # of an override's rewinds that the quorum has committed again
 
     def watch_conductor(self, conductor: Any) -> None:
         """Record what a new conductor process commits, also without a quorum."""
@@ -84,10 +86,14 @@ class CommitLog:
         return self._received.get(process, 0)
 
     def last_rewind_at(self, epoch: int) -> float:
-        """Return when the last rewind up to this epoch was committed, or 0."""
-        return max((each.at for each in self.rewinds if each.epoch <= epoch), default=0.0)
+        """Return when the last rewind up to this epoch was first committed, or 0."""
+        rewinds = (each for each in self.rewinds if each.epoch not in self._repeating_epochs)
+        return max((each.at for each in rewinds if each.epoch <= epoch), default=0.0)
 
     def _on_rewind(self, name: str, handle: Callable[..., Any], now: float, rewind: RewindFrame) -> Any:
+        first_epoch = self._first_epochs.setdefault(rewind.era, rewind.epoch)
+        if first_epoch < rewind.epoch and rewind.epoch in self._rejoin_epochs:
+            self._repeating_epochs.add(rewind.epoch)
         process = self._network.slots[name].process
         if rewind.epoch > self.epoch_received_by(process):
             self._received[process] = rewind.epoch

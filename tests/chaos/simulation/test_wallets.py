@@ -10,6 +10,7 @@ from flashblocks.actors.outbox.service import OutboxService
 from flashblocks.actors.rpc_node.actor import RpcNode
 from flashblocks.chaos.history import ObservedBlock, RewindAnnounced, TransactionAcknowledged
 from flashblocks.chaos.simulation import schedule as faults
+from flashblocks.chaos.simulation.cli import Selection
 from flashblocks.chaos.simulation.cluster import NO_RECOVERY, ClusterShape, SimulatedCluster, SimulationOptions
 from flashblocks.chaos.simulation.commit_log import Commit
 from flashblocks.chaos.simulation.execution import CLIENTS
@@ -269,3 +270,13 @@ def test_sends_return_with_their_flashblock_while_the_disk_of_the_only_ingress_f
         accepted = [each for each in s.cluster.history if isinstance(each, TransactionAcknowledged) and each.at > since]
         assert len(accepted) >= 10
         assert s.finish() == {}
+
+
+@pytest.mark.extended
+def test_rewind_that_the_quorum_commits_again_drops_no_transaction():
+    cluster = Selection().create_cluster(14700000954)
+    assert not cluster.run().report.violations
+    log = cluster.execution.commit_log
+    first, again = log.rewinds[-2:]
+    assert first.number == again.number
+    assert log.last_rewind_at(again.epoch) == first.at < again.at
