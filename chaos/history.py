@@ -67,7 +67,7 @@ class FlashblockSeen(msgspec.Struct, frozen=True, tag="seen"):
     is the hash of the post-execution (gas refund) transaction. `deposits` counts the transactions that are deposits,
     which come first; if it is unknown, the block's first transaction is taken for the only one. `receipts_root` is
     that of the block so far, and `receipts` has a `summarize_receipt` for each transaction. They are empty where the
-    stream does not carry them.
+    stream does not carry them. Only index 0 has the block's `timestamp`.
     """
 
     at: float
@@ -84,6 +84,7 @@ class FlashblockSeen(msgspec.Struct, frozen=True, tag="seen"):
     deposits: int | None = None
     receipts_root: str = ""
     receipts: tuple[str, ...] = ()
+    timestamp: int = 0
 
     @property
     def preconfirmed(self) -> tuple[str, ...]:

@@ -85,7 +85,10 @@ class StreamProgress:
         """Unix time at which the newest epoch was first seen."""
         self.counts: dict[str, int] = {}
         self.open_block = OpenBlock()
+        self.scheduled_start_at = math.inf
+        """Unix time at which the newest block would have begun on time. One that begins late is shorter."""
         self._highest_index = 0
+        self._clock_offset_s = math.inf  # from a punctual block's timestamp to its start; a development chain's moves
 
     def index_with_stake(self, index_min: int) -> int | None:
         """Return the newest flashblock's index if its block is unsealed, with a transaction from `index_min` on."""
@@ -103,6 +106,7 @@ class StreamProgress:
             self.open_block.record(event)
             if isinstance(event, RewindAnnounced):  # each subscriber's comes after its last discarded flashblock
                 self._newest = min(self._newest, (event.number + 1, -1))
+                self._clock_offset_s = math.inf
             if not isinstance(event, FlashblockSeen) or not event.edge:
                 continue
             self._highest_index = max(self._highest_index, event.index)
@@ -110,6 +114,9 @@ class StreamProgress:
             if (event.number, event.index) > self._newest:
                 self._newest = (event.number, event.index)
                 self.newest_seen_at = event.at
+                if event.timestamp:
+                    self._clock_offset_s = min(self._clock_offset_s, event.at - event.timestamp)
+                    self.scheduled_start_at = event.timestamp + self._clock_offset_s
             if event.epoch > self.epoch:
                 self.epoch = event.epoch
                 self.epoch_at = event.at
@@ -399,10 +406,12 @@ class Recorder:
             await asyncio.sleep(POLL_S)
 
     def _stake_age_s(self, index_min: int, interval_s: float) -> float:
-        """Return how long the block has been open, or infinity unless it has a transaction from `index_min` on."""
-        self._stream.update()
-        index = self._stream.index_with_stake(index_min)
-        return math.inf if index is None else index * interval_s + time.time() - self._stream.newest_seen_at
+        """Return how much of the block's time is over, or infinity unless it has a transaction from `index_min` on."""
+        stream = self._stream
+        stream.update()
+        if (index := stream.index_with_stake(index_min)) is None:
+            return math.inf
+        return time.time() - min(stream.newest_seen_at - index * interval_s, stream.scheduled_start_at)
 
     async def renew_stake(self, kind: str, groups: set[str], timeout_s: float) -> None:
         """Repeat the last `wait_for_stake` if the setup of a fault of the leader has lasted until the block's end."""

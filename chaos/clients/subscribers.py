@@ -134,4 +134,5 @@ def to_seen_event(at: float, source: str, message: ExternalFlashblock | Flashblo
         "" if diff.post_exec_tx is None else data(keccak256(diff.post_exec_tx)),
         sum(transaction[:1] == DEPOSIT_PREFIX for transaction in diff.transactions),
         *(published_results(flashblock, hashes) if flashblock is not None and edge else ("", ())),
+        timestamp=0 if flashblock is None or flashblock.base is None else flashblock.base.timestamp,
     )

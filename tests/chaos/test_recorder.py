@@ -15,7 +15,13 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.chaos.checking.checker import CHANGED_RESULT, check
 from flashblocks.chaos.checking.failover_causes import measured_failovers
 from flashblocks.chaos.clients.subscribers import to_seen_event
-from flashblocks.chaos.history import RecordingEnded, SealAnnounced, TransactionAcknowledged, TransactionSent
+from flashblocks.chaos.history import (
+    RecordingEnded,
+    RewindAnnounced,
+    SealAnnounced,
+    TransactionAcknowledged,
+    TransactionSent,
+)
 from flashblocks.chaos.recorder import LEADER_RETAINED_S, STAKE_INDEX_MIN, Recorder, StreamProgress, wait_for_backlog
 from flashblocks.chaos.target import DrillTarget
 from tests.actors.op_node.single_sequencer import SingleSequencer
@@ -114,6 +120,25 @@ async def test_a_stake_is_a_public_transaction_in_a_block_with_time_left(events,
     assert waiting.done() == has_stake
     recorder.history.append(seen(time.time(), 3, 1, "frames", 1))
     await waiting
+
+
+@pytest.mark.parametrize(("late_s", "is_rewound", "has_stake"), [(0, 0, True), (999.5, 0, False), (999.5, 1, True)])
+async def test_a_block_that_began_late_has_less_time_left(late_s, is_rewound, has_stake, monkeypatch):
+    monkeypatch.setattr("flashblocks.chaos.recorder.STAKE_S_MAX", math.inf)
+    endpoints = SimpleNamespace(block_time_s=1000, interval_ms=200)
+    recorder = Recorder(SimpleNamespace(endpoints=lambda: endpoints), drill_started())
+    now = time.time()
+    recorder.history += [
+        msgspec.structs.replace(seen(now - 1000 - late_s, 1, 0, "frames", 1), timestamp=5000),
+        *[RewindAnnounced(now, "frames", 1, 1)] * is_rewound,
+        msgspec.structs.replace(seen(now, 2, 0, "frames", 1), timestamp=6000),
+        seen(now, 2, 1, "frames", 1),
+    ]
+    waiting = asyncio.create_task(recorder.wait_for_stake(SimpleNamespace(uniform=min)))
+    for _ in range(3):
+        await asyncio.sleep(0)
+    assert waiting.done() == has_stake
+    waiting.cancel()
 
 
 async def test_a_checked_block_begins_with_a_stake_that_a_restarted_block_would_change(monkeypatch):
