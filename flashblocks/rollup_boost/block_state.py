@@ -123,11 +123,13 @@ class BlockState:
     builder_confirmed: bool = False
     builder_awaits_update: bool = False  # it gets the forkchoice update once it has caught up
     builder_deadline_s: float = 0.0  # until when getPayload waits for the flashblock of a single-flashblock block
+    closing_index: int = -1  # the flashblock that was next to be validated when getPayload was first called
     payload_requested: bool = False
     uses_fallback_payload: bool = False
     distrust_reason: str = ""
     submissions_paused: bool = False
     resend_requested_index: int = -1
+    superseded_index: int = -1  # of the builder's latest flashblock that another client's has replaced
     done: bool = False
     rewound: bool = False  # discarded by a rewind, so no client needs to execute it
     entries: list[FlashblockEntry] = field(default_factory=list)
@@ -229,7 +231,6 @@ class BlockState:
         assert frame.index == len(self.entries)
         self.entries.append(FlashblockEntry(frame, FlashblockStage.RECEIVED, Producer.BUILDER, _decoded=flashblock))
         self.last_flashblock_s = now
-        self.fallback_active = False
         if self.builder_cursor.next_index == frame.index:
             self.builder_cursor.next_index += 1
 

@@ -196,7 +196,11 @@ def _on_valid(event: ApplyResultEvent, block: BlockState, cursor: ExecutionCurso
 def _on_invalid(context: CoreContext, event: ApplyResultEvent, block: BlockState, cursor: ExecutionCursor) -> None:
     if event.target is EngineTarget.FALLBACK_EL and block.entries[event.index].stage is FlashblockStage.RECEIVED:
         block.truncate_from(event.index)
-        context.record_violation(block, "invalid", event.error)
+        if event.index - 1 == block.superseded_index >= 0:  # it may have been built on the superseded one
+            block.superseded_index = event.index
+            context.count("flashblocks_late", "superseded", event.error)
+        else:
+            context.record_violation(block, "invalid", event.error)
         return
     # The client rejects a flashblock that a quorum committed. It is broken and must not be reported as healthy.
     cursor.retries_exhausted = True

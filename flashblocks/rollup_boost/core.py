@@ -243,6 +243,7 @@ class RollupBoostCore:
 
     def _accept_if_valid(self, block: BlockState, frame: FlashblockFrame, flashblock: Flashblock) -> None:
         context = self.context
+        block.fallback_active = False  # or the fallback EL would keep superseding a builder that is a little slower
         result = validate_flashblock(block, frame, flashblock)
         match result.outcome:
             case ValidationOutcome.ACCEPT:
@@ -256,6 +257,9 @@ class RollupBoostCore:
                 if block.resend_requested_index != len(block.entries):
                     block.resend_requested_index = len(block.entries)
                     context.actions.append(actions.RequestResendAction())
+            case ValidationOutcome.SUPERSEDED:
+                block.superseded_index = frame.index
+                context.count("flashblocks_late", result.reason, result.detail)
             case ValidationOutcome.DUPLICATE | ValidationOutcome.LATE:
                 context.count("flashblocks_late", result.reason, result.detail)
             case ValidationOutcome.REJECT:

@@ -3,7 +3,7 @@
 The builder may die, hang or produce an invalid flashblock in the middle of a block. The fallback EL has executed the
 valid prefix and continues from it with transactions from its own pool. Its flashblocks are submitted, committed and
 published like any others, so the stream has no gap and the payload is in memory when getPayload is called. The builder
-takes over again as soon as one of its flashblocks is accepted.
+takes over again as soon as it sends a flashblock.
 """
 
 import math
@@ -14,6 +14,11 @@ from flashblocks.rollup_boost.context import CoreContext
 from flashblocks.rollup_boost.events import FallbackBuildResultEvent
 from flashblocks.rollup_boost.slow_flashblocks import record_heartbeat
 
+TAKEOVER_INTERVALS = 2.75
+"""Flashblock intervals of silence after which the fallback EL continues the block: just before a failover.
+
+A starved builder is silent for two, plus its lateness. Superseding its flashblock would delay its transactions.
+"""
 BUILDER_TIMEOUT_INTERVALS = 3  # flashblock intervals by which a connected builder without violations may be late
 SILENCE_GRACE_S = 0.8
 """How much later such a builder is reported. One on a busy machine returns sooner, and so costs no leadership."""
@@ -72,7 +77,7 @@ def next_build_time_s(context: CoreContext, block: BlockState) -> float | None:
             return None
         at_s = last_s
     elif not _is_builder_unavailable(context, block):
-        at_s = max(block.last_flashblock_s + BUILDER_TIMEOUT_INTERVALS * interval_s, block.heartbeat_deadline_s)
+        at_s = max(_takeover_time_s(context, block), block.heartbeat_deadline_s)
     elif not block.entries:
         at_s = block.opened_s
     else:
@@ -110,6 +115,15 @@ def on_build_result(context: CoreContext, event: FallbackBuildResultEvent) -> No
     block.append_from_fallback(event.frame, event.flashblock, context.now)
     block.fallback_failures = 0
     context.count("stand_in_flashblocks")
+
+
+def _takeover_time_s(context: CoreContext, block: BlockState) -> float:
+    """Return when the fallback EL replaces a builder whose silence may have begun in the previous block."""
+    interval_s = context.config.flashblock_time_s
+    if context.is_builder_external:  # it cannot continue a block to which the fallback EL has added transactions
+        return block.last_flashblock_s + BUILDER_TIMEOUT_INTERVALS * interval_s
+    silent_since_s = block.last_flashblock_s if block.entries else context.builder_last_seen_s
+    return max(silent_since_s + TAKEOVER_INTERVALS * interval_s, block.opened_s + interval_s / MIN_GAP_DIVISOR)
 
 
 def _may_build(context: CoreContext, block: BlockState) -> bool:

@@ -53,6 +53,8 @@ class GetPayloadHandler:
         if block is None:
             context.actions.append(FetchClientPayloadsAction(event.token, event.client_id, None))
             return
+        if block.closing_index < 0:
+            block.closing_index = block.fallback_cursor.next_index
         if not block.payload_requested and get_payload_deadline_s(context, block) is not None:
             self._postponed.append(event)
             return

@@ -66,7 +66,23 @@ def get_payload_deadline_s(context: CoreContext, block: BlockState) -> float | N
             until_s = block.last_flashblock_s + WORKING_BUILDER_WAIT_S_MAX
         else:
             until_s = block.opened_s + FIRST_POOL_FLASHBLOCK_WAIT_S_MAX
+    elif until_s is None and _awaits_validation(context, block):
+        until_s = block.last_flashblock_s + WORKING_BUILDER_WAIT_S_MAX
     return until_s if until_s is not None and context.now < until_s else None
+
+
+def _awaits_validation(context: CoreContext, block: BlockState) -> bool:
+    """Return whether a block that is due has a validation in progress that began before getPayload.
+
+    The fallback EL could not import the block any sooner. If it hangs, the seal would count as the leader's progress.
+    """
+    cursor = block.fallback_cursor
+    if block.is_single_flashblock or not _is_due(context, block):
+        return False
+    if not cursor.in_flight_digest or cursor.next_index != block.closing_index:
+        return False
+    is_unvalidated = any(entry.stage is FlashblockStage.RECEIVED for entry in block.entries)
+    return is_unvalidated and context.fallback_el.connected is not False and context.may_submit(block)
 
 
 def _awaits_early_flashblock(context: CoreContext, block: BlockState) -> bool:
@@ -77,10 +93,14 @@ def _awaits_early_flashblock(context: CoreContext, block: BlockState) -> bool:
     attributes = block.attributes
     if attributes is None or attributes.no_tx_pool or block.is_single_flashblock:
         return False
-    is_due = attributes.due_s <= context.now + SEAL_LEAD_S_MAX
+    is_due = _is_due(context, block)
     if not is_due and not attributes.due_ms:
         return False
     index = 1 if is_due else 0
     expected = block.sent_to_builder and not block.distrust_reason and context.builder.connected is not False
     lacks = len(block.entries) <= index or block.entries[index].stage is not FlashblockStage.COMMITTED
     return expected and lacks and context.may_submit(block)
+
+
+def _is_due(context: CoreContext, block: BlockState) -> bool:
+    return block.attributes is not None and block.attributes.due_s <= context.now + SEAL_LEAD_S_MAX

@@ -24,6 +24,7 @@ class ValidationOutcome(enum.Enum):
     DUPLICATE = "duplicate"
     BUFFER = "hold"
     LATE = "late"
+    SUPERSEDED = "superseded"
     REJECT = "refuse"
 
 
@@ -49,12 +50,12 @@ def validate_flashblock(block: BlockState, frame: FlashblockFrame, flashblock: F
             return ValidationResult(ValidationOutcome.DUPLICATE, "duplicate")
         if not block.entries[frame.index].from_local_builder:
             # The builder has not yet received another leader's flashblock. It will receive it and continue after it.
-            return ValidationResult(
-                ValidationOutcome.LATE, "superseded", f"index {frame.index} was already produced by another client"
-            )
+            return _superseded(f"index {frame.index} was already produced by another client")
         return _reject("equivocation", f"index {frame.index} was received twice with different content")
     if block.payload_requested:
         return ValidationResult(ValidationOutcome.LATE, "tail", "received after getPayload")
+    if frame.index - 1 == block.superseded_index >= block.builder_cursor.next_index:
+        return _superseded(f"index {frame.index} continues a superseded flashblock")
     if frame.index > len(block.entries):
         if len(block.out_of_order) >= OUT_OF_ORDER_FRAMES_MAX:
             return _reject("invalid_index", f"index {frame.index}, expected {len(block.entries)}")
@@ -114,6 +115,10 @@ def _frame_mismatch(block: BlockState, frame: FlashblockFrame, flashblock: Flash
     if block.entries and frame.number != block.number:
         return f"block number {frame.number}, expected {block.number}"
     return ""
+
+
+def _superseded(detail: str) -> ValidationResult:
+    return ValidationResult(ValidationOutcome.SUPERSEDED, "superseded", detail)
 
 
 def _reject(reason: str, detail: str) -> ValidationResult:

@@ -30,12 +30,12 @@ from flashblocks.rollup_boost.events import (
     PayloadIdReceivedEvent,
     TickEvent,
 )
-from flashblocks.rollup_boost.fallback_building import BUILD_CUTOFF_S, BUILDER_TIMEOUT_INTERVALS, FAILURES_MAX, RETRY_S
+from flashblocks.rollup_boost.fallback_building import BUILD_CUTOFF_S, FAILURES_MAX, RETRY_S, TAKEOVER_INTERVALS
 from flashblocks.rollup_boost.selection import ExecutionMode, PayloadSummary
 from tests.rollup_boost.core_harness import BUILDER, EL, T0, CoreHarness, counted_reasons, of_type
 
 INTERVAL_S = 0.2
-SILENCE_S = BUILDER_TIMEOUT_INTERVALS * INTERVAL_S
+SILENCE_S = TAKEOVER_INTERVALS * INTERVAL_S
 END_S = T0 + 2 - BUILD_CUTOFF_S  # the sample block's timestamp is T0 + 2
 
 
@@ -138,7 +138,7 @@ def test_builder_that_stays_silent_is_reported_within_the_block(harness: CoreHar
     harness.receive_validate_commit(0, 1)
     harness.dispatch(TickEvent(), after=SILENCE_S + 0.01)
     deliver_fallback_flashblock(harness, 2)
-    harness.dispatch(TickEvent(), after=0.78)
+    harness.dispatch(TickEvent(), after=1.38 - SILENCE_S)
     assert harness.core.health.status == 200
     if news == "flashblock":
         harness.receive(2)
@@ -153,13 +153,56 @@ def test_recovered_builder_takes_over_from_fallback(harness: CoreHarness) -> Non
     harness.receive_validate_commit(0)
     harness.dispatch(TickEvent(), after=SILENCE_S)
     deliver_fallback_flashblock(harness, 1)
-    harness.commit(1, "el")
+    applying = harness.commit(1, "el")
     assert ("flashblocks_late", "superseded") in counted_reasons(harness.receive(1)), (
         "the builder has not yet received the fallback flashblock"
     )
+    assert ("flashblocks_late", "superseded") in counted_reasons(harness.receive(2, salt="after its own"))
+    assert requested_indices(harness.dispatch(TickEvent(), after=INTERVAL_S)) == [], "the builder is back"
+    harness.respond(applying)
     harness.receive_validate_commit(2)
+    assert harness.core.block(harness.samples.payload_id).entries[2].from_local_builder
     assert requested_indices(harness.dispatch(TickEvent(), after=INTERVAL_S)) == []
     assert requested_indices(harness.dispatch(TickEvent(), after=SILENCE_S)) == [3]
+
+
+def test_flashblock_after_a_superseded_one_may_be_invalid_once(harness: CoreHarness) -> None:
+    start_block(harness)
+    harness.receive_validate_commit(0)
+    harness.dispatch(TickEvent(), after=SILENCE_S)
+    deliver_fallback_flashblock(harness, 1)
+    harness.respond(harness.commit(1, "el"))
+    harness.receive(1)  # the stream is slower than the builder's response
+    statuses = []
+    for salt in ("after its own", "wrong"):
+        harness.receive(2, salt=salt)
+        harness.validate(2, ApplyStatus.INVALID, salt)
+        statuses.append(harness.core.health.status)
+    assert statuses == [200, 206]
+
+
+def test_builder_may_continue_a_fallback_flashblock_before_it_has_confirmed_that(harness: CoreHarness) -> None:
+    start_block(harness)
+    harness.receive_validate_commit(0)
+    harness.dispatch(TickEvent(), after=SILENCE_S)
+    deliver_fallback_flashblock(harness, 1)
+    harness.commit(1, "el")
+    harness.receive(2)
+    assert of_type(harness.validate(2), SubmitFlashblockAction) == [SubmitFlashblockAction(harness.frame(2))]
+
+
+@pytest.mark.parametrize(
+    ("is_external", "silent_s", "takeover_s"),
+    [(False, 0.1, 0.45), (False, 0.3, 0.25), (False, 30, 0.05), (True, 0.3, 0.6)],
+)
+def test_builders_silence_before_the_block_counts(harness: CoreHarness, is_external, silent_s, takeover_s) -> None:
+    harness.dispatch(ClientConnectionEvent(EL, True), ClientConnectionEvent(BUILDER, True, is_external))
+    harness.dispatch(LeadershipEvent(1, True), after=-silent_s)
+    harness.now += silent_s
+    identifier = harness.open_block()
+    harness.dispatch(PayloadIdReceivedEvent(EL, identifier, identifier))
+    assert requested_indices(harness.dispatch(TickEvent(), after=takeover_s - 0.01)) == []
+    assert requested_indices(harness.dispatch(TickEvent(), after=0.02)) == [0]
 
 
 def test_builder_flashblock_wins_over_fallback_build_in_flight(harness: CoreHarness) -> None:

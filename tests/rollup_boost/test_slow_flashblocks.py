@@ -157,6 +157,20 @@ def test_all_requests_wait_for_a_slow_validation_only_while_it_can_lead_to_a_com
     assert [each.token for each in of_type(harness.dispatch(loss), ReturnEnvelopeAction)] == [1, 2]
 
 
+@pytest.mark.parametrize(("hangs", "flashblocks"), [(False, 3), (True, 2)])
+def test_get_payload_waits_for_the_validation_in_progress(harness: CoreHarness, hangs, flashblocks) -> None:
+    harness.receive_validate_commit(0, 1)
+    harness.now += 1.89
+    harness.receive(2)
+    harness.receive(3)
+    assert of_type(harness.get_payload(after=0.06), ReturnEnvelopeAction) == []
+    if hangs:
+        actions = harness.dispatch(TickEvent(), after=WORKING_BUILDER_WAIT_S_MAX)
+    else:
+        actions = harness.validate(2) + harness.commit(2)
+    assert [each.flashblocks for each in of_type(actions, ReturnEnvelopeAction)] == [flashblocks]
+
+
 def test_heartbeat_without_an_open_block_changes_nothing(samples: SimpleNamespace) -> None:
     assert CoreHarness(samples).dispatch(BuilderBusyEvent()) == []
 

@@ -53,7 +53,7 @@ def test_the_same_id_with_a_changed_base_is_an_equivocation(samples: SimpleNames
 def test_flashblock_superseded_by_remote_commit_is_late(samples: SimpleNamespace, block: BlockState) -> None:
     assert block.commit(samples.frame(samples.flashblock(0), epoch=3), 0.0)
     assert block.commit(samples.frame(samples.flashblock(1, "elsewhere"), epoch=3), 0.0)
-    assert validate(samples, block, samples.flashblock(1)) == (ValidationOutcome.LATE, "superseded")
+    assert validate(samples, block, samples.flashblock(1)) == (ValidationOutcome.SUPERSEDED, "superseded")
 
 
 def test_flashblock_after_get_payload_is_late(samples: SimpleNamespace, block: BlockState) -> None:

@@ -32,7 +32,8 @@ class Scenario:
     def __init__(self, groups=3, seed=0, **options):
         shape = ClusterShape(groups, *self.TIMING, 0.0, 0)
         options.setdefault("single_flashblock_from", NEVER)
-        options = SimulationOptions(shape=shape, schedule=(), fork_s=NEVER, **options)
+        options.setdefault("fork_s", NEVER)
+        options = SimulationOptions(shape=shape, schedule=(), **options)
         self.cluster = SimulatedCluster(seed, options)
         self.groups, self.clock, self.network = self.cluster.groups, self.cluster.clock, self.cluster.network
         self.operator = self.cluster.injector.operator

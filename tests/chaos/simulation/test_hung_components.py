@@ -5,11 +5,7 @@ import pytest
 from flashblocks.chaos.history import FlashblockSeen
 from tests.chaos.simulation.scenario import DefaultScenario, require
 
-SILENCE_S_MAX = 0.75
-
-
-def fails_because(reason):
-    return pytest.mark.xfail(strict=True, raises=AssertionError, reason=reason)
+SILENCES_S_MAX = {"builder": 0.56, "fallback-el": 0.75, "rollup-boost": 0.75, "op-node": 0.75}
 
 
 def wait_for_new_block(s):
@@ -21,30 +17,19 @@ def wait_for_new_block(s):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(
-    ("component", "offset_s"),
-    [
-        ("builder", 0.5),
-        ("builder", 1.95),
-        ("rollup-boost", 1.7),
-        ("op-node", 1.95),
-        ("fallback-el", 1.5),
-        pytest.param("builder", 1.5, marks=fails_because("its timeout begins again with the next block")),
-        pytest.param("fallback-el", 1.7, marks=fails_because("the seal counts as a late commit under load")),
-    ],
-)
-def test_silence_does_not_depend_on_the_moment_of_the_hang(component, offset_s):
-    with DefaultScenario() as s:
+@pytest.mark.parametrize("offset_s", [0.52, 1.32, 1.52, 1.72, 1.92])
+@pytest.mark.parametrize(("component", "silence_s_max"), SILENCES_S_MAX.items())
+def test_silence_does_not_depend_on_the_moment_of_the_hang(component, silence_s_max, offset_s):
+    with DefaultScenario(fork_s=1) as s:
         wait_for_new_block(s)
         since = s.clock.now
         s.wait(offset_s)
         s.act("pause", s.leader, component=component)
         s.wait(2.0)
-        assert s.longest_silence(since) <= SILENCE_S_MAX
+        assert s.longest_silence(since) <= silence_s_max
 
 
 @pytest.mark.extended
-@fails_because("its next flashblock builds on its own superseded one, and is validated on the committed one")
 def test_builder_that_wakes_up_is_not_reported_for_an_invalid_flashblock():
     with DefaultScenario() as s:
         wait_for_new_block(s)
@@ -56,3 +41,17 @@ def test_builder_that_wakes_up_is_not_reported_for_an_invalid_flashblock():
         s.act("wake", group, component="builder")
         s.wait(0.3)
         assert not s.slot(group, "rollup-boost").component.core.context.builder.violation.startswith("invalid")
+
+
+@pytest.mark.extended
+@pytest.mark.xfail(
+    strict=True, raises=AssertionError, reason="getPayloadV4 asks it for the fork, which delays the seal"
+)
+def test_fallback_el_that_hangs_after_the_last_flashblock_before_karst():
+    with DefaultScenario() as s:
+        wait_for_new_block(s)
+        since = s.clock.now
+        s.wait(1.92)
+        s.act("pause", s.leader, component="fallback-el")
+        s.wait(2.0)
+        assert s.longest_silence(since) <= SILENCES_S_MAX["fallback-el"]
