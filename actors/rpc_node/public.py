@@ -71,15 +71,15 @@ class PublicEndpoint:
         # Least recent first
         self._clients = BoundedDict[tuple[str, str, Selection], tuple[float, RpcFaults]](CLIENTS_MAX)
 
-    def open(self, request: web.Request) -> PublicCalls:
+    def open(self, http_method: str, query: Mapping[str, str]) -> PublicCalls:
         """Return the filter for a request, and make its caller anonymous. Raises an HTTP error for a wrong URL."""
         caller = CALLER.get()
         faults = None
-        if (selection := _parse_query(request.query)) is not None:
+        if (selection := _parse_query(query)) is not None:
             if self._operators is None or self._operators.rejection(caller) is not None:
                 raise _http_error(web.HTTPForbidden, NOT_AVAILABLE)
-            key = caller.client_ip(self._trusted_proxies), request.query.get("client", ""), selection
-            faults = self._faults_of(key) if request.method == "POST" else RpcFaults(selection)
+            key = caller.client_ip(self._trusted_proxies), query.get("client", ""), selection
+            faults = self._faults_of(key) if http_method == "POST" else RpcFaults(selection)
         is_known = caller.user_agent == USER_AGENT or caller.user_agent.lower().startswith(NO_NONCE_CACHE_USER_AGENTS)
         anonymous = caller._replace(authorization="", is_local=False, is_foreign_origin=False)
         CALLER.set(anonymous._replace(is_public=True, may_be_ethers=not is_known))

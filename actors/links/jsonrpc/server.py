@@ -134,6 +134,8 @@ class CallFilter(Protocol):
         """Change an HTTP response before it is sent."""
 
 
+type CreateFilter = Callable[[str, Mapping[str, str]], CallFilter]
+"""Takes a request's HTTP method and query."""
 _FILTER: ContextVar[CallFilter | None] = ContextVar("call_filter", default=None)
 
 
@@ -162,7 +164,7 @@ class ExtraPaths:
     posts: Mapping[str, Post] = field(default_factory=dict)
     """Handlers for binary POSTs, by path."""
     links: Mapping[str, WebSocketEndpoint] = field(default_factory=dict)
-    filters: Mapping[str, Callable[[web.Request], CallFilter]] = field(default_factory=dict)
+    filters: Mapping[str, CreateFilter] = field(default_factory=dict)
     """Further paths that serve the methods, each with the function that creates a request's filter."""
     home: Callable[[web.Request], Awaitable[web.StreamResponse]] | None = None
     """Handler for a browser's GET /. Same-origin browser requests are allowed only if it is set."""
@@ -548,7 +550,8 @@ class RpcServer(RpcDispatcher):
     def _find_post_handler(self, transport: asyncio.Transport, path: str, headers: Headers) -> PostHandler | None:
         """Return the fast-path handler for a POST, or None if aiohttp must reject or restrict the request."""
         post = self._paths.posts.get(path)
-        if (post is None and path != "/") or self._is_misdirected(headers.get(CHAIN_HEADER.lower())):
+        create_filter = self._paths.filters.get(path)  # a path with a query is left to aiohttp
+        if not (post or create_filter or path == "/") or self._is_misdirected(headers.get(CHAIN_HEADER.lower())):
             return None
         if self._secret is not None:
             try:
@@ -568,7 +571,8 @@ class RpcServer(RpcDispatcher):
             CALLER.set(caller)
             if post is not None:
                 return await post(body)
-            return await self._handle_post(body, transport, headers)
+            with _FILTER.set(None if create_filter is None else create_filter("POST", {})):
+                return await self._handle_post(body, transport, headers)
 
         return handle
 
@@ -804,15 +808,12 @@ def _response_id(call: Any) -> Any:
 
 
 async def _with_filter(
-    create_filter: Callable[[web.Request], CallFilter],
+    create_filter: CreateFilter,
     handler: Callable[[web.Request], Awaitable[web.StreamResponse]],
     request: web.Request,
 ) -> web.StreamResponse:
-    token = _FILTER.set(create_filter(request))
-    try:
+    with _FILTER.set(create_filter(request.method, request.query)):
         return await handler(request)
-    finally:
-        _FILTER.reset(token)
 
 
 async def _discard_messages(websocket: LimitedWebSocket, request: web.Request) -> None:

@@ -38,6 +38,17 @@ async def reverse_body(body):
     return PostResponse(body[::-1], status=202)
 
 
+class NamesItsRequest:
+    def __init__(self, http_method, query):
+        self._request = [http_method, dict(query)]
+
+    async def call(self, request, forward):
+        return self._request
+
+    def finish(self, response, *, is_batch):
+        pass
+
+
 @pytest.fixture
 async def server():
     instance = RpcServer(
@@ -48,7 +59,7 @@ async def server():
         log=structlog.get_logger(),
         access=Access(cors_origins="*"),
         limits=ServerLimits(idle_s_max=0.3, request_s_max=0.2),
-        paths=ExtraPaths(posts={"/turned": reverse_body}),
+        paths=ExtraPaths(posts={"/turned": reverse_body}, filters={"/filtered": NamesItsRequest}),
     )
     await instance.start()
     yield instance
@@ -128,6 +139,19 @@ async def test_pipelined_requests_are_answered_in_order(server):
     responses = [await read_response(reader) for _ in range(3)]
     assert [orjson.loads(each[2])["id"] for each in responses[:2]] == [0, 1]
     assert responses[2][2] == b"OK"
+    writer.close()
+
+
+async def test_filter_applies_to_its_own_requests_on_both_paths(server):
+    reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
+
+    async def results(*paths):
+        writer.write(b"".join(request(CALL, path=path) for path in paths))
+        return [orjson.loads((await read_response(reader))[2])["result"] for _ in paths]
+
+    assert await results("/filtered", "/", "/filtered") == [["POST", {}], "x", ["POST", {}]]
+    assert not is_served_by_aiohttp(server)
+    assert await results("/filtered", "/?a=b", "/filtered?a=b", "/") == [["POST", {}], "x", ["POST", {"a": "b"}], "x"]
     writer.close()
 
 
