@@ -4,7 +4,7 @@ A conductor's story keeps hundreds of successive states. With a tuple of up to 4
 over 100 MB of memory, and ten times as much in an incident file.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final
 
@@ -31,14 +31,12 @@ class HashWindow(msgspec.Struct, frozen=True, eq=False):
         flat = tuple(hashes)
         return cls(tuple(HashChunk(flat[at : at + CHUNK_HASHES]) for at in range(0, len(flat), CHUNK_HASHES)))
 
-    def appended(self, block_hash: bytes, length_max: int) -> HashWindow:
-        """Return a window with one more hash, and without the oldest ones beyond `length_max`."""
-        tail = self.chunks[-1].hashes if self.chunks else ()
-        if len(tail) == CHUNK_HASHES:
-            chunks = (*self.chunks, HashChunk((block_hash,)))
-        else:
-            chunks = (*self.chunks[:-1], HashChunk((*tail, block_hash)))
-        dropped, skipped = divmod(self.skipped + max(0, len(self) + 1 - length_max), CHUNK_HASHES)
+    def extended(self, hashes: Sequence[bytes], length_max: int) -> HashWindow:
+        """Return a window with these further hashes, and without the oldest ones beyond `length_max`."""
+        full = (self.skipped + len(self)) // CHUNK_HASHES
+        tail = self.chunks[full].hashes if full < len(self.chunks) else ()
+        chunks = self.chunks[:full] + HashWindow.of((*tail, *hashes)).chunks
+        dropped, skipped = divmod(self.skipped + max(0, len(self) + len(hashes) - length_max), CHUNK_HASHES)
         return HashWindow(chunks[dropped:], skipped)
 
     def without_last(self, count: int) -> HashWindow:

@@ -14,6 +14,7 @@ without a lock, and a snapshot can be written while further commands are applied
 """
 
 import hashlib
+from bisect import bisect
 from itertools import accumulate
 from typing import Final
 
@@ -221,11 +222,11 @@ class StateMachine:
 
     def _apply_rewind(self, command: Rewind) -> ApplyResult:
         state = self._state
-        kept = tuple(block for block in state.sealed_blocks if block.number <= command.number)
-        discarded = (block.block_hash for block in state.common_blocks if block.number > command.number)
-        rewound_hashes = (*state.rewound_hashes, *discarded)
+        kept = state.sealed_blocks[: bisect(state.sealed_blocks, command.number, key=lambda block: block.number)]
+        discarded = state.sealed_blocks[max(len(kept), state.extra_count) :]  # of the common blocks
+        hashes = [block.block_hash for block in discarded]
+        self._common_bytes -= sum(block.size_bytes for block in discarded)
         rewind_frame = _to_rewind_frame(command, era_for_rewind_count(state.rewind_count + 1))
-        self._common_bytes = sum(block.size_bytes for block in kept[state.extra_count :])
         self._state = msgspec.structs.replace(
             state,
             epoch=command.epoch,
@@ -237,7 +238,7 @@ class StateMachine:
             extra_count=min(state.extra_count, len(kept)),
             rewinds=merge_rewind(state.rewinds, rewind_frame),
             rewind_count=state.rewind_count + 1,
-            rewound_hashes=HashWindow.of(rewound_hashes[-REWOUND_HASHES_MAX * self._retention_factor :]),
+            rewound_hashes=state.rewound_hashes.extended(hashes, REWOUND_HASHES_MAX * self._retention_factor),
             recent_hashes=state.recent_hashes.without_last(state.head_number - command.number)
             or HashWindow.of([command.block_hash]),
         )
@@ -438,7 +439,7 @@ class StateMachine:
             extra_count=extra_count,
             finalized_number=max(self._state.finalized_number, min(final, block.number)),
             rewound_hashes=rewound,
-            recent_hashes=self._state.recent_hashes.appended(block.block_hash, heads_max),
+            recent_hashes=self._state.recent_hashes.extended([block.block_hash], heads_max),
         )
         return Accepted(), (BlockSealed(block.epoch, block.node, block.number, block.block_hash, block.fallback),)
 

@@ -604,10 +604,8 @@ class PendingStateMachine:
 
     def _record_preconfirmed(self, block: PreconfirmedBlock) -> None:
         self._preconfirmed[block.number] = block
-        for number in [
-            n for n in self._preconfirmed if n <= block.number - REMEMBERED_BLOCKS * self._blocks_per_two_seconds
-        ]:
-            del self._preconfirmed[number]
+        while (oldest := min(self._preconfirmed)) <= block.number - REMEMBERED_BLOCKS * self._blocks_per_two_seconds:
+            del self._preconfirmed[oldest]
 
     def _reorg_out(self, number: int, replacement: CanonicalBlockEvent) -> list[Action]:
         """Invalidate the formerly canonical block at this height, which a reorg has replaced."""
