@@ -49,8 +49,8 @@ class Deposit(msgspec.Struct, frozen=True, kw_only=True):
 class DepositSealer(Protocol):
     """What seals a development chain's deposits ahead of their slot."""
 
-    def request_for(self, timestamp: int) -> SealRequest:
-        """Return the request that gives the next block to be opened this timestamp."""
+    def request_for_deposits(self, timestamp: int) -> SealRequest | None:
+        """Return the request to send along with forced deposits, whose block is to have `timestamp` if given."""
 
     async def seal_deposit(self, tx_hash: bytes, timestamp: int = 0) -> bool:
         """Seal the block that takes a forced deposit, at `timestamp` if given. Return False if no block takes it."""
@@ -122,8 +122,8 @@ class DepositInjector:
         """Send the deposits to every op-node, and wait for the last one's flashblock."""
         timestamp = 0 if take_time is None else await take_time(raws)
         params: list[Any] = [[data(raw) for raw in raws]]
-        if self.sealer is not None and timestamp:
-            params.append(self.sealer.request_for(timestamp).to_json())
+        if self.sealer is not None and (request := self.sealer.request_for_deposits(timestamp)):
+            params.append(request.to_json())
         for _ in range(TRIES_MAX):
             outcomes = await ask_all(self.op_nodes, lambda each: each.call("flashblocks_forceDeposits", *params))
             for outcome in outcomes.values():

@@ -231,6 +231,16 @@ class Sealer:
         """Return the request that gives the next block to be opened this timestamp."""
         return SealRequest(era=self._driver.era, timestamp=timestamp)
 
+    def request_for_deposits(self, timestamp: int) -> SealRequest | None:
+        """Return the request to send along with forced deposits, so that the leader starts their block at once."""
+        if timestamp:
+            return self.request_for(timestamp)
+        if not self._builds_on_demand:
+            return None
+        number = self.newest_block().number + 1
+        self._last_request = SealRequest(era=self._driver.era, number=number, single_flashblock=True)
+        return self._last_request
+
     async def seal_deposit(self, tx_hash: bytes, timestamp: int = 0) -> bool:
         """Seal the block that takes a forced deposit, at `timestamp` if given. Return False if no block takes it."""
         if timestamp:
