@@ -64,6 +64,8 @@ SYNC_RETRY_S_FIRST: Final = 0.1
 SYNC_RETRY_S_MAX: Final = 1.0
 SELF_INSERT_GRACE_S: Final = 0.5
 """How long the sequencer has to insert its own block before the conductor pushes that block."""
+FOLLOWER_BATCH_BLOCKS: Final = CATCH_UP_BATCH_BLOCKS // 2
+"""How many blocks end a follower's batch early. Its clients forget those that wait much longer, and must fetch them."""
 IMPORT_POLL_S_MIN: Final = 0.005
 STALL_S_MAX: Final = 2.0
 """How long an op-node's head may stay unchanged despite pushes before it is backfilled.
@@ -295,7 +297,8 @@ class OpNodeSync:
         # Only followers batch; a new leader must sync immediately.
         is_follower = not sequencing and not context.raft_status.is_leader
         batching = is_follower and not self.pushes_are_queued and _has_sub_second_blocks(self._state)
-        due_at = schedule.due_at(batching=batching)
+        waiting_count = 0 if self._cached_head is None else self._state.head_number - self._cached_head[0]
+        due_at = schedule.due_at(batching=batching and waiting_count < FOLLOWER_BATCH_BLOCKS)
         if context.now < due_at:
             context.schedule_tick(due_at)
         else:

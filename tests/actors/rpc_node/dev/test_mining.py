@@ -8,6 +8,7 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.chaos.simulation.execution import CLIENTS, GENESIS_TIME_S
 from flashblocks.conductor.health import UnhealthyReason
+from flashblocks.wire.engine import ENGINE_SYNC_GAP_BLOCKS
 from flashblocks.wire.payload_id import ERAS
 from tests.actors.rpc_node.dev.mining import (
     BOTH_BLOCK_TIMES,
@@ -516,3 +517,18 @@ def test_clock_continues_from_the_head_after_a_restart_of_everything(subsecond):
         await chain.assert_groups_agree()
 
     run_on_dev_chain(scenario, groups=3, subsecond=subsecond)
+
+
+def test_followers_keep_up_with_a_long_series_of_mined_blocks():
+    async def scenario(chain):
+        mining = asyncio.create_task(chain.call("anvil_mine", 100))
+        clients = [chain.component(f"{group}/fallback-el").client.live.chain for group in chain.cluster.groups]
+        while not (await asyncio.wait([mining], timeout=0.02))[0]:
+            heads = [each.head.number for each in clients]
+            assert max(heads) - min(heads) < ENGINE_SYNC_GAP_BLOCKS, (
+                "beyond that, blocks are fetched and executed again"
+            )
+        await mining
+        await chain.assert_groups_agree()
+
+    run_on_dev_chain(scenario)
