@@ -31,22 +31,36 @@ def align(root: Span, spans: Sequence[Span]) -> Aligned:
         return Aligned(spans)
     commit = max(commits, key=lambda span: span.end)
 
-    def is_leaders(span: Span) -> bool:
+    def is_from_leader(span: Span) -> bool:
         return span.stage in LEADER_STAGES and span.instance == commit.instance
 
-    arrived = min((span.start for span in spans if span.stage == names.PRECONFIRM), default=root.end)
-    admitted = min((span.start for span in spans if span.stage == names.ADMIT), default=root.start)
-    # The leader got the transaction after it was sent, and committed it before the flashblock arrived.
-    least_s, most_s = commit.end - arrived, min(span.start for span in spans if is_leaders(span)) - root.start
-    ingress_s = 0.0 if root.start - TOLERANCE_S <= admitted <= arrived else admitted - root.start
-    spans = _shifted(spans, lambda span: span.stage == names.ADMIT, ingress_s)
+    arrived_at = min((span.start for span in spans if span.stage == names.PRECONFIRM), default=root.end)
+    admitted_at = min((span.start for span in spans if span.stage == names.ADMIT), default=root.start)
+    received_at = min(span.start for span in spans if is_from_leader(span))
+
+    # The ingress admitted the transaction between the send and the flashblock's arrival.
+    is_ingress_in_order = root.start - TOLERANCE_S <= admitted_at <= arrived_at
+    ingress_offset_s = 0.0 if is_ingress_in_order else admitted_at - root.start
+    spans = _shifted(spans, lambda span: span.stage == names.ADMIT, ingress_offset_s)
+
+    # The leader committed it before the flashblock arrived, and received it after it was sent.
+    offset_s_min = commit.end - arrived_at
+    offset_s_max = received_at - root.start
+
+    def restores_order(offset_s: float) -> bool:
+        return offset_s_min - TOLERANCE_S <= offset_s <= offset_s_max + TOLERANCE_S
+
     measured_s = float(commit.attributes.get(names.CLOCK_OFFSET_MS, 0)) / 1000
-    if least_s - TOLERANCE_S <= measured_s <= most_s + TOLERANCE_S:
-        return Aligned(_shifted(spans, is_leaders, measured_s), measured_s, ingress_s)
-    if least_s > most_s or least_s - TOLERANCE_S <= 0 <= most_s + TOLERANCE_S:  # no offset explains it, or none must
-        return Aligned(spans, 0.0, ingress_s)
-    estimated_s = (least_s + max(least_s, most_s - (admitted - ingress_s - root.start))) / 2
-    return Aligned(_shifted(spans, is_leaders, estimated_s), 0.0, max(estimated_s, ingress_s, key=abs))
+    if restores_order(measured_s):
+        return Aligned(_shifted(spans, is_from_leader, measured_s), measured_s, ingress_offset_s)
+    is_leader_in_order = restores_order(0.0)
+    if is_leader_in_order or offset_s_min > offset_s_max:  # in the second case, no offset would restore the order
+        return Aligned(spans, 0.0, ingress_offset_s)
+
+    # Take the middle of the possible offsets. The leader also received the transaction after its admission.
+    time_to_admission_s = admitted_at - ingress_offset_s - root.start
+    estimated_s = (offset_s_min + max(offset_s_min, offset_s_max - time_to_admission_s)) / 2
+    return Aligned(_shifted(spans, is_from_leader, estimated_s), 0.0, max(estimated_s, ingress_offset_s, key=abs))
 
 
 def describe_offsets(traces: Sequence[Aligned]) -> list[str]:

@@ -52,7 +52,7 @@ class CommitLog:
 
     def __init__(self, network: Network, history: list[HistoryEvent], blocks: Mapping[str, ObservedBlock]) -> None:
         self.rewinds: list[Commit] = []
-        """Each has the number of its target."""
+        """The committed rewinds. The `number` of a rewind is that of its target block."""
         self._network = network
         self._history = history
         self._blocks = blocks
@@ -60,7 +60,7 @@ class CommitLog:
         self._commits: dict[tuple[int, bytes, int | None], Commit] = {}  # by epoch, digest or block hash, and index
         self._flashblocks: dict[tuple[bytes, int], tuple[str, ...]] = {}  # the newest, by payload id and index
         self._received: dict[object, int] = {}  # the newest rewind's epoch, by process
-        self._rejoin_epochs: set[int] = set()
+        self._rejoin_epochs: set[int] = set()  # of the rewinds that a group proposed to rejoin after an override
         self._first_epochs: dict[int, int] = {}  # by era
         self._repeating_epochs: set[int] = set()  # of an override's rewinds that the quorum has committed again
 
@@ -137,12 +137,16 @@ class CommitLog:
             yield commit if block is None else commit._replace(transactions=block.transactions)
 
     def repeated_transactions(self, commit: Commit) -> set[str]:
-        """Return those that the block had before the last rewind, if that only made room for an override's blocks."""
-        epoch = max((each.epoch for each in self.rewinds if each.epoch <= commit.epoch), default=0)
-        if epoch not in self._rejoin_epochs:
+        """Return the transactions that this commit may repeat from an earlier block with the same number.
+
+        When a group rejoins after an override, the quorum rewinds and commits the override's blocks again. Any other
+        rewind is a revert, after which no transaction may return.
+        """
+        rewind_epoch = max((rewind.epoch for rewind in self.rewinds if rewind.epoch <= commit.epoch), default=0)
+        if rewind_epoch not in self._rejoin_epochs:
             return set()
-        earlier = (each for each in self.commits() if each.number == commit.number and each.epoch < epoch)
-        return {tx_hash for each in earlier for tx_hash in each.transactions}
+        replaced = (old for old in self.commits() if old.number == commit.number and old.epoch < rewind_epoch)
+        return {tx_hash for old in replaced for tx_hash in old.transactions}
 
     def is_kept(self, commit: Commit, rewind_epoch: int) -> bool:
         """Return whether a commit has outlived the rewinds up to this epoch."""

@@ -513,10 +513,10 @@ class PendingStateMachine:
     # Rewinds
 
     def _record_head(self, now: float, head: SealedFrame) -> list[Action]:
-        """Record a head.
+        """Record the committed head, and apply the last rewind if the stored chain turns out to have missed it.
 
-        A chain that was stored without its rewinds has missed the last one if the head is that rewind's target, or
-        contradicts the chain.
+        Only the first head can show that, and only if the data directory did not record which rewinds it reflects.
+        The rewind was missed if the head is its target, or differs from the local block at that height.
         """
         knew_last_rewind = self._tracker.knows_last_rewind
         self._tracker.on_head(now, head)

@@ -10,18 +10,22 @@ from flashblocks.wire.frames import RewindFrame, SealedFrame, decode_frame, enco
 from flashblocks.wire.lineage import HEAD_SILENCE_S, Lineage, LineageTracker
 from flashblocks.wire.payload_id import era_for_rewind_count, is_earlier_era
 
+SEAL = "seal"
+NEW_LEADER = "new leader"
+REWIND_DEPTHS = (0, 1, 2)
 
-@given(st.lists(st.integers(-1, 4), max_size=30), st.data())
+
+@given(st.lists(st.sampled_from([SEAL, SEAL, NEW_LEADER, *REWIND_DEPTHS]), max_size=30), st.data())
 def test_lineage_discards_exactly_what_the_log_has_discarded(steps, data):
     epoch, chain, frames = 1, [], []
-    for depth in steps:  # -1 is a new leader, and 0 to 2 are rewinds
-        if depth > 2:
+    for step in steps:
+        if step == SEAL:
             chain.append(SealedFrame(len(chain) + 1, bytes([len(frames)]), epoch))
             frames.append(chain[-1])
             continue
         epoch += 1
-        if depth >= 0:
-            del chain[max(0, len(chain) - depth) :]
+        if step in REWIND_DEPTHS:
+            del chain[max(0, len(chain) - step) :]
             frames.append(RewindFrame(epoch, len(chain), chain[-1].block_hash if chain else b"", 1, ""))
     lineage = reduce(Lineage.after, frames, Lineage())
     assert reduce(Lineage.after, data.draw(st.permutations(frames)), lineage) == lineage
@@ -52,7 +56,7 @@ def test_client_that_still_imports_discarded_blocks_is_not_trusted() -> None:
     tracker.on_head(0.0, SealedFrame(13, bytes(32), 2))
     tracker.on_rewind(0.0, RewindFrame(3, 8, bytes(32), 1, "a test"))
     trusted = [number for number in (11, 12, 13, 14, 15) if tracker.trusts_client(HEAD_SILENCE_S + 1, "a", number)]
-    assert trusted == [15]
+    assert trusted == [15], "the discarded blocks reached 13, and a client may have sealed 14 without a commit"
 
 
 @pytest.mark.parametrize("is_stored", [False, True], ids=["replayed", "stored"])
@@ -63,7 +67,7 @@ def test_node_that_missed_the_discarded_blocks_trusts_no_client_that_imports_the
         tracker.on_rewind(0.0, rewind)
     tracker.on_head(0.0, SealedFrame(8, bytes(32), 3))
     trusted = [number for number in (11, 12, 13, 14, 15) if tracker.trusts_client(HEAD_SILENCE_S + 1, "a", number)]
-    assert trusted == [15]
+    assert trusted == [15], "the discarded blocks reached 13, and a client may have sealed 14 without a commit"
 
 
 def test_wiped_raft_log_forgets_how_far_the_discarded_blocks_reached() -> None:

@@ -239,7 +239,8 @@ class StateSync:
         took_s = self._platform.monotonic() - began
         async with self._without_checkpoints():
             if await run(self._history.next_hash) == block_hash:  # otherwise a sync or pruning came in between
-                await asyncio.to_thread(await run(partial(self._history.append, blocks)))
+                commit = await run(partial(self._history.append, blocks) if blocks else self._history.finish)
+                await asyncio.to_thread(commit)
             self._missing_blocks = await run(self._history.missing_blocks)
         if self._missing_blocks is None:
             self._log.info("downloaded the history", earliest=self._chain.earliest_number)

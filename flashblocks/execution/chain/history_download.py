@@ -85,7 +85,7 @@ class HistoryDownload:
         self._chain = chain
 
     def missing_blocks(self) -> int | None:
-        """Return how many blocks remain, or None if there is no gap. With 0, `append` only ends the download."""
+        """Return how many blocks remain, or None if there is no gap. With 0, call `finish`."""
         gap = _read_gap(self._files)
         if gap is None:
             return None
@@ -108,22 +108,29 @@ class HistoryDownload:
         Checkpoints must be suspended until that function returns. Both raise StoreError.
         """
         files = self._files
-        gap = _read_gap(files)
-        assert gap is not None
         for block, stored in blocks:
             files.index.add(block, files.log.append_block(stored))
-        earliest = self._chain.earliest_number - len(blocks)
-        if not blocks and earliest - 1 == self._chain.genesis_number:
-            earliest -= 1
-        elif not blocks and self._has_reached(gap):
-            earliest = gap.earliest
         rows = [(CANONICAL + number_key(block.number), block.hash) for block, _ in blocks]
+        return self._prepare_commit(self._chain.earliest_number - len(blocks), rows, deleted_keys=[])
+
+    def finish(self) -> Callable[[], None]:
+        """Like `append`, but end the download, and make the stored blocks below the closed gap available."""
+        gap = _read_gap(self._files)
+        assert gap is not None
+        earliest = self._chain.earliest_number
+        if earliest - 1 == self._chain.genesis_number:
+            earliest = self._chain.genesis_number
+        elif self._has_reached(gap):
+            earliest = gap.earliest
+        return self._prepare_commit(earliest, rows=[], deleted_keys=[HISTORY_GAP])
+
+    def _prepare_commit(self, earliest: int, rows: list[Row], deleted_keys: list[bytes]) -> Callable[[], None]:
         manifest, flush_index = self._persistence.seal_index(self._chain)
 
         def commit() -> None:
             flush_index()
-            files.write_manifest(replace(manifest, earliest=earliest), rows, [] if blocks else [HISTORY_GAP])
-            files.index.release()
+            self._files.write_manifest(replace(manifest, earliest=earliest), rows, deleted_keys)
+            self._files.index.release()
 
         return commit
 

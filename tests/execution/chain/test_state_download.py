@@ -69,7 +69,8 @@ def download_history(client, peer, chunks_max=None):
         if (missing := history.missing_blocks()) is None or chunks == chunks_max:
             return total
         chunk = list(read_blocks(peer.storage.files, history.next_hash(), missing))
-        history.append([(ChainBlock.from_stored(each), each) for each in chunk])()
+        commit = history.append([(ChainBlock.from_stored(each), each) for each in chunk]) if chunk else history.finish()
+        commit()
         total += len(chunk)
 
 
