@@ -65,7 +65,7 @@ def ask_for_nonce(s: DefaultScenario, address: bytes) -> list[int]:
 
 
 @pytest.mark.extended
-def test_only_the_nonce_of_a_sender_at_its_own_port_waits_for_a_silent_builder():
+def test_nonce_counts_a_transaction_from_the_own_port_of_a_silent_builder():
     with DefaultScenario() as s:
         start_rpc_node(s)
         group = s.leader
@@ -73,11 +73,9 @@ def test_only_the_nonce_of_a_sender_at_its_own_port_waits_for_a_silent_builder()
         s.wait(0.02)
         s.act("pause", group, component="builder")
         own, other = (ask_for_nonce(s, each.address) for each in (SENDER, BYSTANDER))
-        s.wait(0.8)
-        require(not s.is_streamed(sent), "only the builder has the transaction")
-        s.act("wake", group, component="builder")
-        assert other == [0]
-        assert s.until(lambda: own, 1.0) == [1]
+        s.wait(0.5)
+        require(not s.is_streamed(sent), "the transaction is not yet in a block")
+        assert (own, other) == ([1], [0])
 
 
 @pytest.mark.extended
