@@ -81,8 +81,10 @@ def next_build_time_s(context: CoreContext, block: BlockState) -> float | None:
     elif not block.entries:
         at_s = block.opened_s
     else:
-        # Keep the builder's cadence: a whole number of intervals before the last flashblock.
-        earliest_s = block.last_flashblock_s + interval_s / MIN_GAP_DIVISOR
+        # Keep the builder's cadence: a whole number of intervals before the last flashblock. Index 0 has no pool
+        # transactions, so a late one does not postpone the next.
+        since_s = block.last_flashblock_s if len(block.entries) > 1 else block.opened_s
+        earliest_s = since_s + interval_s / MIN_GAP_DIVISOR
         at_s = last_s - math.floor((last_s - earliest_s) / interval_s) * interval_s
     at_s = max(at_s, block.fallback_not_before_s)
     in_time = at_s <= last_s and context.now <= last_s + LATENESS_S_MAX

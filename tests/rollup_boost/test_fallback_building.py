@@ -205,6 +205,13 @@ def test_builders_silence_before_the_block_counts(harness: CoreHarness, is_exter
     assert requested_indices(harness.dispatch(TickEvent(), after=0.02)) == [0]
 
 
+def test_pool_transactions_follow_a_late_index_0_at_once(harness: CoreHarness) -> None:
+    start_block(harness)
+    assert requested_indices(harness.dispatch(TickEvent(), after=SILENCE_S + 0.01)) == [0]
+    times = run_until_block_end(harness, deliver_fallback_flashblock(harness, 0) + harness.commit(0, "el"))
+    assert times[:3] == pytest.approx([0.56, 0.69, 0.89], abs=0.002)
+
+
 def test_builder_flashblock_wins_over_fallback_build_in_flight(harness: CoreHarness) -> None:
     start_block(harness)
     harness.receive_validate_commit(0)
