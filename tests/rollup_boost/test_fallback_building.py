@@ -396,6 +396,7 @@ def test_flashblock_from_another_producer_restarts_the_builders_timeout(harness:
     harness.now += 0.04
     add(harness, 1)
     harness.validate(1)
+    deliver_fallback_flashblock(harness, 1)  # too late
     assert requested_indices(harness.dispatch(TickEvent(), after=SILENCE_S - 0.01)) == []
     assert requested_indices(harness.dispatch(TickEvent(), after=0.02)) == [2]
 
