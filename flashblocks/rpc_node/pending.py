@@ -190,6 +190,7 @@ class PendingStateMachine:
         self._buffer = ReorderBuffer()
         self._preconfirmed: dict[int, PreconfirmedBlock] = {}
         self._canonical: dict[int, bytes] = {head.number: head.hash}
+        self._previous_epoch_head: SealedFrame | None = None
         self._unfillable: tuple[int, int] | None = None
         self._pacer = RequestPacer()
         self._polled_at = float("-inf")
@@ -326,7 +327,8 @@ class PendingStateMachine:
         if rewind.epoch > self.epoch:
             self._fence.reset(rewind.epoch, rewind.number + 1)
         self._buffer.discard_older_epochs(rewind.epoch)
-        return (self._apply(rewind) if self._tracker.on_rewind(now, rewind) else []) + self._step(now)
+        is_missed = self._tracker.on_rewind(now, rewind) or self._has_block_discarded_by(rewind)
+        return (self._apply(rewind) if is_missed else []) + self._step(now)
 
     def on_gap_announced(self, now: float, number: int, index_from: int) -> list[Action]:
         """Handle a proxy's report that it cannot get (number, index_from): stop requesting it and await the sealed
@@ -519,6 +521,8 @@ class PendingStateMachine:
         The rewind was missed if the head is its target, or differs from the local block at that height.
         """
         knew_last_rewind = self._tracker.knows_last_rewind
+        if self.lineage.head is not None and self.lineage.head.epoch < head.epoch:
+            self._previous_epoch_head = self.lineage.head
         self._tracker.on_head(now, head)
         rewinds = self.lineage.rewinds
         self.may_be_discarded &= head.block_hash != self.head.hash
@@ -527,6 +531,16 @@ class PendingStateMachine:
         self.may_be_discarded = rewinds[0].number < self.head.number < head.number
         is_missed = head.number == rewinds[-1].number or self._local_hash(head.number) not in (None, head.block_hash)
         return self._apply(rewinds[-1]) if is_missed else []
+
+    def _has_block_discarded_by(self, rewind: RewindFrame) -> bool:
+        """Return whether the local chain still has an older epoch's head above the target.
+
+        The new epoch's head can arrive before the rewind, so it does not show that the local chain has followed.
+        """
+        head = self._previous_epoch_head
+        if head is None or head.epoch >= rewind.epoch or head.number <= rewind.number:
+            return False
+        return self._local_hash(head.number) == head.block_hash
 
     def _apply(self, rewind: RewindFrame) -> list[Action]:
         """Drop the blocks above the target. If the local chain lacks the target, a backfill repairs it."""

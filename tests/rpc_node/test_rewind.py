@@ -78,6 +78,19 @@ def test_identical_block_is_fetched_again_once_the_stream_names_it(announcement:
     assert harness.machine.head == rewound
 
 
+@pytest.mark.parametrize("has_followed", [False, True])
+def test_rewind_that_arrives_after_the_head_of_its_epoch(has_followed: bool) -> None:
+    harness = PendingHarness()
+    _, target, rewound = stream_three_blocks(harness)
+    replacement = BlockRef(102, fake_hash("replacement"))
+    harness.machine.on_head(harness.now, SealedFrame(rewound.number, rewound.hash, 7))
+    harness.machine.on_head(harness.now, SealedFrame(replacement.number, replacement.hash, 8))
+    if has_followed:
+        harness.import_canonical_block(102, target.hash, (), "replacement")
+    harness.machine.on_rewind(harness.now, RewindFrame(8, target.number, target.hash, 1, "why"))
+    assert harness.machine.head == (replacement if has_followed else target)
+
+
 def test_rewind_of_only_the_open_block() -> None:
     harness = PendingHarness()
     harness.stream(*block_flashblocks(3))
