@@ -17,7 +17,6 @@ from flashblocks.actors.links.jsonrpc.execution_peers import (
     call_batch,
 )
 from flashblocks.actors.rpc_node.local_chain import LocalChain
-from flashblocks.execution.chain.block import ChainBlock
 from flashblocks.execution.chain.execution_result import EMPTY_RESULT, ExecutionResult
 from flashblocks.execution.chain.persistence import REWOUND_BELOW_OLDEST_STATE
 from flashblocks.execution.chain.sync_pivot import PIVOT_DEPTH_BLOCKS_MIN
@@ -293,11 +292,6 @@ class ClientSync:
             return False
         if not await self._local.can_build_on(branch[0].header.parent_hash):
             return False
-        if block.header.number == request.first and (fork := self._stored_fork(branch[0].header.parent_hash)):
-            if self._local.protected.compare(url, BlockRef(fork[0].number, fork[0].hash)):
-                return False
-            for stored in fork:
-                self._report(stored, request)
         for each in branch:
             imported = await self._local.import_block(each)
             if imported.status != "VALID":
@@ -305,25 +299,10 @@ class ClientSync:
                 return False
             known = self._local.chain.block(each.hash)
             assert known is not None
-            self._report(known, request)
+            hashes = tuple(transaction.hash for transaction in known.transactions)
+            parent_hash = each.header.parent_hash
+            self._on_imported(CanonicalBlockEvent(known.number, each.hash, parent_hash, hashes, request.rewind_epoch))
         return True
-
-    def _stored_fork(self, tip_hash: bytes) -> list[ChainBlock]:
-        """Return the stored branch that ends in this block, oldest first, if it replaces canonical blocks.
-
-        A backfill that a rewind has overtaken leaves such blocks behind. No later one fetches them again.
-        """
-        chain = self._local.chain
-        blocks: list[ChainBlock] = []
-        while (block := chain.block(tip_hash)) is not None and not chain.is_canonical(block):
-            blocks.append(block)
-            tip_hash = block.header.parent_hash
-        return blocks[::-1] if blocks and chain.canonical_hash(blocks[-1].number) is not None else []
-
-    def _report(self, block: ChainBlock, request: BackfillAction) -> None:
-        hashes = tuple(transaction.hash for transaction in block.transactions)
-        parent_hash = block.header.parent_hash
-        self._on_imported(CanonicalBlockEvent(block.number, block.hash, parent_hash, hashes, request.rewind_epoch))
 
 
 def _parse_block_ref(response: BatchResponse | None) -> BlockRef | None:

@@ -327,8 +327,8 @@ class PendingStateMachine:
         if rewind.epoch > self.epoch:
             self._fence.reset(rewind.epoch, rewind.number + 1)
         self._buffer.discard_older_epochs(rewind.epoch)
-        is_missed = self._tracker.on_rewind(now, rewind) or self._has_block_discarded_by(rewind)
-        return (self._apply(rewind) if is_missed else []) + self._step(now)
+        is_behind = self._has_block_discarded_by(rewind)
+        return (self._apply(rewind) if self._tracker.on_rewind(now, rewind) or is_behind else []) + self._step(now)
 
     def on_gap_announced(self, now: float, number: int, index_from: int) -> list[Action]:
         """Handle a proxy's report that it cannot get (number, index_from): stop requesting it and await the sealed
@@ -533,14 +533,17 @@ class PendingStateMachine:
         return self._apply(rewinds[-1]) if is_missed else []
 
     def _has_block_discarded_by(self, rewind: RewindFrame) -> bool:
-        """Return whether the local chain still has an older epoch's head above the target.
+        """Return whether the local chain still ends in an older epoch's head above the target.
 
-        The new epoch's head can arrive before the rewind, so it does not show that the local chain has followed.
+        The new epoch's head can arrive before the rewind, so it does not show that the local chain has followed. That
+        epoch may also have built an identical block, and named it or continued it.
         """
-        head = self._previous_epoch_head
-        if head is None or head.epoch >= rewind.epoch or head.number <= rewind.number:
+        old, newest = self._previous_epoch_head, self.lineage.head
+        if old is None or old.epoch >= rewind.epoch or old.number <= rewind.number:
             return False
-        return self._local_hash(head.number) == head.block_hash
+        is_named = newest is not None and newest.epoch >= rewind.epoch and newest.block_hash == old.block_hash
+        is_continued = self.open_block is not None and self.open_block.first.epoch >= rewind.epoch
+        return self.head.hash == old.block_hash and not is_named and not is_continued
 
     def _apply(self, rewind: RewindFrame) -> list[Action]:
         """Drop the blocks above the target. If the local chain lacks the target, a backfill repairs it."""

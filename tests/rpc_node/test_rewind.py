@@ -91,6 +91,23 @@ def test_rewind_that_arrives_after_the_head_of_its_epoch(has_followed: bool) -> 
     assert harness.machine.head == (replacement if has_followed else target)
 
 
+@pytest.mark.parametrize("new_blocks", [0, 1, 2])
+def test_late_rewind_keeps_an_identical_block_of_its_epoch(new_blocks: int) -> None:
+    harness = PendingHarness()
+    _, target, same = stream_three_blocks(harness)
+    for epoch in (7, 8):
+        harness.machine.on_head(harness.now, SealedFrame(same.number, same.hash, epoch))
+    parent = same.hash
+    for number in range(103, 103 + new_blocks):
+        first = flashblock(number, 0, parent=parent, payload=f"new era {number}", epoch=8)
+        harness.stream(first)
+        harness.machine.on_head(harness.now, SealedFrame(number, first.block_hash, 8))
+        parent = first.block_hash
+    head = harness.machine.head
+    actions = harness.machine.on_rewind(harness.now, RewindFrame(8, target.number, target.hash, 1, "why"))
+    assert harness.machine.head == head and not any(isinstance(each, InvalidateAction) for each in actions)
+
+
 def test_rewind_of_only_the_open_block() -> None:
     harness = PendingHarness()
     harness.stream(*block_flashblocks(3))
