@@ -212,6 +212,11 @@ class PendingDriver:
         self._queue.put_nowait(barrier)
         await barrier.reached.wait()
 
+    async def wait_until_executed(self) -> None:
+        """Wait until no flashblock awaits its execution."""
+        while self.machine.is_executing:
+            await self.wait_until_published()
+
     @property
     def is_rewinding(self) -> bool:
         """Whether a rewind has been received, and the chain and the pending block may have yet to follow it."""

@@ -24,9 +24,10 @@ from flashblocks.actors.rpc_node.pool_lookup import PoolLookup
 from flashblocks.actors.rpc_node.send_pacer import SendPacer
 from flashblocks.actors.rpc_node.standby import Standby
 from flashblocks.actors.rpc_node.suggested_tip import SuggestedTip
+from flashblocks.admission.backlog import NO_TIP
 from flashblocks.execution.errors import InvalidTransaction
 from flashblocks.execution.pool.pool import authorities_of
-from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, validate_not_for_live_chain
+from flashblocks.execution.pool.validation import FORK_STATE_UNAVAILABLE, decode_for_pool, validate_not_for_live_chain
 from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.serialization import receipt_json
 from flashblocks.fork.requests import StateKey
@@ -41,7 +42,7 @@ from flashblocks.wire.keys import Secret
 
 SENDS_IN_FLIGHT_MAX = 2_048
 """From their arrival until an ingress has decided. Two full JSON-RPC batches fit."""
-BUSY_MESSAGE = f"the node is busy: {SENDS_IN_FLIGHT_MAX} transactions are being forwarded; try again"
+BUSY_MESSAGE = "the chain is busy: transactions are arriving faster than this node can forward them; try again"
 SYNC_TIMEOUT_MS_DEFAULT = 6_000
 SYNC_TIMEOUT_MS_MAX = 6_000
 NONCE_QUERIES_MAX = 10_000  # accounts whose last nonce query is remembered
@@ -98,7 +99,7 @@ class RpcSender:
         standby.service.drop_listeners.append(self._on_dropped)
         self.ingresses = Ingresses(ingress_urls, secret, self._on_dropped, platform)
         self._forwarder = TransactionForwarder(self.ingresses, standby, view, driver, trace.peer_waits)
-        self._pacer = SendPacer()
+        self._pacer = SendPacer(driver.wait_until_executed)
         self._in_flight = 0
         self.tip = SuggestedTip(self.ingresses, platform.monotonic)
         self.lookup = PoolLookup(sent, standby, self.ingresses, driver.peers, driver.dev_chain_position)
@@ -131,6 +132,7 @@ class RpcSender:
 
     async def close(self) -> None:
         """Close the connections and the standby's journal."""
+        await self._pacer.close()
         await self.ingresses.close()
         await self.standby.service.close()
 
@@ -237,16 +239,15 @@ class RpcSender:
     async def _decode(self, raw: str) -> tuple[Transaction, float]:
         """Decode a transaction with the next batch and recover its sender. Return it and the seconds that it waited.
 
-        Raises RpcError if it is invalid, too many are in flight, or a fork cannot fetch its accounts.
+        Raises RpcError if it is invalid, the node is busy, or a fork cannot fetch its accounts.
         """
         encoded = to_bytes(raw)
         arrived_at = self._now()
-        if self._in_flight >= SENDS_IN_FLIGHT_MAX:
-            now = time.time()
-            self._trace.on_rejected(b"", now, now, CALLER.get().traceparent, BUSY_MESSAGE)
-            raise RpcError(LIMIT_EXCEEDED, BUSY_MESSAGE)
         arrival = request_arrival()
-        await self._count_in_flight(self._pacer.wait())
+        has_room = self._in_flight < SENDS_IN_FLIGHT_MAX
+        if not has_room or not await self._count_in_flight(self._pacer.wait(partial(self._claimed_tip, encoded))):
+            self._trace.on_rejected(b"", arrival.at, time.time(), CALLER.get().traceparent, BUSY_MESSAGE)
+            raise RpcError(LIMIT_EXCEEDED, BUSY_MESSAGE)
         try:
             transaction = decode_with_sender(encoded)
             validate_not_for_live_chain(transaction, self._view.spec.chain_id, self._view.spec.live_chain)
@@ -259,10 +260,18 @@ class RpcSender:
             await self._fetch_accounts(self._fork_reader, transaction)
         return transaction, queued_s
 
-    async def _count_in_flight(self, step: Awaitable[None]) -> None:
+    def _claimed_tip(self, encoded: bytes) -> int:
+        """Return a transaction's effective tip, without recovering its sender."""
+        base_fee = (self._driver.pending() or self._view.chain.head).header.base_fee_per_gas
+        try:
+            return decode_for_pool(encoded).effective_gas_price(base_fee) - base_fee
+        except InvalidTransaction:
+            return NO_TIP
+
+    async def _count_in_flight[T](self, step: Awaitable[T]) -> T:
         self._in_flight += 1
         try:
-            await step
+            return await step
         finally:
             self._in_flight -= 1
 

@@ -363,6 +363,11 @@ class PendingStateMachine:
         return self._tracker.knows_last_rewind
 
     @property
+    def is_executing(self) -> bool:
+        """Whether an `ExecuteAction` is outstanding."""
+        return self._executing is not None
+
+    @property
     def has_gap(self) -> bool:
         """Whether a buffered flashblock waits for missing data, which is requested after a short grace period."""
         return bool(self._pacer.wanted)

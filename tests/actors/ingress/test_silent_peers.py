@@ -188,7 +188,7 @@ async def test_node_bounds_its_sends_in_flight(world: World, tmp_path: Path, mon
     delay_admission(edge.ingresses[0], 1.0)
     sends = asyncio.gather(*map(edge.send, range(3)))
     await asyncio.sleep(0.5)
-    with pytest.raises(RpcRejected, match="the node is busy") as refused:
+    with pytest.raises(RpcRejected, match="faster than this node can forward") as refused:
         await edge.send(3)
     assert refused.value.code == LIMIT_EXCEEDED
     await sends

@@ -2,32 +2,39 @@
 
 import asyncio
 from collections import Counter
+from functools import partial
 
 import pytest
 
-from flashblocks.actors.rpc_node.send_pacer import EXTENSION_S, RELEASED_AT_ONCE_MAX, WINDOW_S_MAX, SendPacer
+from flashblocks.actors.rpc_node.send_pacer import (
+    CATCH_UP_S_MAX,
+    EXTENSION_S,
+    RELEASED_AT_ONCE_MAX,
+    WINDOW_S_MAX,
+    SendPacer,
+)
 from tests.support.virtual_clock import World, on_virtual_clock
 
 
 @on_virtual_clock
 async def test_transactions_do_not_wait_at_200_a_second(world: World) -> None:
-    pacer = SendPacer()
+    pacer = SendPacer(partial(asyncio.sleep, 0))
     for _ in range(20):
         arrived_at = world.time()
-        await pacer.wait()
+        await pacer.wait(int)
         assert world.time() == arrived_at
         await asyncio.sleep(0.005)
 
 
 @on_virtual_clock
 async def test_450_transactions_a_second_pass_in_order_and_in_batches(world: World) -> None:
-    pacer = SendPacer()
+    pacer = SendPacer(partial(asyncio.sleep, 0))
     passed: list[tuple[float, float]] = []
 
     async def send(after_s: float) -> None:
         await asyncio.sleep(after_s)
         arrived_at = world.time()
-        await pacer.wait()
+        await pacer.wait(int)
         passed.append((arrived_at, world.time()))
 
     await asyncio.gather(*(send(number / 450) for number in range(200)))
@@ -39,11 +46,11 @@ async def test_450_transactions_a_second_pass_in_order_and_in_batches(world: Wor
 @pytest.mark.parametrize(("clients", "round_s"), [(1, 0.01), (2, 0.02), (20, WINDOW_S_MAX)])
 @on_virtual_clock
 async def test_clients_that_wait_for_responses_get_no_extension(world: World, clients: int, round_s: float) -> None:
-    pacer = SendPacer()
+    pacer = SendPacer(partial(asyncio.sleep, 0))
 
     async def send_in_turn() -> None:
         for _ in range(20):
-            await pacer.wait()
+            await pacer.wait(int)
             await asyncio.sleep(0.004)
 
     started_at = world.time()
@@ -53,11 +60,11 @@ async def test_clients_that_wait_for_responses_get_no_extension(world: World, cl
 
 @on_virtual_clock
 async def test_other_tasks_run_within_a_large_batch(world: World) -> None:
-    pacer = SendPacer()
+    pacer = SendPacer(partial(asyncio.sleep, 0))
     passed: list[int] = []
 
     async def send(number: int) -> None:
-        await pacer.wait()
+        await pacer.wait(int)
         passed.append(number)
         if number == 1:
             await asyncio.sleep(0)
@@ -69,9 +76,64 @@ async def test_other_tasks_run_within_a_large_batch(world: World) -> None:
 
 @on_virtual_clock
 async def test_cancelled_call_does_not_affect_the_others(world: World) -> None:
-    pacer = SendPacer()
-    calls = [asyncio.create_task(pacer.wait()) for _ in range(3)]
+    pacer = SendPacer(partial(asyncio.sleep, 0))
+    calls = [asyncio.create_task(pacer.wait(int)) for _ in range(3)]
     await asyncio.sleep(0.001)
     calls[1].cancel()
     await asyncio.sleep(WINDOW_S_MAX)
     assert [(call.done(), call.cancelled()) for call in calls] == [(True, False), (True, True), (True, False)]
+
+
+async def offer(world: World, pacer: SendPacer, tips: list[int], per_s: float) -> list[tuple[int, float, float | None]]:
+    """Return each send's tip, arrival and wait, which is None if it was rejected."""
+
+    async def send(number: int, tip: int) -> tuple[int, float, float | None]:
+        await asyncio.sleep(number / per_s)
+        arrived_at = world.time()
+        passes = await pacer.wait(lambda: tip)
+        return tip, number / per_s, world.time() - arrived_at if passes else None
+
+    return await asyncio.gather(*(send(number, tip) for number, tip in enumerate(tips)))
+
+
+def pacer_of_slow_node() -> SendPacer:
+    """The node executes 200 transactions a second."""
+    return SendPacer(partial(asyncio.sleep, RELEASED_AT_ONCE_MAX / 200))
+
+
+@on_virtual_clock
+async def test_saturated_node_rejects_the_excess_and_serves_bids(world: World) -> None:
+    sends = await offer(world, pacer_of_slow_node(), ([1] * 24 + [2]) * 300, 500)
+    assert all(wait_s is not None for tip, _, wait_s in sends if tip == 2)
+    assert max(wait_s or 0 for _, _, wait_s in sends) < 5
+    late = [wait_s for _, at, wait_s in sends if at > 10 and wait_s is not None]
+    assert max(late) < 1.5
+    assert 190 * 5 < len(late) < 230 * 5
+
+
+@on_virtual_clock
+async def test_unverified_tips_do_not_lock_out_the_others(world: World) -> None:
+    sends = await offer(world, pacer_of_slow_node(), [10**18, 10**18, 1] * 2_500, 500)
+    assert sum(wait_s is not None for tip, at, wait_s in sends if tip == 1 and at > 10) > 100
+
+
+@pytest.mark.parametrize(("count", "per_s"), [(2_000, 1e9), (1_000, 300), (3_000, 190)])
+@on_virtual_clock
+async def test_slow_node_rejects_neither_a_burst_nor_what_it_can_carry(world: World, count: int, per_s: float) -> None:
+    sends = await offer(world, pacer_of_slow_node(), [1] * count, per_s)
+    assert all(wait_s is not None for _, _, wait_s in sends)
+
+
+@on_virtual_clock
+async def test_saturation_ends_with_its_cause(world: World) -> None:
+    pacer = pacer_of_slow_node()
+    await offer(world, pacer, [1] * 3_000, 500)
+    assert all(wait_s is not None for _, _, wait_s in await offer(world, pacer, [1] * 1_000, 1e9))
+
+
+@on_virtual_clock
+async def test_stuck_execution_does_not_delay_a_light_load(world: World) -> None:
+    pacer = SendPacer(asyncio.Event().wait)
+    sends = await offer(world, pacer, [1] * 500, 0.9 * RELEASED_AT_ONCE_MAX / CATCH_UP_S_MAX)
+    assert max(wait_s for _, _, wait_s in sends) < 0.001
+    await pacer.close()
