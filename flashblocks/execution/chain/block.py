@@ -69,6 +69,7 @@ class ChainBlock:
         "_log_totals",
         "_read",
         "_senders",
+        "diff",
         "header",
         "state",
         "transaction_count",
@@ -83,6 +84,8 @@ class ChainBlock:
     ) -> None:
         self.header = header
         self.state = state
+        self.diff: StateDiff | None = None
+        """The changes since the parent block, if they are known without comparing the states."""
         self.transaction_count = len(transactions)
         self._decoded: _DecodedBody | None = _DecodedBody(transactions, receipts)
         self._read: Callable[[bytes], EncodedBody]  # loads the body by block hash when it is not decoded

@@ -17,7 +17,7 @@ from flashblocks.execution.primitives.header import Header
 from flashblocks.execution.primitives.receipt import log_addresses, pack_receipt
 from flashblocks.execution.primitives.transaction import Transaction, decode_transaction
 from flashblocks.execution.state.diff_accumulator import DiffAccumulator
-from flashblocks.execution.state.world import WorldState
+from flashblocks.execution.state.world import StateDiff, WorldState
 from flashblocks.wire.flashblock import Flashblock, FlashblockBase
 
 
@@ -33,6 +33,7 @@ class FlashblockStep:
     runs: dict[int, bytes] = field(default_factory=dict)  # see `ExecutionResult`
     shared_result: ExecutionResult | None = None
     materialized: ChainBlock | None = None  # the block built from shared outcomes, once they are applied to the state
+    changes: StateDiff | None = None  # of this flashblock, once `FollowedBlock.outcome` has found them
 
     @property
     def execution_result(self) -> ExecutionResult:
@@ -111,7 +112,20 @@ class FollowedBlock:
         assembled = step.assembled
         transactions = self.transactions(index)
         post_exec = map(decode_transaction, assembled.transactions[len(transactions) :])
-        return ChainBlock(assembled.header, (*transactions, *post_exec), assembled.receipts, assembled.state)
+        block = ChainBlock(assembled.header, (*transactions, *post_exec), assembled.receipts, assembled.state)
+        block.diff = self._known_diff(index, assembled.header.state_root)
+        return block
+
+    def _known_diff(self, index: int, root: bytes) -> StateDiff | None:
+        """Merge the changes of flashblocks 0..index. Return None unless the known ones lead to the state `root`."""
+        merged = DiffAccumulator()
+        reached = self.parent_state.root
+        for changes in (step.changes for step in self.steps[: index + 1] if step.changes is not None):
+            if changes.parent_root != reached or not merged.can_add(changes):
+                return None
+            merged.add(changes)
+            reached = changes.root
+        return merged.to_diff(self.parent_state.root, root) if reached == root else None
 
     def header_and_state(self, index: int = -1) -> tuple[Header, WorldState]:
         """Return the header and the state after flashblocks 0..index."""
@@ -144,7 +158,8 @@ class FollowedBlock:
             return None
         receipts = assembled.receipts[len(assembled.receipts) - len(step.transactions) :]
         packed = tuple(map(pack_receipt, receipts))
-        return FlashblockOutcome(assembled.header.rlp(), assembled.state.diff(before), packed, self.hash_before(index))
+        step.changes = assembled.state.diff(before)
+        return FlashblockOutcome(assembled.header.rlp(), step.changes, packed, self.hash_before(index))
 
     def hash_before(self, index: int) -> bytes:
         """Return the hash of the block before flashblock `index`; for index 0, the parent's."""
@@ -195,10 +210,13 @@ class FollowedBlock:
             receipts += outcome.receipts
             emitters |= log_addresses(outcome.receipts)
         read = Header.from_rlp(header)
-        state = before.apply_diff(changes.to_diff(before.root, read.state_root))
+        diff = changes.to_diff(before.root, read.state_root)
+        state = before.apply_diff(diff)
         raws = tuple(chain.from_iterable(step.flashblock.diff.transactions for step in steps))
         senders = tuple(chain.from_iterable(step.execution_result.senders for step in steps))
-        return ChainBlock.from_encoded(read, EncodedBody(raws, receipts), state, senders, tuple(emitters))
+        block = ChainBlock.from_encoded(read, EncodedBody(raws, receipts), state, senders, tuple(emitters))
+        block.diff = diff if known < 0 else None
+        return block
 
 
 def _decoded_transactions(step: FlashblockStep) -> tuple[Transaction, ...]:

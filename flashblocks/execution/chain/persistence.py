@@ -175,7 +175,7 @@ class ChainPersistence:
     def store_block(self, block: ChainBlock, parent_state: WorldState) -> int:
         """Append the block and its state diff to the log; return the memory that its state adds. Raises StoreError."""
         assert block.state is not None
-        diff = block.state.diff(parent_state)
+        diff, block.diff = block.diff or block.state.diff(parent_state), None
         if self.files.index.position_of(block.hash) is None:
             self.files.index.add(block, self.store.append_block(block.to_stored(diff)))
         changes = diff.change_count

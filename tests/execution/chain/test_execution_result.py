@@ -197,6 +197,23 @@ def test_shared_outcome_skips_execution_and_allows_building_on(
         assert (continued[0].da_size, continued[0].gas_used) == (continued[1].da_size, continued[1].gas_used)
 
 
+@pytest.mark.parametrize("shared", [(), (0, 1), (1, 2), (0, 2), (0, 1, 2)])
+def test_validator_reuses_its_outcomes_only_if_they_cover_the_block(block_factory, stream, validator, shared):
+    for index in shared:
+        validator.full_execution_result(stream[0].payload_id, index)
+    diff = validator.followed_block(stream[0].payload_id).block().diff
+    assert (diff is not None) == (shared == (0, 1, 2))
+    assert diff is None or block_factory.state.apply_diff(diff).root == stream[2].diff.state_root
+
+
+@pytest.mark.parametrize("ask_at", [(), (1,)])
+def test_shared_outcomes_are_the_diff_only_of_a_block_that_has_no_others(block_factory, stream, full_results, ask_at):
+    executor, _ = follow_with_full_results(block_factory, stream, full_results, ask_at)
+    diff = executor.followed_block(stream[0].payload_id).block().diff
+    assert (diff is None) == bool(ask_at)
+    assert diff is None or block_factory.state.apply_diff(diff).root == stream[2].diff.state_root
+
+
 def test_block_from_shared_outcomes_joins_the_chain(block_factory, stream, validator, full_results):
     executor, bad_results = follow_with_full_results(block_factory, stream, full_results)
     for each in (executor, validator):
