@@ -79,7 +79,6 @@ class ChainTracker:
         )
         self._new_block = asyncio.Event()
         self._tracker = LineageTracker(None)
-        self._committed = BoundedDict[int, str](BLOCK_HASHES_MAX)  # the announced heads' hashes, by ascending number
         self._block_hashes = BoundedDict[int, Any](BLOCK_HASHES_MAX)  # of reported sealed blocks, by ascending number
         self._seen_digests = BoundedDict[bytes, None](SEEN_FLASHBLOCKS_MAX)
         self._account_fetches: dict[bytes, asyncio.Task[AccountState | None]] = {}
@@ -104,7 +103,7 @@ class ChainTracker:
         """Return what a pool must agree with, or None unless this is a development chain that has been rewound."""
 
         def is_committed(number: int, block_hash: bytes) -> bool:
-            return data(block_hash) in (self._committed.get(number), self._block_hashes.get(number))
+            return self._tracker.is_committed(number, block_hash) or self._block_hashes.get(number) == data(block_hash)
 
         return DevChainPosition(self.era, is_committed) if self.era > 0 else None
 
@@ -233,10 +232,11 @@ class ChainTracker:
         if isinstance(frame, RewindFrame):
             self._on_rewind_frame(frame)
         elif isinstance(frame, SealedFrame):
-            self._on_head(frame)
+            self._tracker.on_head(self._now(), frame)
         elif isinstance(frame, FlashblockFrame) and frame.digest not in self._seen_digests:
             if frame.epoch:
-                self._on_head(SealedFrame(frame.number - 1, frame.parent_hash, frame.epoch))
+                parent = SealedFrame(frame.number - 1, frame.parent_hash, frame.epoch, frame.override_base)
+                self._tracker.on_head(self._now(), parent)
             if self._tracker.lineage.predates_rewind(frame.epoch):
                 return  # from a proxy that has not yet seen the rewind
             self.listener.on_streamed(frame.epoch, frame.payload_id)
@@ -247,16 +247,9 @@ class ChainTracker:
                 return
             self._seen_digests[frame.digest] = None
 
-    def _on_head(self, head: SealedFrame) -> None:
-        if self._tracker.on_head(self._now(), head):
-            self._committed[head.number] = data(head.block_hash)
-
     def _on_rewind_frame(self, rewind: RewindFrame) -> None:
         is_revert = self._is_dev_chain and rewind.reason != OUTVOTED_REASON
         clear = is_revert and self._tracker.lineage.ends_with_rewind_to(rewind.era)
-        if self._tracker.lineage.is_new(rewind):
-            _forget_from(self._committed, rewind.number)
-            self._committed[rewind.number] = data(rewind.block_hash)
         if self._tracker.on_rewind(self._now(), rewind):  # a repeated rewind may have a higher `highest_head`
             self.stream_number = min(self.stream_number, rewind.number)
             self._forget_blocks_after(rewind.number)
@@ -265,7 +258,8 @@ class ChainTracker:
     def _forget_blocks_after(self, number: int) -> None:
         if self.sealed_number is not None:
             self.sealed_number = min(self.sealed_number, number)
-        _forget_from(self._block_hashes, number + 1)
+        for later in [each for each in self._block_hashes if each > number]:
+            del self._block_hashes[later]
         self._accounts = AccountCache(self._streamed_blocks)
 
     def _on_foreign_message(self, message: str | bytes) -> None:
@@ -335,7 +329,7 @@ class ChainTracker:
                 chain_id, latest = await self.peers.call_many(HEAD_CALLS, url)
                 block = expect_object(latest, "block")
                 number = to_int(block.get("number"))
-                is_announced = self._committed.get(number) == block.get("hash")
+                is_announced = self._tracker.is_committed(number, to_bytes(block.get("hash")))
                 is_committed = self._tracker.trusts_client(self._now(), url, number) or is_announced
                 if is_committed or self.block_parameters is None:
                     self._set_block_parameters(to_int(chain_id), block)
@@ -364,8 +358,3 @@ class ChainTracker:
         self._forget_blocks_after(ancestor)
         self.listener.on_reorg(ancestor)
         return True
-
-
-def _forget_from(hashes: dict[int, Any], first: int) -> None:
-    for number in [number for number in hashes if number >= first]:
-        del hashes[number]

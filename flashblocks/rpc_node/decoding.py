@@ -30,7 +30,7 @@ def event_from_frame(frame: FlashblockFrame, *, is_dev_chain: bool = False) -> F
         raise WireError("frame: the payload id does not match the attributes")
     event = _build_event(flashblock, frame.epoch, frame.parent_hash, frame.digest, frame.traceparent, is_dev_chain)
     may_continue = event.is_single_flashblock and frame.epoch > 0 and not frame.single_flashblock
-    return msgspec.structs.replace(event, may_continue=True) if may_continue else event
+    return msgspec.structs.replace(event, may_continue=may_continue, override_base=frame.override_base)
 
 
 def payload_id_matches_attributes(first: Flashblock) -> bool:

@@ -6,6 +6,7 @@ import msgspec
 
 from flashblocks.core_types import BaseEvent
 from flashblocks.wire.flashblock import Flashblock
+from flashblocks.wire.frames import OverrideBase
 
 
 class BlockRef(msgspec.Struct, frozen=True):
@@ -33,9 +34,10 @@ class FlashblockEvent(BaseEvent, frozen=True):
     flashblock: Flashblock | None = None
     traceparent: str = ""
     is_single_flashblock: bool = False
+    """Whether this flashblock is the entire block, and therefore also seals it."""
     may_continue: bool = False
     """Whether the commit of such a flashblock is not known to have sealed it, as behind upstream's rollup-boost."""
-    """Whether this flashblock is the entire block, and therefore also seals it."""
+    override_base: OverrideBase | None = None
 
 
 class CanonicalBlockEvent(BaseEvent, frozen=True):

@@ -190,7 +190,6 @@ class PendingStateMachine:
         self._buffer = ReorderBuffer()
         self._preconfirmed: dict[int, PreconfirmedBlock] = {}
         self._canonical: dict[int, bytes] = {head.number: head.hash}
-        self._previous_epoch_head: SealedFrame | None = None
         self._unfillable: tuple[int, int] | None = None
         self._pacer = RequestPacer()
         self._polled_at = float("-inf")
@@ -203,7 +202,7 @@ class PendingStateMachine:
 
     def on_flashblock(self, now: float, arrival: FlashblockEvent) -> list[Action]:
         """Handle a flashblock from a proxy. Flashblocks may arrive from any proxy, in any order, and repeatedly."""
-        parent = SealedFrame(arrival.number - 1, arrival.parent_hash, arrival.epoch)
+        parent = SealedFrame(arrival.number - 1, arrival.parent_hash, arrival.epoch, arrival.override_base)
         actions = self._record_head(now, parent) if arrival.epoch else []
         reason = self._drop_reason(arrival, now)
         if reason is None:
@@ -321,14 +320,17 @@ class PendingStateMachine:
         return self._record_head(now, head) + self._step(now)
 
     def on_rewind(self, now: float, rewind: RewindFrame) -> list[Action]:
-        """Handle a committed rewind, unless the local chain reflects it already."""
+        """Handle a rewind. If it arrives after heads of its epoch, keep the local blocks that those have named."""
         if not self.lineage.is_new(rewind):
             return []
         if rewind.epoch > self.epoch:
             self._fence.reset(rewind.epoch, rewind.number + 1)
         self._buffer.discard_older_epochs(rewind.epoch)
-        is_behind = self._has_block_discarded_by(rewind)
-        return (self._apply(rewind) if self._tracker.on_rewind(now, rewind) or is_behind else []) + self._step(now)
+        named = [each for each in self._tracker.heads_since(rewind) if self._local_hash(each.number) == each.block_hash]
+        has_followed = any(each.number == self.head.number for each in named)
+        if not self._tracker.on_rewind(now, rewind) or has_followed:
+            return self._step(now)
+        return self._apply(max(named, key=lambda each: each.number, default=rewind)) + self._step(now)
 
     def on_gap_announced(self, now: float, number: int, index_from: int) -> list[Action]:
         """Handle a proxy's report that it cannot get (number, index_from): stop requesting it and await the sealed
@@ -526,8 +528,6 @@ class PendingStateMachine:
         The rewind was missed if the head is its target, or differs from the local block at that height.
         """
         knew_last_rewind = self._tracker.knows_last_rewind
-        if self.lineage.head is not None and self.lineage.head.epoch < head.epoch:
-            self._previous_epoch_head = self.lineage.head
         self._tracker.on_head(now, head)
         rewinds = self.lineage.rewinds
         self.may_be_discarded &= head.block_hash != self.head.hash
@@ -537,24 +537,11 @@ class PendingStateMachine:
         is_missed = head.number == rewinds[-1].number or self._local_hash(head.number) not in (None, head.block_hash)
         return self._apply(rewinds[-1]) if is_missed else []
 
-    def _has_block_discarded_by(self, rewind: RewindFrame) -> bool:
-        """Return whether the local chain still ends in an older epoch's head above the target.
-
-        The new epoch's head can arrive before the rewind, so it does not show that the local chain has followed. That
-        epoch may also have built an identical block, and named it or continued it.
-        """
-        old, newest = self._previous_epoch_head, self.lineage.head
-        if old is None or old.epoch >= rewind.epoch or old.number <= rewind.number:
-            return False
-        is_named = newest is not None and newest.epoch >= rewind.epoch and newest.block_hash == old.block_hash
-        is_continued = self.open_block is not None and self.open_block.first.epoch >= rewind.epoch
-        return self.head.hash == old.block_hash and not is_named and not is_continued
-
-    def _apply(self, rewind: RewindFrame) -> list[Action]:
+    def _apply(self, target: RewindFrame | SealedFrame) -> list[Action]:
         """Drop the blocks above the target. If the local chain lacks the target, a backfill repairs it."""
-        actions = self._discard_open_block_above(rewind.number)
-        if self.head.number > rewind.number and self._local_hash(rewind.number) in (None, rewind.block_hash):
-            actions += self._rewind_to(BlockRef(rewind.number, rewind.block_hash))
+        actions = self._discard_open_block_above(target.number)
+        if self.head.number > target.number and self._local_hash(target.number) in (None, target.block_hash):
+            actions += self._rewind_to(BlockRef(target.number, target.block_hash))
         return actions
 
     def _discard_open_block_above(self, number: int) -> list[Action]:

@@ -2,11 +2,13 @@
 
 import msgspec
 
+from flashblocks.wire.bounded_dict import BoundedDict
 from flashblocks.wire.frames import RewindFrame, SealedFrame, merge_rewind
 from flashblocks.wire.restart_detector import RestartDetector
 
 HEAD_SILENCE_S = 5.0
 """How long no newer head must be announced before other evidence of the chain's progress counts."""
+REMEMBERED_HEADS_MAX = 256
 
 
 class Lineage(msgspec.Struct, frozen=True):
@@ -66,37 +68,62 @@ class Lineage(msgspec.Struct, frozen=True):
 class LineageTracker:
     """The lineage of a component that keeps data on disk and also reads from execution clients.
 
+    A head does not show that the data has followed the rewind of its epoch. A proxy announces an outvoted override's
+    rewind only when it sees a contradiction, and any proxy may relay the quorum's heads before that.
+
     Args:
         stored: The lineage that the stored data reflects, or None if that is unknown. Such data is taken to reflect
-            the rewinds that are replayed before the first head.
+            the rewinds up to the first head's epoch, unless an override's head is announced.
     """
 
     def __init__(self, stored: Lineage | None) -> None:
         self.lineage = stored or Lineage()
         self.knows_last_rewind = stored is not None
+        self._assumed_epoch = 0  # the data is taken to reflect the rewinds up to this epoch
+        self._heads = BoundedDict[int, SealedFrame](REMEMBERED_HEADS_MAX)
         self._restart_detector = RestartDetector(HEAD_SILENCE_S)
         self._head_at: float | None = None
         self._client_heads: dict[str, int] = {}  # since `_head_at`
         self._highest_head = max((each.highest_head for each in self.lineage.rewinds), default=0)
 
     def on_rewind(self, now: float, rewind: RewindFrame) -> bool:
-        """Record a rewind, and return whether the component's data is known to predate it."""
-        head = self.lineage.head
-        is_earlier = head is None or head.epoch < rewind.epoch or head.override_base is not None
-        is_missed = self._advance(now, rewind) and is_earlier
-        seen = head.number if is_missed and head is not None else 0
-        self._highest_head = max(self._highest_head, rewind.highest_head, seen)
-        return is_missed and self.knows_last_rewind
+        """Record a rewind, and return whether the component's data may predate it."""
+        self._highest_head = max(self._highest_head, rewind.highest_head)
+        if not self._advance(now, rewind):
+            return False
+        for head in [each for each in self._heads.values() if _may_predate(each, rewind)]:
+            self._highest_head = max(self._highest_head, head.number)
+            if head.number > rewind.number:
+                del self._heads[head.number]
+        self._heads[rewind.number] = SealedFrame(rewind.number, rewind.block_hash, rewind.epoch)
+        return self.knows_last_rewind and rewind.epoch > self._assumed_epoch
 
     def on_head(self, now: float, head: SealedFrame) -> bool:
         """Record a committed head, and return whether it is new."""
+        if head.override_base or not self.knows_last_rewind:
+            self._assumed_epoch = 0 if head.override_base else head.epoch
         self.knows_last_rewind = True
         known = self.lineage.head
         is_older = head.epoch < (self.lineage.rewind_epoch if known is None else known.epoch)
         if is_older and self._restart_detector.observe(head.epoch, (head.number, 0), now):
             self.lineage = self.lineage.restarted_in(head.epoch)
+            self._assumed_epoch = 0
             self._highest_head = 0
-        return self._advance(now, head)
+            self._heads.clear()
+        is_new = self._advance(now, head)
+        if is_new or not is_older:
+            self._heads[head.number] = head
+        return is_new
+
+    def is_committed(self, number: int, block_hash: bytes) -> bool:
+        """Return whether this block was recently announced as a head, and no rewind has discarded it."""
+        return number in self._heads and self._heads[number].block_hash == block_hash
+
+    def heads_since(self, rewind: RewindFrame) -> list[SealedFrame]:
+        """Return the recent heads that a quorum has announced after this rewind, from its target upward."""
+        return [
+            each for each in self._heads.values() if each.number >= rewind.number and not _may_predate(each, rewind)
+        ]
 
     def _advance(self, now: float, frame: RewindFrame | SealedFrame) -> bool:
         before, self.lineage = self.lineage, self.lineage.after(frame)
@@ -126,3 +153,7 @@ class LineageTracker:
         has_grown = number > max(self._client_heads.get(client, number), highest_discarded)
         self._client_heads[client] = number
         return has_grown and now - self._head_at > HEAD_SILENCE_S
+
+
+def _may_predate(head: SealedFrame, rewind: RewindFrame) -> bool:
+    return head.epoch < rewind.epoch or head.override_base is not None

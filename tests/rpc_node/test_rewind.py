@@ -108,6 +108,48 @@ def test_late_rewind_keeps_an_identical_block_of_its_epoch(new_blocks: int) -> N
     assert harness.machine.head == head and not any(isinstance(each, InvalidateAction) for each in actions)
 
 
+@pytest.mark.parametrize("announced", [None, 101, 102, 104])
+@pytest.mark.parametrize("quorum_epoch", [7, 8])
+def test_late_rewind_drops_an_overrides_blocks_whichever_of_them_was_announced(quorum_epoch, announced) -> None:
+    harness = PendingHarness()
+    base = (HEAD.number, HEAD.hash)
+    harness.import_canonical_block(101, HEAD.hash, (), "101")
+    harness.import_canonical_block(102, stored(101), (), "102")
+    if announced:
+        harness.machine.on_head(harness.now, SealedFrame(announced, stored(announced), 7, base))
+    harness.machine.on_head(harness.now, SealedFrame(110, fake_hash("the quorum's"), quorum_epoch))
+    assert RewindAction(HEAD) in harness.machine.on_rewind(harness.now, RewindFrame(quorum_epoch, *base, 0, "why"))
+
+
+def test_rewind_drops_replayed_flashblocks_of_an_override_in_its_own_epoch() -> None:
+    harness = PendingHarness()
+    base = (HEAD.number, HEAD.hash)
+    first = flashblock(101, 0, parent=HEAD.hash)
+    harness.machine.on_head(harness.now, SealedFrame(110, fake_hash("the quorum's"), 7))
+    harness.stream(
+        *(replace(each, override_base=base) for each in (first, flashblock(102, 0, parent=first.block_hash)))
+    )
+    assert RewindAction(HEAD) in harness.machine.on_rewind(harness.now, RewindFrame(7, *base, 0, "why"))
+
+
+def test_late_rewind_drops_only_the_blocks_above_those_that_its_epoch_has_named() -> None:
+    harness = PendingHarness()
+    _, same, _ = stream_three_blocks(harness)
+    harness.machine.on_head(harness.now, SealedFrame(same.number, same.hash, 8))
+    harness.machine.on_rewind(harness.now, RewindFrame(8, HEAD.number, HEAD.hash, 1, "why"))
+    assert (harness.machine.head, harness.machine.open_block) == (same, None)
+
+
+def test_late_rewind_keeps_a_block_that_its_epoch_continues_while_the_node_catches_up() -> None:
+    harness = PendingHarness()
+    _, target, same = stream_three_blocks(harness)
+    harness.machine.on_head(harness.now, SealedFrame(110, fake_hash("far ahead"), 8))
+    child = flashblock(103, 0, parent=same.hash, payload="new era", epoch=8)
+    harness.stream(child)
+    harness.machine.on_rewind(harness.now, RewindFrame(8, target.number, target.hash, 1, "why"))
+    assert harness.machine.head == same and harness.machine.open_block.first is child
+
+
 def test_rewind_of_only_the_open_block() -> None:
     harness = PendingHarness()
     harness.stream(*block_flashblocks(3))

@@ -12,7 +12,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.ingress.validation import AccountState, decode_with_sender
 from flashblocks.wire.flashblock import Flashblock, FlashblockDiff, FlashblockMetadata, encode_body
-from flashblocks.wire.frames import Frame, RewindFrame, build_frame
+from flashblocks.wire.frames import OUTVOTED_REASON, Frame, RewindFrame, SealedFrame, build_frame
 from flashblocks.wire.hexadecimal import data, to_bytes
 from tests.actors.execution.fake_client import signed_transfer_hex
 from tests.actors.ingress.ingress_harness import IngressHarness, hash_of
@@ -178,3 +178,28 @@ async def test_block_is_not_taken_as_sealed_if_the_chain_has_changed_below_it(
     harness.blocks.append([data(hash_of(1))])
     await harness.seal()
     assert await harness.queued() == queued
+
+
+@pytest.mark.parametrize("rewindable", [False, True])
+@pytest.mark.parametrize("delay_s", [0, 2])
+@pytest.mark.parametrize("quorum_epoch", [1, 2])
+@on_virtual_clock
+async def test_transactions_of_an_override_survive_a_rewind_that_follows_the_quorums_head(
+    world: World, tmp_path: Path, quorum_epoch: int, delay_s: float, rewindable: bool
+) -> None:
+    harness = await IngressHarness.start(world, tmp_path, rewindable=rewindable)
+    base = (0, await harness.block_hash())
+    await harness.send(0, 1)
+    harness.blocks.append([data(hash_of(0))])
+    harness.stream.publish(SealedFrame(1, await harness.block_hash(), 1, base))
+    await asyncio.sleep(1)
+    await harness.empty_pools()
+    assert await harness.queued() == [1]
+
+    harness.blocks[1:] = [[], [data(bytes(32))]]
+    harness.stream.publish(SealedFrame(2, await harness.block_hash(), quorum_epoch))
+    await asyncio.sleep(delay_s)
+    harness.stream.publish(RewindFrame(quorum_epoch, *base, 0, OUTVOTED_REASON))
+    await asyncio.sleep(1)
+    assert await harness.queued() == [0, 1]
+    assert all(0 in pooled for pooled in harness.pooled())
