@@ -78,7 +78,7 @@ class ClientSync:
         self._on_imported = on_imported
         self._tasks = tasks
         self._log = log
-        self._backfill_task: asyncio.Task[None] | None = None
+        self._lowest_request: BackfillAction | None = None  # the running backfill's, or one that waits for it
         self._backfill_timeout_s = RESPONSE_S_MAX
 
     # Heads
@@ -160,9 +160,21 @@ class ClientSync:
     # Backfill
 
     def start_backfill(self, request: BackfillAction) -> None:
-        """Start importing a block range, unless a backfill is still running."""
-        if self._backfill_task is None or self._backfill_task.done():
-            self._backfill_task = self._tasks.spawn(self._backfill(request), "backfill")
+        """Start importing a block range. While a backfill runs, only the request that begins lowest is kept.
+
+        The running backfill causes such a request when its blocks do not extend the local chain. Others are repeated.
+        """
+        if self._lowest_request is None:
+            self._lowest_request = request
+            self._tasks.spawn(self._run_backfills(), "backfill")
+        elif request.first < self._lowest_request.first:
+            self._lowest_request = request
+
+    async def _run_backfills(self) -> None:
+        while (request := self._lowest_request) is not None:
+            await self._backfill(request)
+            if self._lowest_request is request:
+                self._lowest_request = None
 
     async def _backfill(self, request: BackfillAction) -> None:
         """Try the execution clients in turn until one has the block range, and import it, oldest first."""

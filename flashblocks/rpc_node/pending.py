@@ -247,7 +247,7 @@ class PendingStateMachine:
         """Handle a block imported from an execution client. Pass a range of blocks in ascending order."""
         if self.lineage.is_discarded(block.rewind_epoch, block.number):
             return self._step(now)
-        if self._canonical.get(block.number) == block.hash:
+        if self._local_hash(block.number) == block.hash:
             self._confirm(BlockRef(block.number, block.hash))
             return self._step(now)
         actions: list[Action] = []

@@ -172,6 +172,12 @@ def stored(number: int) -> bytes:
     return HEAD.hash if number == HEAD.number else fake_hash(str(number))
 
 
+def test_late_backfill_of_an_ancestor_older_than_the_remembered_blocks_keeps_the_head() -> None:
+    harness = restarted_node(Lineage())
+    harness.import_canonical_block(90, stored(89), (), "90")
+    assert harness.machine.head == HEAD
+
+
 def rewind_to(number: int, epoch: int) -> RewindFrame:
     return RewindFrame(epoch, number, stored(number), 1, "why")
 

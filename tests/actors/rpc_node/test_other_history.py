@@ -117,6 +117,25 @@ async def test_restarted_node_keeps_its_blocks_and_continues_when_they_return(
             assert node.status()["health"] != "diverged"
 
 
+@pytest.mark.parametrize("has_open_block", [False, True])
+async def test_node_walks_back_along_a_branch_that_an_earlier_backfill_only_stored(sequencer, has_open_block):
+    async with following_rpc_node(sequencer) as node:
+        common = await sequencer.build(1)
+        await wait_for_head(node, await sequencer.build(3))
+        if has_open_block:
+            sequencer.start_block()
+            await until(node.driver.pending, "the node has an open block")
+        await node.driver.set_urls([], [])
+        revert_to(sequencer, common)
+        for _ in range(3):
+            built = await sequencer.build(1)
+            assert (await node._local.import_block(built.block)).status == "VALID"
+        head = await sequencer.build(4)
+        node._local.protected.on_rewind(common.header.number)
+        await node.driver.set_urls([], [sequencer.rpc_url])
+        await wait_for_head(node, head)
+
+
 @pytest.mark.parametrize("has_lost_data", [False, True])
 async def test_without_a_proxy_only_a_client_that_still_has_the_blocks_was_rewound(sequencer, tmp_path, has_lost_data):
     async with following_rpc_node(sequencer, data_dir=str(tmp_path / "rpc")) as node:
