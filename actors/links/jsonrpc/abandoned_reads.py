@@ -77,7 +77,7 @@ class ReadCanceller:
     """Watches the connections of one server's running reads. Its one timer runs only while reads arrive."""
 
     def __init__(self) -> None:
-        self._reads: dict[asyncio.Timeout, RequestState] = {}
+        self._reads: dict[asyncio.Task[Any], RequestState] = {}  # without those that it has cancelled
         self._timer: asyncio.TimerHandle | None = None
         self._keeps_timer_until = 0.0  # restarting it would cost more than a cheap read
 
@@ -88,21 +88,23 @@ class ReadCanceller:
             return await call()
         if request.is_disconnected():
             raise RpcError(LIMIT_EXCEEDED, DISCONNECTED_MESSAGE)
-        scope = asyncio.timeout(None)
-        self._reads[scope] = request
+        task = asyncio.current_task()  # `asyncio.timeout` would take as long as a cheap read
+        assert task is not None
+        cancellations = task.cancelling()
+        self._reads[task] = request
         request.is_reading = True
         if self._timer is None:
             self._start_timer()
         try:
-            async with scope:
-                return await call()
-        except TimeoutError:
-            if not scope.expired():
+            return await call()
+        except asyncio.CancelledError:
+            if task in self._reads or task.cancelling() > cancellations + 1:
                 raise
             raise RpcError(LIMIT_EXCEEDED, DISCONNECTED_MESSAGE) from None
         finally:
             request.is_reading = False
-            del self._reads[scope]
+            if self._reads.pop(task, None) is None:
+                task.uncancel()
             if not self._reads and self._timer is not None and self._timer.when() > self._keeps_timer_until:
                 self._keeps_timer_until = self._timer.when() + POLL_S
                 self._timer.cancel()
@@ -115,6 +117,6 @@ class ReadCanceller:
         self._timer = None
         if self._reads:
             self._start_timer()
-        for scope, request in self._reads.items():
-            if scope.when() is None and request.is_disconnected():
-                scope.reschedule(0)
+        for task in [task for task, request in self._reads.items() if request.is_disconnected()]:
+            del self._reads[task]
+            task.cancel()

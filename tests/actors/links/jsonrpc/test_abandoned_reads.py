@@ -8,9 +8,10 @@ import pytest
 import structlog
 
 from flashblocks.actors.links.http.half_close import STATUS_LINE_PREFIX
-from flashblocks.actors.links.jsonrpc.abandoned_reads import REQUEST
+from flashblocks.actors.links.jsonrpc.abandoned_reads import DISCONNECTED_MESSAGE, REQUEST, ReadCanceller, RequestState
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.server import RpcServer
+from flashblocks.wire.jsonrpc import RpcError
 from tests.support.waiting import until
 
 READS = ("eth_call", "eth_estimateGas", "eth_simulateV1", "eth_getLogs", "debug_traceCall")
@@ -100,3 +101,48 @@ async def test_websocket_message_waits_from_its_arrival(node):
         node.released.set()
         await until(lambda: node.finished == 3)
     assert node.started[2].waiting_since <= released_at
+
+
+async def abandon(on_cancel):
+    """Run a read whose caller leaves, and which returns `on_cancel(error)` when it is cancelled for that."""
+    request = RequestState()
+
+    async def read():
+        request.is_disconnected = lambda: True
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError as error:
+            return on_cancel(error)
+
+    with REQUEST.set(request):
+        return await ReadCanceller().run("eth_call", read)
+
+
+async def test_abandoned_read_leaves_no_cancellation_on_its_task():
+    def propagate(error):
+        raise error
+
+    with pytest.raises(RpcError, match=DISCONNECTED_MESSAGE):
+        await abandon(propagate)
+    assert await abandon(lambda _: "finished anyway") == "finished anyway"
+    assert not asyncio.current_task().cancelling()
+
+
+async def test_abandoned_read_does_not_hide_another_cancellation():
+    def cancel_again(error):
+        task.cancel()
+        raise error
+
+    task = asyncio.create_task(abandon(cancel_again))
+    with pytest.raises(asyncio.CancelledError, check=lambda _: task.cancelling() == 1):
+        await task
+
+
+async def test_cancellation_of_a_read_with_a_connected_caller_propagates():
+    request = RequestState()
+    with REQUEST.set(request):
+        task = asyncio.create_task(ReadCanceller().run("eth_call", asyncio.Event().wait))
+    await until(lambda: request.is_reading)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
