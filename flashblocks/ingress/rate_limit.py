@@ -1,6 +1,13 @@
 """Rate limits per key (client IP address or sender account), as token buckets in a table of bounded size."""
 
+import msgspec
+
 from flashblocks.wire.bounded_dict import BoundedDict
+
+
+class _Bucket(msgspec.Struct, gc=False):
+    tokens: float
+    used_at: float
 
 
 class RateLimiter:
@@ -13,16 +20,21 @@ class RateLimiter:
     def __init__(self, per_second: float, burst: int, keys_max: int = 10_000) -> None:
         self.per_second = per_second
         self.burst = burst
-        self._buckets = BoundedDict[str | bytes, tuple[float, float]](keys_max)
+        self._buckets = BoundedDict[str | bytes, _Bucket](keys_max)
 
     def try_acquire(self, key: str | bytes, now: float, amount: int = 1) -> bool:
         """Take `amount` tokens from the bucket of `key`. Return False, and take none, if it has too few."""
         if self.per_second <= 0:
             return True
-        tokens, since = self._buckets.get(key) or (self.burst, now)
-        if now > since:
-            tokens = min(self.burst, tokens + (now - since) * self.per_second)
-        allowed = tokens >= amount
-        self._buckets[key] = (tokens - amount if allowed else tokens, now)
-        self._buckets.move_to_end(key)
-        return allowed
+        bucket = self._buckets.get(key)
+        if bucket is None:
+            bucket = self._buckets[key] = _Bucket(self.burst, now)
+        else:
+            self._buckets.move_to_end(key)
+        if now > bucket.used_at:
+            bucket.tokens = min(self.burst, bucket.tokens + (now - bucket.used_at) * self.per_second)
+        bucket.used_at = now
+        if bucket.tokens < amount:
+            return False
+        bucket.tokens -= amount
+        return True

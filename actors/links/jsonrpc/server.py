@@ -7,12 +7,12 @@ exit. If the server has a secret, every path but /healthz, /readyz, /livez, /met
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
 from functools import partial
 from http import HTTPStatus
-from itertools import groupby
+from itertools import batched, groupby
 from typing import Any, NamedTuple, Protocol, cast
 
 import orjson
@@ -201,7 +201,7 @@ class RpcDispatcher:
         self._guard = rules.guard
 
     async def call(
-        self, method: str, params: list[Any], session: RpcSession | None = None, *, is_repeat: bool = False
+        self, method: str, params: list[Any], session: RpcSession | None = None, is_repeat: bool = False
     ) -> Any:
         """Run one method as if a client had called it; raise RpcError on failure. A repeat is not admitted again."""
         if self._admit is not None and not is_repeat and (admission := self._admit(method)) is not None:
@@ -230,13 +230,13 @@ class RpcDispatcher:
             raise
         raise RpcError(METHOD_NOT_FOUND, f"the method {method[:100]} does not exist/is not available")
 
-    def _group_calls(self, calls: list[Any]) -> Iterator[list[Any]]:
+    def _group_calls(self, calls: list[Any]) -> Iterator[Sequence[Any]]:
         """Split a batch into consecutive groups; adjacent calls to one concurrent method share a group."""
-        for method, run in groupby(calls, lambda call: call.get("method") if isinstance(call, dict) else None):
-            if isinstance(method, str) and method in self._concurrent_methods:
+        for method, run in groupby(calls, _method_of):
+            if method in self._concurrent_methods:
                 yield list(run)
             else:
-                yield from ([call] for call in run)
+                yield from batched(run, 1, strict=True)
 
 
 class RpcServer(RpcDispatcher):
@@ -393,7 +393,7 @@ class RpcServer(RpcDispatcher):
         try:
             request = read_request(obj)
             if (call_filter := _FILTER.get()) is None:
-                call = partial(self.call, request.method, request.params, session, is_repeat=is_repeat)
+                call = partial(self.call, request.method, request.params, session, is_repeat)
             else:
                 call = partial(call_filter.call, request, partial(self.call, session=session, is_repeat=is_repeat))
             result = await self._reads.run(request.method, call)
@@ -492,8 +492,8 @@ class RpcServer(RpcDispatcher):
         may_exceed: bool,
     ) -> bytes:
         """Return the encoded response to a call, which is empty for a notification. A read may wait for room."""
-        method = call.get("method") if isinstance(call, dict) else None
-        if not isinstance(method, str) or not method.startswith(self._waiting_prefixes):
+        method = _method_of(call)
+        if method is None or not method.startswith(self._waiting_prefixes):
             return self._encode_response(
                 call, await self._handle_call(call, session), before_bytes, may_exceed=may_exceed
             )
@@ -522,7 +522,9 @@ class RpcServer(RpcDispatcher):
         finally:
             SHARE.reset(token)
 
-    async def _handle_concurrently(self, calls: list[Any], session: RpcSession | None) -> list[dict[str, Any] | None]:
+    async def _handle_concurrently(
+        self, calls: Sequence[Any], session: RpcSession | None
+    ) -> list[dict[str, Any] | None]:
         tasks: list[asyncio.Task[dict[str, Any] | None]] = []
         for call in calls:
             context = copy_context()
@@ -799,6 +801,12 @@ class RpcServer(RpcDispatcher):
     async def _add_cors_headers(self, request: web.Request, response: web.StreamResponse) -> None:
         """Add the CORS headers to any response. Without them a browser hides even the status of an error."""
         response.headers.extend(cors_headers(self._origins, request.headers))
+
+
+def _method_of(call: Any) -> str | None:
+    """Return the method of a call that may be invalid."""
+    method = call.get("method") if isinstance(call, dict) else None
+    return method if isinstance(method, str) else None
 
 
 def _response_id(call: Any) -> Any:
