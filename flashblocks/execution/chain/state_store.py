@@ -41,6 +41,9 @@ NODES_PER_PAUSE = 32
 
 _VERSIONS = struct.Struct(">II")  # precedes a node: the versions that wrote it first and last
 
+type _NodeCache = dict[tuple[bytes, str, bytes], tuple[LoadedNode, int]]
+"""Nodes and their sizes in memory, by reference, path and table."""
+
 
 class StaleNodes(msgspec.Struct, frozen=True, array_like=True):
     """Keys of nodes that `version` replaced. `retained` is the newest retained version before it."""
@@ -77,8 +80,8 @@ class StateStore:
         """The state of the newest version."""
         self._accounts: trie.NodeSource = partial(_read_node, weakref.ref(self), ACCOUNT_NODES)
         # When the young generation is full, it replaces the old one.
-        self._young: dict[bytes, tuple[LoadedNode, int]] = {}
-        self._old: dict[bytes, tuple[LoadedNode, int]] = {}
+        self._young: _NodeCache = {}
+        self._old: _NodeCache = {}
         self._young_bytes = 0
 
     def state(self, root: bytes) -> WorldState:
@@ -94,10 +97,10 @@ class StateStore:
 
     def read_node(self, table: bytes, path: str, reference: bytes) -> LoadedNode:
         """Return a node from the cache or the database. Raises MissingState or StoreError."""
-        key = node_key(table, path, reference)
+        key = reference, path, table
         entry = self._young.get(key)
         if entry is None:
-            entry = self._old.get(key) or self._load_node(table, path, reference, key)
+            entry = self._old.get(key) or self._load_node(table, path, reference)
             self._young[key] = entry
             self._young_bytes += entry[1]
             if self._young_bytes > NODE_CACHE_BYTES_MAX // 2:
@@ -106,16 +109,16 @@ class StateStore:
                 self._young_bytes = 0
         return entry[0]
 
-    def _load_node(self, table: bytes, path: str, reference: bytes, key: bytes) -> tuple[LoadedNode, int]:
+    def _load_node(self, table: bytes, path: str, reference: bytes) -> tuple[LoadedNode, int]:
         """Return a node from the database, and the memory that it takes."""
-        row = self.database.get(key)
+        row = self.database.get(node_key(table, path, reference))
         if row is None:
             if self.is_in_newest(table, path, reference):
                 raise self.database.corrupt(f"trie node {reference[1:].hex()} is missing")
             raise MissingState(f"missing trie node {reference[1:].hex()} (path {path}): the state has been pruned")
         node = trie.decode_node(row[_VERSIONS.size :], reference, path, self._source(table))
         size = NODE_OVERHEAD_BYTES + 3 * len(row)
-        if isinstance(node, Leaf):
+        if type(node) is Leaf:
             assert isinstance(node.value, bytes)
             if table == ACCOUNT_NODES:
                 node.value = account = self._decode_account(node.key, node.value)

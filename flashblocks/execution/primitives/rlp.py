@@ -1,5 +1,7 @@
 """RLP (yellow paper, appendix B): encoders that compose encoded items, and a strict decoder for untrusted input."""
 
+import re
+
 from flashblocks.execution.errors import InvalidEncoding
 
 RlpItem = bytes | list["RlpItem"]
@@ -113,18 +115,19 @@ def _payload_range(data: bytes, at: int, limit: int, size: int) -> tuple[int, in
     return start, start + size
 
 
-_FULL_BRANCH_PREFIXES = b"\xa0" * 16 + b"\x80"
-_FULL_BRANCH_OFFSETS = range(3, 3 + 17 * 33, 33)
+_HASH_OR_EMPTY = re.compile(rb"\x80|\xa0.{32}", re.DOTALL)
 
 
 def split_list(encoded: bytes) -> list[bytes]:
     """Split a trusted RLP list (a trie node) into its items, which stay encoded."""
-    if encoded[3::33] == _FULL_BRANCH_PREFIXES:  # fast path: most nodes have sixteen hashes and no value
-        return [encoded[at : at + 33] for at in _FULL_BRANCH_OFFSETS]
     head = encoded[0]
     at = 1 if head < 248 else 1 + head - 247
-    items = []
     size = len(encoded)
+    if encoded[-1] == 128:  # fast path: a branch has no value, and nearly always only hashes as children
+        items: list[bytes] = _HASH_OR_EMPTY.findall(encoded, at)
+        if len(b"".join(items)) == size - at:
+            return items
+    items = []
     while at < size:
         head = encoded[at]
         if head <= 128:

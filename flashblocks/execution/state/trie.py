@@ -150,6 +150,8 @@ def get(root: Node | None, key: str, load: NodeLoader = no_load) -> Value | None
         if kind is Branch:
             node = node.children[_DIGIT_VALUE[key[depth]]]  # type: ignore
             depth += 1
+        elif kind is Stored:
+            node = node.source(key[:depth], node.ref)  # type: ignore
         elif kind is Leaf:
             return node.value if node.key == key else None  # type: ignore
         elif kind is Extension:
@@ -221,20 +223,21 @@ def update(root: Node | None, changes: Mapping[str, Value | None], load: NodeLoa
 
 def items(root: Node | None, load: NodeLoader = no_load) -> Iterator[tuple[str, Value]]:
     """Iterate over all (key, value) pairs in key order."""
-    yield from _items(root, "", load)
+    return _items(root, "", load)
 
 
-def _items(node: Node | None, prefix: str, load: NodeLoader) -> Iterator[tuple[str, Value]]:
-    if node is not None:
-        node = _resolve(node, prefix, load)
-    if isinstance(node, Leaf):
-        yield node.key, node.value
-    elif isinstance(node, Extension):
-        yield from _items(node.child, prefix + node.path, load)
-    elif isinstance(node, Branch):
-        for digit, child in zip(_DIGITS, node.children, strict=True):
-            if child is not None:
-                yield from _items(child, prefix + digit, load)
+def _items(root: Node | None, prefix: str, load: NodeLoader) -> Iterator[tuple[str, Value]]:
+    stack = [] if root is None else [(root, prefix)]
+    while stack:
+        below, path = stack.pop()
+        node = _resolve(below, path, load)
+        if isinstance(node, Leaf):
+            yield node.key, node.value
+        elif isinstance(node, Extension):
+            stack.append((node.child, path + node.path))
+        else:
+            children = zip(reversed(node.children), reversed(_DIGITS), strict=True)
+            stack += [(child, path + digit) for child, digit in children if child is not None]
 
 
 Differences = dict[str, tuple[Value | None, Value | None]]  # key → (old, new)

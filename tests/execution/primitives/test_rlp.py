@@ -81,3 +81,12 @@ def test_full_branch_fast_path_matches_general_split() -> None:
     for last in (b"", b"x", b"value"):
         items = [*hashes, last]
         assert rlp.split_list(rlp.encode(items)) == [rlp.encode(item) for item in items]
+
+
+PREFIX_LIKE_BYTES = st.lists(st.sampled_from(b"\x80\xa0\n"), min_size=30, max_size=34).map(bytes)
+
+
+@given(st.lists(st.just(b"") | PREFIX_LIKE_BYTES | NESTED, max_size=16), st.sampled_from([b"", b"\x80", [b""]]))
+def test_split_finds_the_items_of_a_node_that_ends_like_a_branch(children, last) -> None:
+    items = [*children, last]
+    assert rlp.split_list(rlp.encode(items)) == [rlp.encode(item) for item in items]

@@ -42,7 +42,7 @@ def test_batches_match_py_trie_and_old_roots_stay_valid(batches: list[dict[str, 
         history.append((root, dict(content)))
     for node, expected in history:
         assert trie.root_hash(node) == reference_trie(expected).root_hash
-        assert dict(trie.items(node)) == expected
+        assert list(trie.items(node)) == sorted(expected.items())
         for key in expected:
             assert trie.get(node, key) == expected[key]
         assert trie.get(node, "33333333") is None
