@@ -20,7 +20,7 @@ from flashblocks.execution.block.genesis_files import read_genesis
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.block.state_edits import read_state_edit
 from flashblocks.execution.chain.block import ChainBlock
-from flashblocks.execution.primitives.keccak import hashed_slot
+from flashblocks.execution.primitives.keccak import hashed_address, hashed_slot
 from flashblocks.execution.primitives.post_exec import block_refunds
 from flashblocks.execution.state.fork_import import decode_import_deposit, is_import_deposit
 from flashblocks.execution.state.fork_markers import FORK_ADDRESS
@@ -30,6 +30,7 @@ from flashblocks.wire.hexadecimal import data, quantity
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 
 BATCH_BLOCKS = 128
+GZIP_LEVEL = 3
 
 
 class RpcStateDump:
@@ -109,15 +110,21 @@ class RpcStateDump:
         return parent, state
 
     def _encode(self, state: WorldState) -> str:
+        stored = state.stored_accounts()  # a walk reads each node once, unlike a lookup for each key
         accounts = {}
         for address, slots in sorted(self._slots.items()):
-            account = state.stored_account(address)
+            account = stored.get(hashed_address(address))
             if account is not None and account != ABSENT_ACCOUNT and address != FORK_ADDRESS:
-                stored = (slot for slot in sorted(slots) if state.has_slot(account, hashed_slot(slot)))
+                values = state.stored_slots(account) if slots else {}
                 accounts[data(address)] = {
                     "nonce": account.nonce,
                     "balance": quantity(account.balance),
                     "code": data(account.code.raw),
-                    "storage": {f"{slot:#066x}": f"{state.read_slot(account, slot):#066x}" for slot in stored},
+                    "storage": {
+                        data(slot.to_bytes(32)): data(value.to_bytes(32))
+                        for slot in sorted(slots)
+                        if (value := values.get(hashed_slot(slot))) is not None
+                    },
                 }
-        return data(gzip.compress(orjson.dumps({"block": None, "best_block_number": None, "accounts": accounts})))
+        dump = orjson.dumps({"block": None, "best_block_number": None, "accounts": accounts})
+        return data(gzip.compress(dump, GZIP_LEVEL))

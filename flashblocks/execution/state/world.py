@@ -158,6 +158,14 @@ class WorldState:
         """Return the account as stored in the trie. On a fork, None means unfetched and ABSENT_ACCOUNT nonexistent."""
         return self._account_at(hashed_address(address))
 
+    def stored_accounts(self) -> dict[str, Account]:
+        """Return every account in the trie, by hashed address."""
+        return {key: self._decode(value) for key, value in trie.items(self.node, self._load)}
+
+    def stored_slots(self, account: Account) -> dict[str, int]:
+        """Return every value in an account's storage trie, by hashed slot."""
+        return {key: slot_value(value) for key, value in trie.items(account.storage, self._load)}
+
     def has_slot(self, account: Account | None, key: str) -> bool:
         """Return whether the account's storage trie contains the hashed slot, that is, it was fetched or written."""
         return account is not None and trie.get(account.storage, key, self._load) is not None
