@@ -140,11 +140,15 @@ class ChainView:
         """Return the BLOCKHASH lookup for code that runs in the block of `header`. It raises RpcError if pruned."""
         chain = self.chain
         # The oldest block's parent is gone, but the hashes of its ancestors are kept.
-        known = chain.ancestor_hashes(header.hash if header.number <= chain.earliest_number else header.parent_hash)
+        newest = header.hash if header.number <= chain.earliest_number else header.parent_hash
+        known = None  # few calls need it, and it may load a block from the disk
 
         def lookup(number: int) -> bytes | None:
-            # The chain does not have the parent yet if that is the open block.
-            found = header.parent_hash if number == header.number - 1 else known(number) or chain.canonical_hash(number)
+            nonlocal known
+            if number == header.number - 1:  # the chain does not have the parent yet if that is the open block
+                return header.parent_hash
+            known = known or chain.ancestor_hashes(newest)
+            found = known(number) or chain.canonical_hash(number)
             if found is None and chain.genesis_number <= number < header.number:
                 raise self._pruned_error()
             return found

@@ -141,3 +141,11 @@ async def test_blockhash_at_the_oldest_block_is_right_or_pruned(
         await node.methods["debug_traceBlockByNumber"](hex(oldest))
     assert rejected.value.code == PRUNED_HISTORY
     node.close()
+
+
+async def test_call_reads_no_ancestor_unless_it_needs_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = Node(tmp_path, archive=True)
+    monkeypatch.delattr(chain_module.Chain, "ancestor_hashes")
+    parent_hash = await node.methods["eth_call"]({"data": "0x60014303405f5260205ff3"}, "latest")
+    assert parent_hash == data(node.chain.head.header.parent_hash)
+    node.close()
