@@ -3,7 +3,9 @@
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from itertools import accumulate
-from typing import Any, NamedTuple
+from typing import Any
+
+import msgspec
 
 from flashblocks.execution.block.fees import next_base_fee
 from flashblocks.execution.chain.flashblock_executor import Steps
@@ -39,7 +41,7 @@ def read_percentiles(value: Any) -> list[float]:
     return percentiles
 
 
-class BlockFees(NamedTuple):
+class BlockFees(msgspec.Struct, frozen=True, gc=False):
     """What a fee history needs of one block. Its fees are QUANTITYs."""
 
     parent_hash: bytes
@@ -81,8 +83,8 @@ class BlockFees(NamedTuple):
     def restricted_to(self, percentiles: Sequence[float]) -> BlockFees:
         """Return the fees without the tips that these percentiles do not need."""
         kept = sorted({*self.positions(percentiles), len(self.tips) - 1})
-        return self._replace(
-            tips=[self.tips[at] for at in kept], cumulative_gas=tuple(self.cumulative_gas[at] for at in kept)
+        return msgspec.structs.replace(
+            self, tips=[self.tips[at] for at in kept], cumulative_gas=tuple(self.cumulative_gas[at] for at in kept)
         )
 
 
@@ -114,14 +116,15 @@ class FeeHistory:
         history = [BlockFees.of(block, with_tips=bool(percentiles))]
         del block
         cached = self._cache.get
+        block_hash = header.parent_hash
         for _ in range(count - 1):
-            block_hash = history[-1].parent_hash
             fees = cached(block_hash) or cached((block_hash, percentiles))
             if fees is None:
                 yield None
                 if (fees := self._load_fees(block_hash, percentiles)) is None:
                     break
             history.append(fees)
+            block_hash = fees.parent_hash
         history.reverse()
         return _history_json(history, header.number, next_base_fee(self._spec, header), percentiles)
 
@@ -137,13 +140,12 @@ class FeeHistory:
 
 
 def _history_json(blocks: list[BlockFees], newest: int, next_fee: int, percentiles: Percentiles) -> dict[str, Any]:
-    _, base_fees, gas_used_ratios, blob_gas_used_ratios, _, _ = zip(*blocks, strict=True)
     response: dict[str, Any] = {
         "oldestBlock": quantity(newest - len(blocks) + 1),
-        "baseFeePerGas": [*base_fees, quantity(next_fee)],
-        "gasUsedRatio": list(gas_used_ratios),
+        "baseFeePerGas": [fees.base_fee for fees in blocks] + [quantity(next_fee)],
+        "gasUsedRatio": [fees.gas_used_ratio for fees in blocks],
         "baseFeePerBlobGas": ["0x1"] * (len(blocks) + 1),
-        "blobGasUsedRatio": list(blob_gas_used_ratios),
+        "blobGasUsedRatio": [fees.blob_gas_used_ratio for fees in blocks],
     }
     if count := len(percentiles):
         response["reward"] = [
