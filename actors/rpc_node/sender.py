@@ -32,7 +32,13 @@ from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.execution.rpc.serialization import receipt_json
 from flashblocks.fork.requests import StateKey
 from flashblocks.ingress.validation import decode_with_sender
-from flashblocks.rpc_node.chain_updates import ChainUpdate, FlashblockAppended, HeadChanged, TransactionAccepted
+from flashblocks.rpc_node.chain_updates import (
+    ChainRewound,
+    ChainUpdate,
+    FlashblockAppended,
+    HeadChanged,
+    TransactionAccepted,
+)
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.tracing.transaction_spans import SendTrace
 from flashblocks.wire.bounded_dict import BoundedDict
@@ -322,9 +328,9 @@ class RpcSender:
                 await asyncio.sleep(min(queried_at, sent_at) + ETHERS_NONCE_CACHE_S - self._now())
 
     def _on_update(self, update: ChainUpdate) -> None:
+        if isinstance(update, ChainRewound) or (isinstance(update, HeadChanged) and update.removed):
+            self.ingresses.hand_over_due.set()  # the standby has enqueued its transactions again
         if isinstance(update, HeadChanged):
-            if update.removed:
-                self.ingresses.hand_over_due.set()  # the standby has enqueued its transactions again
             for block in update.added:
                 self._sent.on_sealed(block.transactions)
                 self._waiters.wake(tx.hash for tx in block.transactions)

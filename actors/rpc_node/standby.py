@@ -24,7 +24,7 @@ from flashblocks.execution.primitives.transaction import Transaction
 from flashblocks.ingress.outbox import PRUNE_AFTER_BLOCKS
 from flashblocks.ingress.rejections import ALREADY_KNOWN, Rejection
 from flashblocks.ingress.validation import AccountState, BlockParameters
-from flashblocks.rpc_node.chain_updates import ChainUpdate, FlashblockAppended, HeadChanged
+from flashblocks.rpc_node.chain_updates import ChainRewound, ChainUpdate, FlashblockAppended, HeadChanged
 from flashblocks.tracing import names
 from flashblocks.tracing.logs import Logger
 from flashblocks.tracing.stages import StageRecorder
@@ -121,7 +121,9 @@ class Standby:
             service.on_rewind(update.removed[-1].number - 1, clear=False)
         if not service.is_awake:
             return
-        if isinstance(update, HeadChanged):
+        if isinstance(update, ChainRewound) and not self.chain.driver.is_dev_chain:  # it may remove no sealed block
+            service.on_rewind(self.chain.driver.chain.head.number, clear=False)
+        elif isinstance(update, HeadChanged):
             for block in update.added:
                 service.on_sealed(block.number, list(block.transaction_hashes()))
         elif isinstance(update, FlashblockAppended):

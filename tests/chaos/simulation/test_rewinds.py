@@ -244,6 +244,30 @@ def test_transactions_that_a_standby_accepted_survive_a_rewind():
     assert scenario.finish() == set()
 
 
+def test_standby_hands_over_what_a_rewind_of_only_the_open_block_has_discarded():
+    scenario = Scenario()
+    scenario.until(lambda: scenario.clock.now > 2)
+    scenario.act("pause", INGRESS)
+    scenario.wait(2.0)
+    standbys = [scenario.slots[name].component._sender.standby.service.outbox.table for name in ("rpc-0", "rpc-1")]
+
+    def in_open_block():
+        number = scenario.state.head_number + 1
+        return [each.transaction.hash for table in standbys for each in table if each.included_in == number]
+
+    scenario.until(in_open_block)
+    preconfirmed = in_open_block()
+    boosts = [f"{group}/rollup-boost" for group in scenario.cluster.groups]
+    scenario.act("kill", *boosts)  # no new block includes them again
+    scenario.act("wake", INGRESS)
+    scenario.wait(0.5)
+    scenario.rewind(scenario.state.head_number)
+    scenario.wait(0.5)
+    assert all(map(scenario.outbox.table.get, preconfirmed)), "other rpc-nodes would offer their nonces"
+    scenario.act("start", *boosts)
+    assert scenario.finish() <= {STALLED}
+
+
 def send_while_most_clients_lag():
     scenario = Scenario(rewindable=True, groups=5)
     target = scenario.until_sealed(10)
