@@ -23,9 +23,13 @@ WINDOW_S_MAX = 0.03
 EXTENSION_S = 0.02
 RELEASED_AT_ONCE_MAX = 64
 """Per event loop iteration, so that a saturated node still serves reads in between."""
-CATCH_UP_S_MAX = 1.0
+CATCH_UP_FACTOR_MAX = 4
+"""Relative to the time that decoding a batch took. Executing it takes less, so a longer backlog has another cause."""
 SATURATED_AFTER_S = 1.0
-"""A node is saturated if its queue has not been empty for this long, and more than a burst has arrived meanwhile."""
+"""A node is saturated if its queue has not been empty for this long, and more than a burst has arrived meanwhile.
+
+It remains so for as long after a rejection.
+"""
 
 
 class SendPacer:
@@ -38,7 +42,7 @@ class SendPacer:
     verified those tips, so they must not decide alone.
 
     Args:
-        catch_up: Waits until the node has executed the flashblocks that it has. It does so once per full batch.
+        catch_up: Waits until the node has executed the flashblocks that it has. They go before the next batch.
     """
 
     def __init__(self, catch_up: Callable[[], Awaitable[None]]) -> None:
@@ -47,78 +51,71 @@ class SendPacer:
         self._by_tip: list[tuple[int, asyncio.Future[bool]]] = []  # with the negated tip
         self._is_idle = True
         self._last_arrival_at = 0.0
+        self._rejected_at = -math.inf
         self._queued_since = math.inf
         self._queued_count = 0  # since then
         self._lowest_tip = math.inf  # since then, of those that found no room in order
-        self._released_count = 0  # since `_catching_up` began
-        self._catching_up: asyncio.Task[None] | None = None
         self._tasks = Tasks()
 
     async def wait(self, tip: Callable[[], int]) -> bool:
         """Wait for the first batch that has room, or return False if the node is too busy for this tip."""
         if self._is_idle:
             self._is_idle = False
-            self._open_window(1)
+            self._tasks.spawn(self._release_until_idle(), "pace sends")
             return True
         loop = asyncio.get_running_loop()
         now = self._last_arrival_at = loop.time()
-        self._queued_since = min(self._queued_since, now)
+        if not self._in_order and now > self._rejected_at + SATURATED_AFTER_S:
+            self._queued_since, self._queued_count, self._lowest_tip = now, 0, math.inf
         self._queued_count += 1
         is_saturated = self._queued_count > BURST_TRANSACTIONS_MAX and now > self._queued_since + SATURATED_AFTER_S
         turn: asyncio.Future[bool] = loop.create_future()
         if is_saturated and len(self._in_order) >= RELEASED_AT_ONCE_MAX:
-            self._bid(tip(), turn)
+            self._bid(now, tip(), turn)
         else:
             self._in_order.append(turn)
         return await turn
 
     async def close(self) -> None:
-        """Stop waiting for the node to catch up."""
+        """Stop releasing transactions."""
         await self._tasks.close()
 
-    def _bid(self, tip: int, turn: asyncio.Future[bool]) -> None:
+    def _bid(self, now: float, tip: int, turn: asyncio.Future[bool]) -> None:
         insort(self._by_tip, (-tip, turn), key=itemgetter(0))
         if tip == self._lowest_tip or len(self._by_tip) > RELEASED_AT_ONCE_MAX:
+            self._rejected_at = now
             _decide(self._by_tip.pop()[1], passes=False)
         self._lowest_tip = min(self._lowest_tip, tip)
 
-    def _open_window(self, batch_size: int) -> None:
-        loop = asyncio.get_running_loop()
+    async def _release_until_idle(self) -> None:
+        now = asyncio.get_running_loop().time
+        await self._wait_for_window(1)
+        while self._in_order or self._by_tip:
+            released_at = now()
+            count = self._release()
+            is_empty = not self._in_order and not self._by_tip
+            await asyncio.sleep(0)  # the batch is decoded
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CATCH_UP_FACTOR_MAX * (now() - released_at)):
+                    await self._catch_up()
+            if is_empty:
+                await self._wait_for_window(count, now() - released_at)
+        self._is_idle = True
+
+    async def _wait_for_window(self, batch_size: int, elapsed_s: float = 0.0) -> None:
         window_s = min(WINDOW_S_PER_TRANSACTION * batch_size, WINDOW_S_MAX)
-        loop.call_later(window_s, self._extend_or_end_window, loop.time() + window_s / 2)
-
-    def _extend_or_end_window(self, halfway_at: float) -> None:
+        halfway_at = asyncio.get_running_loop().time() - elapsed_s + window_s / 2
+        await asyncio.sleep(window_s - elapsed_s)
         if 1 < len(self._in_order) < RELEASED_AT_ONCE_MAX and self._last_arrival_at > halfway_at:
-            asyncio.get_running_loop().call_later(EXTENSION_S, self._release)
-        else:
-            self._release()
+            await asyncio.sleep(EXTENSION_S)
 
-    def _release(self, _: object = None) -> None:
-        if self._released_count >= RELEASED_AT_ONCE_MAX:
-            if self._catching_up is not None and not self._catching_up.done():
-                self._catching_up.add_done_callback(self._release)
-                return
-            self._released_count = 0
-            self._catching_up = self._tasks.spawn(self._catch_up_briefly(), "catch up")
+    def _release(self) -> int:
         batch = [self._by_tip.pop(0)[1] for _ in self._by_tip[: RELEASED_AT_ONCE_MAX // 2]]
         while self._in_order and len(batch) < RELEASED_AT_ONCE_MAX:
             batch.append(self._in_order.popleft())
         for turn in batch:
             _decide(turn, passes=True)
-        self._released_count += len(batch)
-        if self._in_order or self._by_tip:
-            asyncio.get_running_loop().call_soon(self._release)
-            return
-        self._queued_since, self._queued_count, self._lowest_tip = math.inf, 0, math.inf
-        if batch:
-            self._open_window(len(batch))
-        else:
-            self._is_idle = True
-
-    async def _catch_up_briefly(self) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(CATCH_UP_S_MAX):
-                await self._catch_up()
+        return len(batch)
 
 
 def _decide(turn: asyncio.Future[bool], *, passes: bool) -> None:

@@ -7,9 +7,10 @@ from functools import partial
 import pytest
 
 from flashblocks.actors.rpc_node.send_pacer import (
-    CATCH_UP_S_MAX,
+    CATCH_UP_FACTOR_MAX,
     EXTENSION_S,
     RELEASED_AT_ONCE_MAX,
+    SATURATED_AFTER_S,
     WINDOW_S_MAX,
     SendPacer,
 )
@@ -84,26 +85,45 @@ async def test_cancelled_call_does_not_affect_the_others(world: World) -> None:
     assert [(call.done(), call.cancelled()) for call in calls] == [(True, False), (True, True), (True, False)]
 
 
-async def offer(world: World, pacer: SendPacer, tips: list[int], per_s: float) -> list[tuple[int, float, float | None]]:
-    """Return each send's tip, arrival and wait, which is None if it was rejected."""
-
-    async def send(number: int, tip: int) -> tuple[int, float, float | None]:
-        await asyncio.sleep(number / per_s)
-        arrived_at = world.time()
-        passes = await pacer.wait(lambda: tip)
-        return tip, number / per_s, world.time() - arrived_at if passes else None
-
-    return await asyncio.gather(*(send(number, tip) for number, tip in enumerate(tips)))
+DECODE_S = 0.002
+EXECUTE_S = 0.003
 
 
-def pacer_of_slow_node() -> SendPacer:
-    """The node executes 200 transactions a second."""
-    return SendPacer(partial(asyncio.sleep, RELEASED_AT_ONCE_MAX / 200))
+class SlowNode:
+    """Has the CPU time for 200 transactions a second."""
+
+    def __init__(self, world: World, *, is_stuck: bool = False) -> None:
+        self.unexecuted = self.unexecuted_max = 0
+        self._world = world
+        self._pacer = SendPacer(asyncio.Event().wait if is_stuck else self._execute)
+
+    async def _execute(self) -> None:
+        while self.unexecuted:
+            await asyncio.sleep(EXECUTE_S)
+            self.unexecuted -= 1
+
+    async def offer(self, tips: list[int], per_s: float) -> list[tuple[int, float, float | None]]:
+        """Return each send's tip, arrival and wait, which is None if it was rejected."""
+        world = self._world
+        started_at = world.time()
+
+        async def send(at: float, tip: int) -> tuple[int, float, float | None]:
+            await asyncio.sleep(at)
+            if not await self._pacer.wait(lambda: tip):
+                return tip, at, None
+            world.clock.now += DECODE_S
+            self.unexecuted += 1
+            self.unexecuted_max = max(self.unexecuted_max, self.unexecuted)
+            return tip, at, world.time() - started_at - at
+
+        return await asyncio.gather(*(send(number / per_s, tip) for number, tip in enumerate(tips)))
 
 
 @on_virtual_clock
-async def test_saturated_node_rejects_the_excess_and_serves_bids(world: World) -> None:
-    sends = await offer(world, pacer_of_slow_node(), ([1] * 24 + [2]) * 300, 500)
+async def test_saturated_node_keeps_up_with_the_chain_rejects_the_excess_and_serves_bids(world: World) -> None:
+    node = SlowNode(world)
+    sends = await node.offer(([1] * 24 + [2]) * 300, 500)
+    assert node.unexecuted_max <= 2 * RELEASED_AT_ONCE_MAX
     assert all(wait_s is not None for tip, _, wait_s in sends if tip == 2)
     assert max(wait_s or 0 for _, _, wait_s in sends) < 5
     late = [wait_s for _, at, wait_s in sends if at > 10 and wait_s is not None]
@@ -113,27 +133,26 @@ async def test_saturated_node_rejects_the_excess_and_serves_bids(world: World) -
 
 @on_virtual_clock
 async def test_unverified_tips_do_not_lock_out_the_others(world: World) -> None:
-    sends = await offer(world, pacer_of_slow_node(), [10**18, 10**18, 1] * 2_500, 500)
+    sends = await SlowNode(world).offer([10**18, 10**18, 1] * 2_500, 500)
     assert sum(wait_s is not None for tip, at, wait_s in sends if tip == 1 and at > 10) > 100
 
 
 @pytest.mark.parametrize(("count", "per_s"), [(2_000, 1e9), (1_000, 300), (3_000, 190)])
 @on_virtual_clock
 async def test_slow_node_rejects_neither_a_burst_nor_what_it_can_carry(world: World, count: int, per_s: float) -> None:
-    sends = await offer(world, pacer_of_slow_node(), [1] * count, per_s)
-    assert all(wait_s is not None for _, _, wait_s in sends)
+    assert all(wait_s is not None for _, _, wait_s in await SlowNode(world).offer([1] * count, per_s))
 
 
 @on_virtual_clock
 async def test_saturation_ends_with_its_cause(world: World) -> None:
-    pacer = pacer_of_slow_node()
-    await offer(world, pacer, [1] * 3_000, 500)
-    assert all(wait_s is not None for _, _, wait_s in await offer(world, pacer, [1] * 1_000, 1e9))
+    node = SlowNode(world)
+    await node.offer([1] * 3_000, 500)
+    await asyncio.sleep(SATURATED_AFTER_S)
+    assert all(wait_s is not None for _, _, wait_s in await node.offer([1] * 1_000, 1e9))
 
 
+@pytest.mark.parametrize(("count", "per_s", "ahead"), [(500, 20, 1), (1_000, 1e9, 1_000)])
 @on_virtual_clock
-async def test_stuck_execution_does_not_delay_a_light_load(world: World) -> None:
-    pacer = SendPacer(asyncio.Event().wait)
-    sends = await offer(world, pacer, [1] * 500, 0.9 * RELEASED_AT_ONCE_MAX / CATCH_UP_S_MAX)
-    assert max(wait_s for _, _, wait_s in sends) < 0.001
-    await pacer.close()
+async def test_stuck_execution_delays_sends_only_in_proportion_to_their_cost(world, count, per_s, ahead) -> None:
+    sends = await SlowNode(world, is_stuck=True).offer([1] * count, per_s)
+    assert max(wait_s for _, _, wait_s in sends) <= ahead * (1 + CATCH_UP_FACTOR_MAX) * DECODE_S
