@@ -163,11 +163,12 @@ class ClientSync:
         """Start importing a block range. While a backfill runs, only the request that begins lowest is kept.
 
         The running backfill causes such a request when its blocks do not extend the local chain. Others are repeated.
+        A request from after a rewind ends the running backfill, whose blocks would be ignored.
         """
         if self._lowest_request is None:
             self._lowest_request = request
             self._tasks.spawn(self._run_backfills(), "backfill")
-        elif request.first < self._lowest_request.first:
+        elif request.first < self._lowest_request.first or request.rewind_epoch > self._lowest_request.rewind_epoch:
             self._lowest_request = request
 
     async def _run_backfills(self) -> None:
@@ -234,7 +235,8 @@ class ClientSync:
                     is_other_tip = block.header.number == request.last and request.tip_hash not in (None, block.hash)
                     if is_other_tip or not await self._import_with_ancestors(url, block, request):
                         return False
-                if await self._sync_state_if_needed():
+                is_outdated = (self._lowest_request or request).rewind_epoch > request.rewind_epoch
+                if is_outdated or await self._sync_state_if_needed():
                     break
         except RpcRejected:
             return False

@@ -320,17 +320,17 @@ class PendingStateMachine:
         return self._record_head(now, head) + self._step(now)
 
     def on_rewind(self, now: float, rewind: RewindFrame) -> list[Action]:
-        """Handle a rewind. If it arrives after heads of its epoch, keep the local blocks that those have named."""
+        """Handle a rewind, unless the local chain reflects it already."""
         if not self.lineage.is_new(rewind):
             return []
         if rewind.epoch > self.epoch:
             self._fence.reset(rewind.epoch, rewind.number + 1)
         self._buffer.discard_older_epochs(rewind.epoch)
-        named = [each for each in self._tracker.heads_since(rewind) if self._local_hash(each.number) == each.block_hash]
-        has_followed = any(each.number == self.head.number for each in named)
-        if not self._tracker.on_rewind(now, rewind) or has_followed:
-            return self._step(now)
-        return self._apply(max(named, key=lambda each: each.number, default=rewind)) + self._step(now)
+        target = self._tracker.rollback_target(rewind, self._local_hash)
+        is_missed = self._tracker.on_rewind(now, rewind)
+        if is_missed and target is None and self.head.number > rewind.number:
+            self.may_be_discarded = not self._tracker.is_committed(self.head.number, self.head.hash)
+        return (self._apply(target) if is_missed and target is not None else []) + self._step(now)
 
     def on_gap_announced(self, now: float, number: int, index_from: int) -> list[Action]:
         """Handle a proxy's report that it cannot get (number, index_from): stop requesting it and await the sealed

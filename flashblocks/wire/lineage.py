@@ -1,5 +1,7 @@
 """What a reader of the stream knows about the committed chain. See docs/design/rewinds.md."""
 
+from collections.abc import Callable
+
 import msgspec
 
 from flashblocks.wire.bounded_dict import BoundedDict
@@ -81,6 +83,8 @@ class LineageTracker:
         self.knows_last_rewind = stored is not None
         self._assumed_epoch = 0  # the data is taken to reflect the rewinds up to this epoch
         self._heads = BoundedDict[int, SealedFrame](REMEMBERED_HEADS_MAX)
+        if (head := self.lineage.head) is not None:
+            self._heads[head.number] = head
         self._restart_detector = RestartDetector(HEAD_SILENCE_S)
         self._head_at: float | None = None
         self._client_heads: dict[str, int] = {}  # since `_head_at`
@@ -111,7 +115,8 @@ class LineageTracker:
             self._highest_head = 0
             self._heads.clear()
         is_new = self._advance(now, head)
-        if is_new or not is_older:
+        is_contested = head.override_base is not None and head.number in self._heads
+        if is_new or not (is_older or is_contested):
             self._heads[head.number] = head
         return is_new
 
@@ -119,11 +124,26 @@ class LineageTracker:
         """Return whether this block was recently announced as a head, and no rewind has discarded it."""
         return number in self._heads and self._heads[number].block_hash == block_hash
 
-    def heads_since(self, rewind: RewindFrame) -> list[SealedFrame]:
-        """Return the recent heads that a quorum has announced after this rewind, from its target upward."""
-        return [
-            each for each in self._heads.values() if each.number >= rewind.number and not _may_predate(each, rewind)
-        ]
+    def rollback_target(
+        self, rewind: RewindFrame, local_hash: Callable[[int], bytes | None]
+    ) -> RewindFrame | SealedFrame | None:
+        """Return the block to which a new rewind takes a local chain, or None if that may be the quorum's chain.
+
+        After heads of the rewind's epoch, the chain may have followed those instead. It then goes back only if it has
+        a discarded head or lacks a later one, and only to the highest of the later heads that it has.
+        """
+        heads = [self._heads[number] for number in sorted(self._heads) if number >= rewind.number]
+        target: RewindFrame | SealedFrame = rewind
+        has_left = all(_may_predate(each, rewind) for each in heads)
+        for head in heads:
+            local = local_hash(head.number)
+            if _may_predate(head, rewind):
+                has_left |= local == head.block_hash and head.number > rewind.number
+            elif local == head.block_hash:
+                target, has_left = head, False
+            else:
+                has_left |= local is not None
+        return target if has_left else None
 
     def _advance(self, now: float, frame: RewindFrame | SealedFrame) -> bool:
         before, self.lineage = self.lineage, self.lineage.after(frame)

@@ -110,7 +110,7 @@ def test_late_rewind_keeps_an_identical_block_of_its_epoch(new_blocks: int) -> N
 
 @pytest.mark.parametrize("announced", [None, 101, 102, 104])
 @pytest.mark.parametrize("quorum_epoch", [7, 8])
-def test_late_rewind_drops_an_overrides_blocks_whichever_of_them_was_announced(quorum_epoch, announced) -> None:
+def test_late_rewind_drops_or_withholds_an_overrides_blocks(quorum_epoch, announced) -> None:
     harness = PendingHarness()
     base = (HEAD.number, HEAD.hash)
     harness.import_canonical_block(101, HEAD.hash, (), "101")
@@ -118,7 +118,23 @@ def test_late_rewind_drops_an_overrides_blocks_whichever_of_them_was_announced(q
     if announced:
         harness.machine.on_head(harness.now, SealedFrame(announced, stored(announced), 7, base))
     harness.machine.on_head(harness.now, SealedFrame(110, fake_hash("the quorum's"), quorum_epoch))
-    assert RewindAction(HEAD) in harness.machine.on_rewind(harness.now, RewindFrame(quorum_epoch, *base, 0, "why"))
+    actions = harness.machine.on_rewind(harness.now, RewindFrame(quorum_epoch, *base, 0, "why"))
+    # Blocks that no head has named may be the quorum's, so calls wait until a backfill has shown that.
+    is_named = announced in (101, 102)
+    assert (RewindAction(HEAD) in actions, harness.machine.may_be_discarded) == (is_named, not is_named)
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_late_rewind_keeps_the_quorums_blocks_beside_an_overrides_head(is_restarted) -> None:
+    harness = PendingHarness()
+    base = (HEAD.number - 50, stored(HEAD.number - 50))
+    quorums = SealedFrame(HEAD.number, HEAD.hash, 7)
+    machine = PendingStateMachine(HEAD, stored_lineage=Lineage(head=quorums if is_restarted else None))
+    if not is_restarted:
+        machine.on_head(harness.now, quorums)
+    machine.on_head(harness.now, SealedFrame(HEAD.number, fake_hash("the override's"), 7, base))
+    machine.on_rewind(harness.now, RewindFrame(7, *base, 0, "why"))
+    assert (machine.head, machine.may_be_discarded) == (HEAD, False)
 
 
 def test_rewind_drops_replayed_flashblocks_of_an_override_in_its_own_epoch() -> None:

@@ -21,6 +21,7 @@ from flashblocks.execution.block.open_block import BuiltBlock
 from flashblocks.execution.chain.sync_mark import SyncMark
 from flashblocks.execution.primitives.signing import sign_transaction
 from flashblocks.rpc_node.actions import BackfillAction
+from flashblocks.wire.frames import RewindFrame, SealedFrame
 from flashblocks.wire.hexadecimal import data, quantity
 from flashblocks.wire.keccak import keccak256
 from tests.actors.op_node.single_sequencer import LOG, following_rpc_node
@@ -133,6 +134,28 @@ async def test_node_walks_back_along_a_branch_that_an_earlier_backfill_only_stor
         head = await sequencer.build(4)
         node._local.protected.on_rewind(common.header.number)
         await node.driver.set_urls([], [sequencer.rpc_url])
+        await wait_for_head(node, head)
+
+
+async def test_node_catches_up_although_a_rewind_overtakes_its_long_backfill(sequencer):
+    async with following_rpc_node(sequencer) as node:
+        base = await sequencer.build(1)
+        await wait_for_head(node, await sequencer.build(2))
+        import_block, may_import = node._local.import_block, asyncio.Event()
+
+        async def import_later(block):
+            await may_import.wait()
+            return await import_block(block)
+
+        node._local.import_block = import_later
+        await node.driver.set_urls([], [sequencer.rpc_url])
+        head = await sequencer.build(200)
+        rewind = RewindFrame(sequencer.epoch, base.header.number, base.header.hash, 0, "outvoted")
+        node.driver._on_frame(SealedFrame(head.header.number, head.header.hash, sequencer.epoch))
+        await until(lambda: node.driver._clients._lowest_request, "a backfill runs")
+        node.driver._on_frame(rewind)
+        await until(lambda: node.driver._clients._lowest_request.rewind_epoch, "another one waits for it")
+        may_import.set()
         await wait_for_head(node, head)
 
 
