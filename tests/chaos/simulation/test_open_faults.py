@@ -40,3 +40,13 @@ def test_development_chain_streams_again_although_two_leaders_fail_in_the_first_
 @pytest.mark.xfail(strict=True, raises=AssertionError, reason="the new leader's op-node keeps committing one block")
 def test_one_of_two_groups_builds_at_once_if_the_others_op_node_dies_after_an_override():
     assert_passes(14700000610, STALLED, timing=0)
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="an op-node is rewound only after the reset of its start")
+def test_upstreams_op_node_resets_once_if_its_group_restarts_just_after_a_rewind():
+    assert_passes(14900000803, STALLED, timing=0)
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the new leader first imports the whole chain")
+def test_one_of_two_groups_builds_at_once_on_a_new_disk_if_the_others_client_hangs():
+    assert_passes(14900000450, STALLED, timing=8)
