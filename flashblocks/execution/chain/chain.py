@@ -5,7 +5,6 @@ canonical. Recent blocks and their states are in memory. Older blocks are reload
 the states that a reorg needs.
 """
 
-from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Protocol
 
@@ -113,7 +112,6 @@ class Chain:
         self.finalized_hash = ZERO_HASH
         self._blocks: dict[bytes, ChainBlock] = {first.hash: first}
         self._by_number: dict[int, list[bytes]] = {first.number: [first.hash]}
-        self._numbers_with_state = {first.number}  # until `_prune_old_blocks` has passed them
         self.release_listeners: list[Callable[[], None]] = []
         """Called after `release_states`, because whatever was built on those states may lose its trie nodes too."""
         self.recent_hashes = {first.number: first.hash}
@@ -316,7 +314,6 @@ class Chain:
         if known is None:
             self._add_to_memory(block)
         (known or block).state = state
-        self._numbers_with_state.add(block.number)
         self.restored_states += 1
 
     def release_states(self, number: int, block_hash: bytes) -> None:
@@ -333,7 +330,6 @@ class Chain:
     def _add_to_memory(self, block: ChainBlock) -> None:
         self._blocks[block.hash] = block
         self._by_number.setdefault(block.number, []).append(block.hash)
-        self._numbers_with_state.add(block.number)
 
     def _cache_invalid(self, block_hash: bytes, latest_valid: bytes | None, error: str) -> ImportResult:
         result = self._invalid[block_hash] = ImportResult("INVALID", latest_valid, error)
@@ -368,7 +364,6 @@ class Chain:
         """Drop everything in memory and continue from a block that storage has made its head, after a state sync."""
         self._blocks = {block.hash: block}
         self._by_number = {block.number: [block.hash]}
-        self._numbers_with_state = {block.number}
         self.recent_hashes = {block.number: block.hash}
         self.head = block
         self.safe_hash = self.finalized_hash = ZERO_HASH
@@ -442,12 +437,14 @@ class Chain:
 
     def _prune_old_blocks(self) -> None:
         """Prune blocks and states that are too far behind the head to be built on."""
-        for number in _below(self._numbers_with_state, self.head.number - STATES_IN_MEMORY_MAX):
-            self._numbers_with_state.remove(number)
-            for block_hash in self._by_number.get(number, ()):
+        oldest_state = self.head.number - STATES_IN_MEMORY_MAX
+        oldest_block = self.head.number - BLOCKS_IN_MEMORY_MAX
+        for number in [n for n in self._by_number if n < oldest_state]:
+            if number < oldest_block:
+                self._remove_blocks(number)
+                continue
+            for block_hash in self._by_number[number]:
                 self._blocks[block_hash].state = None
-        for number in _below(self._by_number, self.head.number - BLOCKS_IN_MEMORY_MAX):
-            self._remove_blocks(number)
 
     def _prune_discarded_blocks(self, change: HeadChange) -> None:
         """Keep only the last blocks that left the canonical chain. Under repeated rewinds, none becomes old."""
@@ -487,8 +484,3 @@ class Chain:
                     block.state = None
             if transactions > TRANSACTIONS_IN_MEMORY_MAX and not is_near:
                 self._remove_blocks(number)
-
-
-def _below(numbers: Iterable[int], limit: int) -> list[int]:
-    ordered = sorted(numbers)
-    return ordered[: bisect_left(ordered, limit)]
