@@ -80,7 +80,7 @@ class Journal:
                 if container is warm or container is transient:
                     continue
                 if compact:
-                    slot_key = (container if type(container) is bytes else b"", entry[1])
+                    slot_key = (container if type(container) is bytes else id(container), entry[1])
                     if slot_key in seen:
                         continue
                     seen.add(slot_key)
@@ -125,6 +125,8 @@ class Journal:
                 self._mark_slot_dirty(container, key)
             elif type(container) is set:
                 container.discard(key)
+            elif container is self._base_accounts:
+                self._rebase_storage(key, *old)
             else:
                 container[key] = old
                 if container is self.accounts:
@@ -262,6 +264,18 @@ class Journal:
         """Remove an account that this transaction created, or an empty one (EIP-6780, EIP-161)."""
         self.delete_storage(address)
         self.write(address, None)
+        account = self._base_account(address)
+        if account is not None and account.storage is not None:  # the block may create the account again
+            self.undo.append((self._base_accounts, address, (account, self.storage.get(address, {}))))
+            self._rebase_storage(address, account.with_storage(None), {})
+
+    def _rebase_storage(self, address: bytes, account: Account, slots: dict[int, int]) -> None:
+        """Make an account's storage that of `account` with `slots` on top."""
+        self._base_accounts[address] = account
+        self._storage_nodes.pop(address, None)
+        self.storage[address] = slots
+        self.storage_version = None
+        self._dirty_slots[address] = set(slots)
 
     # Storage
 
@@ -339,11 +353,7 @@ class Journal:
             self.set_storage(address, slot, value)
 
     def delete_storage(self, address: bytes) -> None:
-        """Clear the storage that this transaction wrote to an account.
-
-        This is called only for accounts created in the current transaction. A contract is never created at an address
-        with existing storage (`has_code_or_nonce`), so there are no older slots.
-        """
+        """Clear the slots of an account that this journal has read or written."""
         for slot, value in list(self.storage.get(address, {}).items()):
             if value:
                 self.set_storage(address, slot, 0)
@@ -424,9 +434,8 @@ class Journal:
     def touched_addresses(self) -> set[bytes]:
         """Return every account whose record or storage the block has written. Call this only between transactions."""
         self.end_transaction()
-        accounts = self.accounts
         touched = self._touched
         for container, key, _ in self.undo[self._touched_upto :]:
-            touched.add(key if container is accounts else container)
+            touched.add(container if type(container) is bytes else key)
         self._touched_upto = len(self.undo)
         return touched | self._touched_before

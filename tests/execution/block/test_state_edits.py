@@ -8,7 +8,7 @@ from flashblocks.execution.block.fees import SEQUENCER_FEE_VAULT
 from flashblocks.execution.block.open_block import OpenBlock
 from flashblocks.execution.block.state_edits import StateEdit
 from flashblocks.execution.evm.assembler import assemble
-from flashblocks.execution.primitives.keccak import keccak256
+from flashblocks.execution.primitives.keccak import hashed_slot, keccak256
 from flashblocks.execution.state.code import NO_CODE
 from flashblocks.execution.state.fork_markers import FORK_ADDRESS, write_slots
 from flashblocks.execution.state.journal import EDITOR_ADDRESS
@@ -86,6 +86,29 @@ def test_an_empty_account_keeps_its_storage_only_once_the_chain_has_an_edit(chai
     block.append(ordinary.send(0, EDITOR_ADDRESS, value=1))
     block.append(ordinary.send(0, ACCOUNT))
     assert block.assemble().state.account(ACCOUNT) is None
+
+
+@pytest.mark.parametrize("is_interpreted", [False, True])
+@pytest.mark.parametrize("between", ["nothing", "a root", "a flashblock"])
+def test_a_deleted_account_returns_without_its_storage(between: str, is_interpreted: bool) -> None:
+    storage = write_slots(None, {hashed_slot(1): 7, hashed_slot(2): 8})
+    chain = Chain.new({ACCOUNT: Account(0, 0, NO_CODE, storage)})
+    block = chain.open()
+    block.state.force_interpreter = is_interpreted
+    before = block.assemble().header.hash
+    start = block.checkpoint()
+    assert block.state.get_storage(ACCOUNT, 1) == 7
+    block.append(chain.send(0, ACCOUNT))
+    if between == "a root":
+        block.assemble()
+    continued = block.copy() if between == "a flashblock" else block
+    continued.append(chain.send(0, ACCOUNT, value=5))
+    assert [continued.state.get_storage(ACCOUNT, slot) for slot in (1, 2)] == [0, 0]
+    assert continued.assemble().state.account(ACCOUNT) == Account(0, 5, NO_CODE, None)
+    assert continued.new_account_balances()[ACCOUNT] == 5
+    block.rollback(start)
+    assert [block.state.get_storage(ACCOUNT, slot) for slot in (1, 2)] == [7, 8]
+    assert block.assemble().header.hash == before
 
 
 PAYMENTS = {
