@@ -55,7 +55,7 @@ spec:
         initContainers:
           - &credentials  # for Ray's TLS. The operator names the token's Secret and the head's Service after the cluster
             name: credentials
-            image: &image registry.example/flashblocks:0.7.0
+            image: &image registry.example/flashblocks:0.8.0
             command: [flashblocks, ray, credentials, &pem /run/tls/ray.pem, "flashblocks-head-svc.$(NAMESPACE).svc.cluster.local"]
             env:
               - {name: RAY_AUTH_TOKEN, valueFrom: {secretKeyRef: {name: flashblocks, key: auth_token}}}
