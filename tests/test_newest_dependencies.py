@@ -1,4 +1,4 @@
-"""The README's test gives no warning in a fresh installation, which has the newest version of every dependency."""
+"""The README's tests give no warning in a fresh installation, which has the newest version of every dependency."""
 
 import json
 import subprocess
@@ -20,12 +20,12 @@ def test_readme_test_passes_without_a_warning(tmp_path: Path) -> None:
     programs = ROOT / ENVIRONMENT / "bin"
     # A component's imports precede its log, so their warnings would not appear there.
     run([str(programs / "python"), "-W", "error", "-m", "flashblocks.actors.operations.installation"], tmp_path)
-    (test,) = (each.text for each in examples(ROOT / "README.md") if each.key.startswith("def test_"))
-    (tmp_path / "test_failover.py").write_text(test)
+    tests = [each.text for each in examples(ROOT / "README.md") if each.key.startswith("def test_")]
+    (tmp_path / "test_failover.py").write_text("\n".join(tests))
     (tmp_path / "pytest.ini").write_text(f"[pytest]\nflashblocks_up = --data-dir {tmp_path / 'data'}\n")
     # By default, Python hides deprecations, which the components would otherwise log.
     printed = run([str(programs / "pytest"), "-W", "error"], tmp_path, {"PYTHONWARNINGS": "default"})
-    assert " 1 passed in " in printed
+    assert " 2 passed in " in printed
     events = [json.loads(line) for log in tmp_path.glob("data/logs/*.jsonl") for line in log.read_text().splitlines()]
     assert events
     assert {each["event"] for each in events if each.get("logger") == "py.warnings"} == set()
