@@ -9,6 +9,7 @@ The steps of a file can be read by every later release. The core is private stat
 import math
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import is_dataclass
 from enum import Enum
 from importlib import import_module, resources
 from typing import Any, Final, NamedTuple
@@ -195,7 +196,8 @@ class NullStory:
 
 def _attributes(value: Any) -> Iterator[tuple[str, Any]]:
     """Return an object's attributes as pickle sees them, so that a class can omit values that it recomputes."""
-    state: Any = value.__getstate__()
+    # A frozen dataclass with slots would give its values without their names.
+    state: Any = object.__getstate__(value) if is_dataclass(value) else value.__getstate__()
     attributes = state[1] if isinstance(state, tuple) else state or {}
     return ((name, each) for name, each in attributes.items() if name != "story")
 
@@ -234,7 +236,7 @@ def _copy(value: Any, known: dict[int, Any]) -> Any:
             return known[id(value)]
         instance = known[id(value)] = object.__new__(type(value))
         for name, each in _attributes(value):
-            setattr(instance, name, _copy(each, known))
+            object.__setattr__(instance, name, _copy(each, known))
     return known[id(value)]
 
 
@@ -374,7 +376,7 @@ class _Decoder:
             return instance
         instance = self._known[number] = object.__new__(kind)
         for name, each in fields.items():
-            setattr(instance, name, self.decode(each))
+            object.__setattr__(instance, name, self.decode(each))
         return instance
 
 

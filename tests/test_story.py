@@ -1,6 +1,8 @@
 """The steps of a story stay readable when the core's private state changes, and an impossible replay is explained."""
 
+import dataclasses
 import json
+import sys
 
 import pytest
 
@@ -48,6 +50,28 @@ def test_saved_cache_keeps_its_entries_and_its_bound():
     cache = story.read_story(core.story.encode_lines())[0].cache
     cache[b"c"] = 3
     assert cache == {b"b": 2, b"c": 3}
+
+
+CONDUCTOR_DATACLASSES = [
+    each
+    for name, module in sorted(sys.modules.items())
+    if name.startswith("flashblocks.conductor.")
+    for each in vars(module).values()
+    if isinstance(each, type) and dataclasses.is_dataclass(each) and each.__module__ == name
+]
+
+
+@pytest.mark.parametrize("kind", CONDUCTOR_DATACLASSES)
+def test_every_dataclass_of_the_conductor_is_copied_and_read_back(kind):
+    values = {field.name: [number] for number, field in enumerate(dataclasses.fields(kind))}
+    core = CoreHarness().core
+    core.part = object.__new__(kind)
+    for name, value in values.items():
+        object.__setattr__(core.part, name, value)
+    core.story.start_segment()
+    core.story.start_segment()
+    part = story.read_story(core.story.encode_lines())[0].part
+    assert {name: getattr(part, name) for name in values} == values
 
 
 @pytest.mark.parametrize("change", OUTDATED_PARTS)
