@@ -2,11 +2,12 @@
 
 import random
 from collections.abc import Callable
+from contextlib import ExitStack
 
 import msgspec
 
 from flashblocks.actors.component import real_time as time
-from flashblocks.chaos.chain import Chain
+from flashblocks.chaos.chain import ActiveFault, Chain
 from flashblocks.chaos.checked_block import DrillDescription
 from flashblocks.chaos.checking.evaluation import fault_runs
 from flashblocks.chaos.checking.failover_causes import read_failovers
@@ -14,9 +15,11 @@ from flashblocks.chaos.drills.definition import Drill, FaultContext, Scenario
 from flashblocks.chaos.faults.process import Fault
 from flashblocks.chaos.recorder import STEADY_S_MAX
 from flashblocks.chaos.reports.summary import format_run
+from flashblocks.chaos.target import DrillError
 
 PAUSE_S_MIN = 0.5
 PAUSE_S_MAX = 2.5
+SETUPS_MAX = 10
 
 
 class DrillOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,14 +71,12 @@ class DrillRunner:
                 if number > 1:
                     since = len(report.history)
                     self._chain.wait_until_steady()
-                time.sleep(self._random.uniform(PAUSE_S_MIN, PAUSE_S_MAX))
-                if number == 1:  # the other faults come at any moment, so that some meet a seal
-                    self._chain.wait_for_stake(random.Random(self._options.seed))
+                self._wait_for_moment(number)
                 if isinstance(fault, Scenario):
                     self._run_scenario(fault, number)
                 else:
-                    created = self._chain.loop.run(self._create_fault(fault))
-                    self._chain.inject(created).wait()
+                    created, active = self._inject(fault, number)
+                    active.wait()
                     events = report.history[since:]
                     run = next(fault_runs(events, self._drill.expect))
                     failovers = self._chain.loop.run(
@@ -91,8 +92,39 @@ class DrillRunner:
         self._chain.recover()
         self._print_progress(f"{number:3}/{self._options.count}  leader {before.name} → {self._chain.leader().name}")
 
-    async def _create_fault(self, create: Callable[[FaultContext], Fault]) -> Fault:
+    def _wait_for_moment(self, number: int) -> None:
+        time.sleep(self._random.uniform(PAUSE_S_MIN, PAUSE_S_MAX))
+        if number == 1:  # the other faults come at any moment, so that some meet a seal
+            self._chain.wait_for_stake(random.Random(self._options.seed))
+
+    def _inject(self, create: Callable[[FaultContext], Fault], number: int) -> tuple[Fault, ActiveFault]:
+        """Inject a fault whose victims still have the roles for which they were chosen.
+
+        A slow setup starts a process on each host, which can cause a failover on busy machines. The fault would then
+        miss the leader, and be blamed for that failover.
+        """
+        chain = self._chain
+        for _ in range(SETUPS_MAX):
+            leader, fault = chain.loop.run(self._create_fault(create))
+            with ExitStack() as undo:
+                if fault.has_slow_setup:
+                    undo.callback(fault.abandon)
+                    chain.loop.run(fault.prepare())
+                    self._wait_for_moment(number)
+                    if chain.loop.run(chain.target.wait_for_leader(STEADY_S_MAX))[0].name != leader:
+                        self._print_progress(f"     {leader} lost leadership before the fault; starting it again")
+                        continue
+                active = chain.inject(fault)
+                undo.pop_all()
+                return fault, active
+        raise DrillError(
+            f"the leader changed during each of {SETUPS_MAX} attempts to prepare the fault; "
+            "`flashblocks events` shows why, such as a lack of CPU time"
+        )
+
+    async def _create_fault(self, create: Callable[[FaultContext], Fault]) -> tuple[str, Fault]:
+        """Return the leader's name, and a fault that was created for that leader."""
         target = self._chain.target
         leader, _ = await target.wait_for_leader(STEADY_S_MAX)
         followers = [one for one in target.groups() if one.name != leader.name]
-        return create(FaultContext(target, leader, followers, self._random))
+        return leader.name, create(FaultContext(target, leader, followers, self._random))

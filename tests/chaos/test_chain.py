@@ -15,6 +15,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from flashblocks.actors.cluster.status import Status
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.hosts import signalling
 from flashblocks.actors.local import ray_access
@@ -403,6 +404,54 @@ def test_built_in_drill_observes_each_fault_before_lifting_it(chain):
     marks = (FaultInjected, ObservationEnded, FaultLifted)
     assert [type(event) for event in running.report.history if isinstance(event, marks)] == [*marks, *marks]
     assert running.report.passed and running.report.result.kills == len(lines) == 2
+
+
+def drill_whose_setup_moves_leadership(chain, times):
+    """Return a drill, its faults, and for each injection the group that was chosen and the one that led."""
+    faults, injections = [], []
+    groups = chain.target.groups()
+
+    async def active_leader():
+        moves = min(times, sum(fault.is_prepared for fault in faults))
+        return groups[moves % len(groups)], Status(epoch=1 + moves)
+
+    class SlowFault(NotedFault):
+        has_slow_setup = True
+        is_prepared = False
+
+        def __init__(self, context):
+            super().__init__(hold_s=0)
+            self.chosen = context.leader.name
+            faults.append(self)
+
+        async def prepare(self):
+            self.is_prepared = self.in_effect = True
+
+        async def inject(self):
+            injections.append((self.chosen, (await active_leader())[0].name))
+
+    chain.target.active_leader = active_leader
+    return Drill(name="slow", title="", row="", fault=SlowFault), faults, injections
+
+
+def test_built_in_drill_chooses_its_victim_again_if_leadership_moves_during_the_setup(chain):
+    lines = []
+    slow, faults, injections = drill_whose_setup_moves_leadership(chain, times=2)
+    running = DrillRunner(chain, slow, DrillOptions(count=1), lines.append)
+    running.run()
+    assert injections == [("sequencer-2", "sequencer-2")]
+    assert [fault.in_effect for fault in faults] == [False] * 3
+    assert [line.split()[0] for line in lines] == ["sequencer-0", "sequencer-1", "1/1"]
+    assert running.report.passed and [run.leader for run in running.report.result.runs] == ["sequencer-2"]
+
+
+def test_built_in_drill_gives_up_if_leadership_moves_during_every_setup(chain):
+    slow, faults, injections = drill_whose_setup_moves_leadership(chain, times=math.inf)
+    running = DrillRunner(chain, slow, DrillOptions(count=1), lambda text: None)
+    with pytest.raises(ClusterError, match="the leader changed during each of 10 attempts"):
+        running.run()
+    assert injections == [] and not any(fault.in_effect for fault in faults)
+    assert not running.report.passed
 
 
 def test_custom_drill_runs_count_times_and_fails_on_an_exception(chain):
