@@ -12,6 +12,7 @@ from flashblocks.chaos.checked_block import DrillDescription
 from flashblocks.chaos.checking.evaluation import fault_runs
 from flashblocks.chaos.checking.failover_causes import read_failovers
 from flashblocks.chaos.drills.definition import Drill, FaultContext, Scenario
+from flashblocks.chaos.faults.on_hosts import HostFault
 from flashblocks.chaos.faults.process import Fault
 from flashblocks.chaos.recorder import STEADY_S_MAX
 from flashblocks.chaos.reports.summary import format_run
@@ -100,16 +101,16 @@ class DrillRunner:
     def _inject(self, create: Callable[[FaultContext], Fault], number: int) -> tuple[Fault, ActiveFault]:
         """Inject a fault whose victims still have the roles for which they were chosen.
 
-        A slow setup starts a process on each host, which can cause a failover on busy machines. The fault would then
+        A `HostFault` starts a process on each host, which can cause a failover on busy machines. The fault would then
         miss the leader, and be blamed for that failover.
         """
         chain = self._chain
         for _ in range(SETUPS_MAX):
             leader, fault = chain.loop.run(self._create_fault(create))
             with ExitStack() as undo:
-                if fault.has_slow_setup:
+                if isinstance(fault, HostFault):
                     undo.callback(fault.abandon)
-                    chain.loop.run(fault.prepare())
+                    chain.loop.run(fault.start_holders())
                     self._wait_for_moment(number)
                     if chain.loop.run(chain.target.wait_for_leader(STEADY_S_MAX))[0].name != leader:
                         self._print_progress(f"     {leader} lost leadership before the fault; starting it again")

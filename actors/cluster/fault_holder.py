@@ -1,7 +1,8 @@
 """The process that holds one fault on one host, and ends it there whatever becomes of the injector.
 
 The holder is no descendant of the process that starts it, so it outlives a test and Ray's agent. It takes the requests
-``prepare``, ``inject``, ``renew`` and ``lift`` on a socket in the run directory. It undoes the fault and exits
+``prepare``, ``wait``, ``inject``, ``renew`` and ``lift`` on a socket in the run directory. ``wait`` is for a fault that
+chooses its own moment, and returns at that moment. The holder undoes the fault and exits
 
 - at ``lift``, or at SIGTERM;
 - shortly after the fault's `seconds`;
@@ -189,16 +190,21 @@ class FaultHolder:
         renew = partial(asyncio.sleep, 0)
         steps: dict[str, Handler] = {
             "prepare": self._prepare,
+            "wait": self._wait,
             "inject": self._inject,
             "renew": renew,
             "lift": self._lift,
         }
         return await dispatch(steps, request.name, request.arguments)
 
-    async def _prepare(self, name: str, arguments: dict[str, Any]) -> None:
+    async def _prepare(self, name: str, arguments: dict[str, Any], waits_for_moment: bool = False) -> None:
         fault = HOST_FAULTS[name]
         target = self._endpoints if fault.takes_path else pkgutil.resolve_name(TARGET_CLASS)(self._endpoints)
         self._fault = pkgutil.resolve_name(fault.factory)(target, **arguments)
+        if not waits_for_moment:
+            await self._fault.prepare()
+
+    async def _wait(self) -> None:
         await self._fault.prepare()
 
     async def _inject(self, seconds: float | None) -> None:

@@ -53,9 +53,10 @@ class HostFault(Fault):
         self._endpoints = str(target.endpoints_path.absolute())
         self._id = secrets.randbits(FAULT_ID_BITS)
         self._due_at = math.inf
+        self._waits_for_moment = False
         self._release = Undo()
 
-    async def prepare(self) -> None:
+    async def start_holders(self) -> None:
         """Start the holders, unless they run. Raises DrillError if a host refuses or does not respond."""
         if self._release.armed_call:
             return
@@ -63,11 +64,19 @@ class HostFault(Fault):
             raise DrillError(reason)
         self._release.arm(lift_on_hosts, self._endpoints, self._id, list(self._arguments))
         token = bearer_header(self._target.secret(), time.time()).get("Authorization", "")
-        requests = {host: {"name": self._name, "arguments": own} for host, own in self._arguments.items()}
+        common = {"name": self._name, "waits_for_moment": self._waits_for_moment}
+        requests = {host: {**common, "arguments": own} for host, own in self._arguments.items()}
         results = await _ask_all(self._endpoints, self._id, "prepare", requests, token)
         if self.skips_lost_hosts:
             self._hosts = [host for host in self._hosts if not isinstance(results[host], HostLost)]
         _raise_first_error({host: results[host] for host in self._hosts})
+
+    async def prepare(self) -> None:
+        """Start the holders, and wait once for the moment of a fault that chooses it, as a crash does."""
+        await self.start_holders()
+        if self._waits_for_moment:
+            self._waits_for_moment = False
+            _raise_first_error(await _ask_all(self._endpoints, self._id, "wait", {host: {} for host in self._hosts}))
 
     async def inject(self) -> None:
         """Apply the fault on all hosts at once. Raises DrillError if one fails."""
@@ -113,7 +122,8 @@ class DelegatedFault(HostFault):
         self.kind = fault.kind
         self.victims = fault.victims
         self.hold_s = fault.hold_s
-        self.has_slow_setup = type(fault).prepare is Fault.prepare  # otherwise it waits for its moment, as a crash does
+        self._waits_for_moment = type(fault).prepare is not Fault.prepare
+        self.has_slow_setup = not self._waits_for_moment
         self._fault = fault
 
     async def inject(self) -> None:

@@ -24,6 +24,7 @@ from flashblocks.chaos import fault_lifecycle, recorder
 from flashblocks.chaos.api import ClusterError, drill
 from flashblocks.chaos.checking import fault_durations
 from flashblocks.chaos.drills.definition import Drill
+from flashblocks.chaos.faults.on_hosts import HostFault
 from flashblocks.chaos.faults.operator_actions import post_best_effort
 from flashblocks.chaos.history import (
     DrillAborted,
@@ -415,16 +416,16 @@ def drill_whose_setup_moves_leadership(chain, times):
         moves = min(times, sum(fault.is_prepared for fault in faults))
         return groups[moves % len(groups)], Status(epoch=1 + moves)
 
-    class SlowFault(NotedFault):
-        has_slow_setup = True
+    class SlowFault(NotedFault, HostFault):
         is_prepared = False
 
         def __init__(self, context):
+            HostFault.__init__(self, context.target, "noted", {})
             super().__init__(hold_s=0)
             self.chosen = context.leader.name
             faults.append(self)
 
-        async def prepare(self):
+        async def start_holders(self):
             self.is_prepared = self.in_effect = True
 
         async def inject(self):
