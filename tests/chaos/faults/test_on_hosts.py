@@ -2,16 +2,20 @@
 
 import asyncio
 import contextlib
+import os
 import shutil
 import signal
 import subprocess
+import sys
 
 import pytest
 
 from flashblocks.actors.cluster import fault_holder
 from flashblocks.actors.cluster.plan import JWT_FILE
+from flashblocks.actors.component.fault_points import DURING_SEAL, HOST_DIRECTORY, marker_file
 from flashblocks.actors.component.processes import is_stalled
-from flashblocks.chaos.faults.on_hosts import HostFault
+from flashblocks.chaos.faults.fault_points import crash_at
+from flashblocks.chaos.faults.on_hosts import DelegatedFault, HostFault
 from flashblocks.chaos.target import DrillError
 from tests.chaos.faults.agents import HEAD, Agents, find_holders
 from tests.support.waiting import until
@@ -24,10 +28,12 @@ class Site:
         self._stack = stack
         self.pids = {}
         for host in HOSTS:
-            process = stack.enter_context(subprocess.Popen(["sleep", "600"]))
+            process = stack.enter_context(subprocess.Popen([sys.executable, "-Sc", "import time; time.sleep(600)"]))
             stack.callback(process.kill)
             self.pids[host] = process.pid
-        groups = [{"name": host, "actors": {"conductor": {"pid": pid}}} for host, pid in self.pids.items()]
+        groups = [
+            {"name": host, "actors": {"conductor": {"pid": pid, "host": host}}} for host, pid in self.pids.items()
+        ]
         self.agents = stack.enter_context(Agents(directory, HOSTS, groups=groups))
 
     def hang(self, seconds=None):
@@ -61,6 +67,29 @@ async def test_fault_acts_only_between_inject_and_lift(site):
     await until(lambda: site.stopped() == set(HOSTS))
     await fault.lift()
     assert site.stopped() == set()
+
+
+@pytest.mark.extended
+async def test_crash_is_armed_only_after_its_holder_has_started(site):
+    target = site.agents.target
+    directory = site.agents.directories["first"] / HOST_DIRECTORY
+    directory.mkdir()
+    marker = marker_file(directory, site.pids["first"], DURING_SEAL)
+    crash = crash_at(target, target.groups()[0], DURING_SEAL)
+    fault = DelegatedFault(target, crash, "drill", drill="dies-during-seal", leader="first", seed=1)
+    try:
+        await fault.start_holders()
+        assert not marker.exists()
+        preparing = asyncio.create_task(fault.prepare())
+        await until(marker.exists)
+        assert not preparing.done()
+        os.kill(site.pids["first"], signal.SIGKILL)
+        await preparing
+        marker.unlink()
+        await fault.inject()
+        assert not marker.exists()
+    finally:
+        fault.abandon()
 
 
 @pytest.mark.extended
