@@ -6,6 +6,7 @@ from contextlib import ExitStack
 
 import msgspec
 
+from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.component import real_time as time
 from flashblocks.chaos.chain import ActiveFault, Chain
 from flashblocks.chaos.checked_block import DrillDescription
@@ -106,26 +107,26 @@ class DrillRunner:
         """
         chain = self._chain
         for _ in range(SETUPS_MAX):
-            leader, fault = chain.loop.run(self._create_fault(create))
+            leader, before = chain.loop.run(chain.target.wait_for_leader(STEADY_S_MAX))
+            fault = chain.loop.run(self._create_fault(create, leader))
             with ExitStack() as undo:
                 if isinstance(fault, HostFault):
                     undo.callback(fault.abandon)
                     chain.loop.run(fault.start_holders())
                     self._wait_for_moment(number)
-                    if chain.loop.run(chain.target.wait_for_leader(STEADY_S_MAX))[0].name != leader:
-                        self._print_progress(f"     {leader} lost leadership before the fault; starting it again")
+                    current, status = chain.loop.run(chain.target.wait_for_leader(STEADY_S_MAX))
+                    if current.name != leader.name or before.health == "healthy" != status.health:
+                        self._print_progress(f"     {leader.name} is no longer a healthy leader; preparing again")
                         continue
                 active = chain.inject(fault)
                 undo.pop_all()
                 return fault, active
         raise DrillError(
-            f"the leader changed during each of {SETUPS_MAX} attempts to prepare the fault; "
+            f"the leader changed or became unhealthy during each of {SETUPS_MAX} attempts to prepare the fault; "
             "`flashblocks events` shows why, such as a lack of CPU time"
         )
 
-    async def _create_fault(self, create: Callable[[FaultContext], Fault]) -> tuple[str, Fault]:
-        """Return the leader's name, and a fault that was created for that leader."""
+    async def _create_fault(self, create: Callable[[FaultContext], Fault], leader: Group) -> Fault:
         target = self._chain.target
-        leader, _ = await target.wait_for_leader(STEADY_S_MAX)
         followers = [one for one in target.groups() if one.name != leader.name]
-        return leader.name, create(FaultContext(target, leader, followers, self._random))
+        return create(FaultContext(target, leader, followers, self._random))

@@ -446,10 +446,22 @@ def test_built_in_drill_chooses_its_victim_again_if_leadership_moves_during_the_
     assert running.report.passed and [run.leader for run in running.report.result.runs] == ["sequencer-2"]
 
 
+@pytest.mark.parametrize(("first_health", "setups"), [("healthy", 2), ("starved", 1)])
+def test_built_in_drill_is_prepared_again_only_if_the_leader_has_become_unhealthy(chain, first_health, setups):
+    slow, faults, injections = drill_whose_setup_moves_leadership(chain, times=0)
+
+    async def active_leader():
+        return chain.target.groups()[0], Status(epoch=1, health="starved" if faults else first_health)
+
+    chain.target.active_leader = active_leader
+    DrillRunner(chain, slow, DrillOptions(count=1), lambda text: None).run()
+    assert (len(faults), len(injections)) == (setups, 1)
+
+
 def test_built_in_drill_gives_up_if_leadership_moves_during_every_setup(chain):
     slow, faults, injections = drill_whose_setup_moves_leadership(chain, times=math.inf)
     running = DrillRunner(chain, slow, DrillOptions(count=1), lambda text: None)
-    with pytest.raises(ClusterError, match="the leader changed during each of 10 attempts"):
+    with pytest.raises(ClusterError, match="during each of 10 attempts"):
         running.run()
     assert injections == [] and not any(fault.in_effect for fault in faults)
     assert not running.report.passed
