@@ -18,6 +18,7 @@ FIRST_FILES = (
     "test_upgrade_and_stop.py",
     "test_replaced_sequencers.py",
     "test_link_faults.py",
+    "test_drills_of_five_groups.py",
     "test_lost_hosts.py",
     "test_random_schedules.py",
     "test_shrunk_schedule.py",

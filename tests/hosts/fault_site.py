@@ -1,14 +1,18 @@
 """A deployment that allows faults, as the manual describes it: with its firewall, and a user who is not root."""
 
+import json
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
+from flashblocks.chaos.drills.catalogue import ON_VICTIMS_HOSTS, select_drills
 from tests.docs.pages import ROOT, code_blocks
-from tests.hosts.deployment import NAME, SEQUENCERS, Deployment, deployed
+from tests.hosts.deployment import HEAD, NAME, SEQUENCERS, Deployment, deployed
 from tests.hosts.firewall import close_undocumented_ports
 from tests.hosts.machine import HOME, ORDINARY_USER, Machine
 
+DRILLS = select_drills(["partition-*", "leader-*", "everybody-alone", "*-groups-dead", *ON_VICTIMS_HOSTS])
+DRILL_S_MAX = 600.0
 GRANTED_PROGRAM = "/usr/local/bin/flashblocks-net-admin"
 EVIDENCE = f"{HOME}/evidence"
 MAKE_WRITABLE = """
@@ -19,7 +23,7 @@ PRINTING_SUDO = """sudo() { printf '%q ' "$@"; echo; }"""
 
 
 @contextmanager
-def deployed_for_faults(groups: int = 5, replaced_sources: Mapping[str, str] | None = None) -> Iterator[Deployment]:
+def deployed_for_faults(groups: int, replaced_sources: Mapping[str, str] | None = None) -> Iterator[Deployment]:
     """Deploy a cluster, and grant the rights while it runs. The head gets none."""
     sequencers = SEQUENCERS[:groups]
     options = "--allow-faults", f"--groups={groups}"
@@ -45,6 +49,14 @@ def pytest_command(head: Machine, source: str) -> tuple[str, ...]:
     head.file(f"{HOME}/test_mine.py").write_text(source)
     options = "-qs", "-rN", f"--flashblocks-cluster={NAME}", f"--basetemp={EVIDENCE}", "-p", "no:cacheprovider"
     return sys.executable, "-BP", "-m", "pytest", "test_mine.py", *options  # HOME has a copy of the sources
+
+
+def check_drill(site: Deployment, drill: str) -> None:
+    """Check that a drill passes on the head, and leaves nothing on the hosts."""
+    words = ("flashblocks", "drill", "run", drill, "--name", NAME, "--tps", "10", "--json")
+    done = site.machines[HEAD].run(*words, timeout_s=DRILL_S_MAX)
+    assert [result["verdict"] for result in json.loads(done.stdout)] == ["pass"]
+    assert effects(site) == set()
 
 
 def effects(site: Deployment) -> set[str]:

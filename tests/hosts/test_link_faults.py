@@ -8,16 +8,22 @@ from collections.abc import Iterator
 
 import pytest
 
-from flashblocks.chaos.drills.catalogue import ON_VICTIMS_HOSTS, select_drills
 from tests.hosts.deployment import HEAD, NAME, SEQUENCERS, Deployment
-from tests.hosts.fault_site import GRANTED_PROGRAM, deployed_for_faults, effects, grant_rights, pytest_command
+from tests.hosts.fault_site import (
+    DRILLS,
+    GRANTED_PROGRAM,
+    check_drill,
+    deployed_for_faults,
+    effects,
+    grant_rights,
+    pytest_command,
+)
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(1800)]
 
-DRILL_S_MAX = 600.0
+GROUPS = 3  # five saturate two slow cores, whose own failovers then overtake the faults
 ENDED_S_MAX = 120.0
-DRILLS = select_drills(["partition-*", "leader-*", "everybody-alone", "*-groups-dead", *ON_VICTIMS_HOSTS])
 CHECKED = f"""
 import json
 from flashblocks.chaos.api import connect
@@ -57,7 +63,7 @@ def test_faults_without_end(flashblocks):
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Deployment]:
-    with deployed_for_faults() as found:
+    with deployed_for_faults(GROUPS) as found:
         yield found
 
 
@@ -79,7 +85,7 @@ def test_only_sshd_runs_as_root(site: Deployment) -> None:
 
 def test_a_host_without_the_rights_refuses_and_says_what_to_grant(site: Deployment) -> None:
     head = site.machines[HEAD]
-    host = site.machines[SEQUENCERS[-1]]
+    host = site.machines[SEQUENCERS[GROUPS - 1]]
     host.run("rm", GRANTED_PROGRAM, as_root=True)
     try:
         done = head.run(*pytest_command(head, REFUSED), check=False)
@@ -108,12 +114,9 @@ def test_a_fault_right_after_a_power_off_waits_for_the_new_process(site: Deploym
     head.run(*pytest_command(head, AFTER_POWER_OFF))
 
 
-@pytest.mark.parametrize("drill", [drill.name for drill in DRILLS])
+@pytest.mark.parametrize("drill", [drill.name for drill in DRILLS if drill.groups_min <= GROUPS])
 def test_drills_run_and_pass(site: Deployment, drill: str) -> None:
-    words = ("flashblocks", "drill", "run", drill, "--name", NAME, "--tps", "10", "--json")
-    done = site.machines[HEAD].run(*words, timeout_s=DRILL_S_MAX)
-    assert [result["verdict"] for result in json.loads(done.stdout)] == ["pass"]
-    assert effects(site) == set()
+    check_drill(site, drill)
 
 
 def test_nothing_is_left_after_sigkill_of_the_test(site: Deployment) -> None:
