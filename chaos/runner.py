@@ -123,7 +123,7 @@ class DrillRunner:
                 return fault, active
         raise DrillError(
             f"the leader changed or became unhealthy during each of {SETUPS_MAX} attempts to prepare the fault; "
-            "`flashblocks events` shows why, such as a lack of CPU time"
+            "`flashblocks trace events` shows why, such as a lack of CPU time"
         )
 
     async def _create_fault(self, create: Callable[[FaultContext], Fault], leader: Group) -> Fault:
