@@ -7,6 +7,7 @@ from contextlib import ExitStack
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Group
+from flashblocks.actors.cluster.status import Status
 from flashblocks.actors.component import real_time as time
 from flashblocks.chaos.chain import ActiveFault, Chain
 from flashblocks.chaos.checked_block import DrillDescription
@@ -73,7 +74,6 @@ class DrillRunner:
                 if number > 1:
                     since = len(report.history)
                     self._chain.wait_until_steady()
-                self._wait_for_moment(number)
                 if isinstance(fault, Scenario):
                     self._run_scenario(fault, number)
                 else:
@@ -89,6 +89,7 @@ class DrillRunner:
                     self._print_progress(format_run(run, self._options.count, failovers, interval_ms))
 
     def _run_scenario(self, scenario: Scenario, number: int) -> None:
+        self._wait_for_moment(number)
         before = self._chain.leader()
         scenario.function(self._chain)
         self._chain.recover()
@@ -100,31 +101,43 @@ class DrillRunner:
             self._chain.wait_for_stake(random.Random(self._options.seed))
 
     def _inject(self, create: Callable[[FaultContext], Fault], number: int) -> tuple[Fault, ActiveFault]:
-        """Inject a fault whose victims still have the roles for which they were chosen.
+        """Choose the victims, wait for the fault's moment, and inject it if the choice still holds.
 
         A `HostFault` starts a process on each host, which can cause a failover on busy machines. The fault would then
-        miss the leader, and be blamed for that failover.
+        miss the leader, and be blamed for that failover. Those processes therefore start before the wait.
         """
         chain = self._chain
         for _ in range(SETUPS_MAX):
-            leader, before = chain.loop.run(chain.target.wait_for_leader(STEADY_S_MAX))
+            pids = self._pids()
+            leader, status = chain.loop.run(chain.target.wait_for_leader(STEADY_S_MAX))
             fault = chain.loop.run(self._create_fault(create, leader))
             with ExitStack() as undo:
+                undo.callback(fault.abandon)
                 if isinstance(fault, HostFault):
-                    undo.callback(fault.abandon)
                     chain.loop.run(fault.start_holders())
-                    self._wait_for_moment(number)
-                    current, status = chain.loop.run(chain.target.wait_for_leader(STEADY_S_MAX))
-                    if current.name != leader.name or before.health == "healthy" != status.health:
-                        self._print_progress(f"     {leader.name} is no longer a healthy leader; preparing again")
-                        continue
+                self._wait_for_moment(number)
+                if change := self._describe_change(leader, status, pids):
+                    self._print_progress(f"     {change}; preparing again")
+                    continue
                 active = chain.inject(fault)
                 undo.pop_all()
                 return fault, active
         raise DrillError(
-            f"the leader changed or became unhealthy during each of {SETUPS_MAX} attempts to prepare the fault; "
+            f"the cluster changed during each of {SETUPS_MAX} attempts to prepare the fault (the last time, {change}); "
             "`flashblocks trace events` shows why, such as a lack of CPU time"
         )
+
+    def _pids(self) -> dict[str, int]:
+        return {entry.actor_name: entry.process.pid for entry in self._chain.target.endpoints().components()}
+
+    def _describe_change(self, leader: Group, status: Status, pids: dict[str, int]) -> str | None:
+        """Return how the cluster differs from this earlier state, or None."""
+        current, current_status = self._chain.loop.run(self._chain.target.wait_for_leader(STEADY_S_MAX))
+        if current.name != leader.name:
+            return f"{leader.name} is no longer the leader"
+        if status.health == "healthy" and current_status.health != "healthy":
+            return f"{leader.name} is no longer healthy"
+        return next((f"{name} has restarted" for name, pid in self._pids().items() if pid != pids.get(name)), None)
 
     async def _create_fault(self, create: Callable[[FaultContext], Fault], leader: Group) -> Fault:
         target = self._chain.target

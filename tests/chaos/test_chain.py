@@ -26,6 +26,7 @@ from flashblocks.chaos.checking import fault_durations
 from flashblocks.chaos.drills.definition import Drill
 from flashblocks.chaos.faults.on_hosts import HostFault
 from flashblocks.chaos.faults.operator_actions import post_best_effort
+from flashblocks.chaos.faults.process import KILL, Fault, SignalFault, select_victims
 from flashblocks.chaos.history import (
     DrillAborted,
     FaultInjected,
@@ -456,6 +457,31 @@ def test_built_in_drill_is_prepared_again_only_if_the_leader_has_become_unhealth
     chain.target.active_leader = active_leader
     DrillRunner(chain, slow, DrillOptions(count=1), lambda text: None).run()
     assert (len(faults), len(injections)) == (setups, 1)
+
+
+def test_built_in_drill_waits_once_for_a_stake_after_the_setup(chain):
+    slow, faults, _ = drill_whose_setup_moves_leadership(chain, times=0)
+    waits = []
+    chain.wait_for_stake = lambda phase: waits.append([fault.is_prepared for fault in faults])
+    DrillRunner(chain, slow, DrillOptions(count=1), lambda text: None).run()
+    assert waits == [[True]]
+
+
+def test_built_in_drill_kills_the_new_process_of_a_victim_that_restarted_after_it_was_chosen(chain, processes):
+    first, second = processes["sequencer-1/builder"], processes["sequencer-2/builder"]
+    path, lines = chain.target.endpoints_path, []
+
+    class Kill(SignalFault):
+        recovered = Fault.recovered  # nothing restarts these processes
+
+    def create(context):
+        fault = Kill(context.target, KILL, select_victims(context.followers[:1], ["builder"]))
+        path.write_text(path.read_text().replace(f'"pid": {first.pid}', f'"pid": {second.pid}'))
+        return fault
+
+    DrillRunner(chain, Drill(name="kill", title="", row="", fault=create), DrillOptions(count=1), lines.append).run()
+    assert (second.wait(), first.poll()) == (-signal.SIGKILL, None)
+    assert lines[0].strip() == "sequencer-1/builder has restarted; preparing again"
 
 
 def test_built_in_drill_gives_up_if_leadership_moves_during_every_setup(chain):

@@ -13,6 +13,7 @@ from tests.hosts.machine import HOME, ORDINARY_USER, Machine
 
 DRILLS = select_drills(["partition-*", "leader-*", "everybody-alone", "*-groups-dead", *ON_VICTIMS_HOSTS])
 DRILL_S_MAX = 600.0
+GROUPS = 3  # five saturate two slow cores, whose own failovers then overtake the faults
 GRANTED_PROGRAM = "/usr/local/bin/flashblocks-net-admin"
 EVIDENCE = f"{HOME}/evidence"
 MAKE_WRITABLE = """

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.hosts.deployment import Deployment
-from tests.hosts.fault_site import DRILLS, check_drill, deployed_for_faults
+from tests.hosts.fault_site import DRILLS, GROUPS, check_drill, deployed_for_faults
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(1800)]
 
@@ -16,6 +16,6 @@ def site() -> Iterator[Deployment]:
         yield found
 
 
-@pytest.mark.parametrize("drill", [drill.name for drill in DRILLS if drill.groups_min > 3])
+@pytest.mark.parametrize("drill", [drill.name for drill in DRILLS if drill.groups_min > GROUPS])
 def test_drills_run_and_pass(site: Deployment, drill: str) -> None:
     check_drill(site, drill)

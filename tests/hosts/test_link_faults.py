@@ -12,6 +12,7 @@ from tests.hosts.deployment import HEAD, NAME, SEQUENCERS, Deployment
 from tests.hosts.fault_site import (
     DRILLS,
     GRANTED_PROGRAM,
+    GROUPS,
     check_drill,
     deployed_for_faults,
     effects,
@@ -22,7 +23,6 @@ from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(1800)]
 
-GROUPS = 3  # five saturate two slow cores, whose own failovers then overtake the faults
 ENDED_S_MAX = 120.0
 CHECKED = f"""
 import json
