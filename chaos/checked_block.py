@@ -83,6 +83,7 @@ class Check:
             run_id=endpoints.run_id or read_cluster_run_id(Path(endpoints.data_dir)).hex(),
         )
         self._recorder = Recorder(self._target, header, checks_traces=plan.drill.is_built_in)
+        self.failovers = self._recorder.failovers
         self._steps = self._run()
         self.report = Report(self._recorder.history, Path(endpoints.data_dir), is_multi_host=bool(endpoints.hosts))
 

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import AccountEntry, Group, RpcUrls
+from flashblocks.actors.cluster.status import Failover
 from flashblocks.actors.component import real_time as time
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.chaos.checking.evaluation import INCLUSION_DEADLINE_S, check_load_observed
@@ -157,6 +158,8 @@ class Recorder:
     def __init__(self, target: DrillTarget, header: DrillStarted, *, checks_traces: bool = False) -> None:
         self.header = header
         self.history: list[HistoryEvent] = [header]
+        self.failovers: list[Failover] = []
+        """The conductors' summaries so far. A drill with a `count` adds those of each fault to the history itself."""
         self._target = target
         self._stream = StreamProgress(self.history, self.record)
         self._background: list[asyncio.Task[Any]] = []
@@ -218,9 +221,9 @@ class Recorder:
         self._observed = [*plan.conductor_sources(), *(node.name for node in endpoints.rpc_nodes)]
         self._observers.begin(plan)
         self._background = [asyncio.create_task(self._follow_observers())]
+        self._background.append(asyncio.create_task(self._record_failovers()))
         if not self.header.count:
             self._background.append(asyncio.create_task(self._record_replaced_processes()))
-            self._background.append(asyncio.create_task(self._record_failovers()))
 
     async def note_down(self) -> None:
         """Record which instances are down, and from now on wait for none of them."""
@@ -323,12 +326,15 @@ class Recorder:
 
     async def _record_failover(self, group: Group, epochs: range) -> None:
         """Record the failover with which `group` took over in one of `epochs`, if there is one."""
-        run = self._blamed_run if self._checks_traces else 0
+        has_window = not self.header.count
+        run = self._blamed_run if self._checks_traces and has_window else 0
         positions = set()
         deadline = time.monotonic() + TRACE_S_MAX
         while time.monotonic() < deadline and (status := await self._target.conductor_status(group)) is not None:
             if status.last_failover is not None and status.last_failover.epoch in epochs:
-                self.record(to_traced_event(run, status.last_failover))
+                self.failovers.append(status.last_failover)
+                if has_window:
+                    self.record(to_traced_event(run, status.last_failover))
                 return
             if status.owner != group.name:  # a leader republishes in its epoch before its own first flashblock
                 return

@@ -82,7 +82,13 @@ class DrillRunner:
                     events = report.history[since:]
                     run = next(fault_runs(events, self._drill.expect))
                     failovers = self._chain.loop.run(
-                        read_failovers(self._chain.target, events, run.run, skipped_transfer=created.skipped_transfer)
+                        read_failovers(
+                            self._chain.target,
+                            events,
+                            run.run,
+                            self._check.failovers,
+                            skipped_transfer=created.skipped_transfer,
+                        )
                     )
                     report.history.extend(failovers)
                     interval_ms = self._chain.target.endpoints().interval_ms
@@ -108,7 +114,7 @@ class DrillRunner:
         """
         chain = self._chain
         for _ in range(SETUPS_MAX):
-            pids = self._pids()
+            pids = chain.target.endpoints().pids()
             leader, status = chain.loop.run(chain.target.wait_for_leader(STEADY_S_MAX))
             fault = chain.loop.run(self._create_fault(create, leader))
             with ExitStack() as undo:
@@ -127,9 +133,6 @@ class DrillRunner:
             "`flashblocks trace events` shows why, such as a lack of CPU time"
         )
 
-    def _pids(self) -> dict[str, int]:
-        return {entry.actor_name: entry.process.pid for entry in self._chain.target.endpoints().components()}
-
     def _describe_change(self, leader: Group, status: Status, pids: dict[str, int]) -> str | None:
         """Return how the cluster differs from this earlier state, or None."""
         current, current_status = self._chain.loop.run(self._chain.target.wait_for_leader(STEADY_S_MAX))
@@ -137,7 +140,8 @@ class DrillRunner:
             return f"{leader.name} is no longer the leader"
         if status.health == "healthy" and current_status.health != "healthy":
             return f"{leader.name} is no longer healthy"
-        return next((f"{name} has restarted" for name, pid in self._pids().items() if pid != pids.get(name)), None)
+        current_pids = self._chain.target.endpoints().pids()
+        return next((f"{name} has restarted" for name in pids if current_pids.get(name) != pids[name]), None)
 
     async def _create_fault(self, create: Callable[[FaultContext], Fault], leader: Group) -> Fault:
         target = self._chain.target

@@ -69,12 +69,18 @@ def expected_causes(drill: str) -> Causes | None:
 
 
 async def read_failovers(
-    target: DrillTarget, history: Sequence[HistoryEvent], run: int, *, skipped_transfer: bool = False
+    target: DrillTarget,
+    history: Sequence[HistoryEvent],
+    run: int,
+    earlier: Sequence[Failover],
+    *,
+    skipped_transfer: bool = False,
 ) -> list[FailoverTraced]:
     """Return the failovers that the conductors have traced since fault `run` began.
 
-    The conductors are asked rather than the trace files, which may be on other hosts or disabled. If the leader changed
-    and none reports a failover in time, the result is one event without a cause.
+    The conductors are asked rather than the trace files, which may be on other hosts or disabled. Each keeps only its
+    last summary, until it restarts, so those that were read `earlier` count too. If the leader changed and none reports
+    a failover in time, the result is one event without a cause.
     """
     leaders = {each.after: each for each in history if isinstance(each, LeaderObserved) and each.run == run}
     if len(leaders) < 2:
@@ -84,11 +90,8 @@ async def read_failovers(
     while True:
         statuses = [each for each in await asyncio.gather(*map(target.conductor_status, target.groups())) if each]
         summaries = [status.last_failover for status in statuses if not status.is_external]
-        found = [
-            to_traced_event(run, each, skipped_transfer)
-            for each in summaries
-            if each is not None and _is_after(each, before)
-        ]
+        distinct = {(each.epoch, each.to): each for each in (*earlier, *summaries) if each is not None}
+        found = [to_traced_event(run, each, skipped_transfer) for each in distinct.values() if _is_after(each, before)]
         is_external = bool(statuses) and not summaries  # op-conductor records no traces
         if found or is_external or leaders[True].group == before.group:
             return sorted(found, key=lambda each: each.epoch)

@@ -36,6 +36,7 @@ class NotedSpans(list):
 class ScriptedCluster(DrillTarget):
     """A cluster that streams one flashblock per block, each with one transaction of the load, unless it is silent."""
 
+    epoch = 1
     silent_until = 0.0
     accepts_load = True
     observers_failure = ""
@@ -46,7 +47,7 @@ class ScriptedCluster(DrillTarget):
         return NotedSpans()
 
     async def active_leader(self):
-        return self.groups()[0], Status(epoch=1)
+        return self.groups()[0], Status(epoch=self.epoch)
 
     async def is_in_sync(self, group):
         return True
@@ -68,9 +69,8 @@ class ScriptedCluster(DrillTarget):
             await asyncio.sleep(TICK_S)
             while time.time() < self.silent_until:  # noqa: ASYNC110 – the test may extend the silence
                 await asyncio.sleep(TICK_S)
-            record(
-                FlashblockSeen(time.time(), "proxy", n, 0, f"id{n}", f"h{n - 1}", f"h{n}", (f"t{n}",), 1, deposits=0)
-            )
+            block = f"id{n}", f"h{n - 1}", f"h{n}", (f"t{n}",)
+            record(FlashblockSeen(time.time(), "proxy", n, 0, *block, self.epoch, deposits=0))
 
     async def load(self, endpoints, tps, record):
         self.load_is_running = True

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from flashblocks.actors.cluster.status import Status
+from flashblocks.actors.cluster.status import Failover, Status
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.hosts import signalling
 from flashblocks.actors.local import ray_access
@@ -29,6 +29,7 @@ from flashblocks.chaos.faults.operator_actions import post_best_effort
 from flashblocks.chaos.faults.process import KILL, Fault, SignalFault, select_victims
 from flashblocks.chaos.history import (
     DrillAborted,
+    FailoverTraced,
     FaultInjected,
     FaultLifted,
     ObservationEnded,
@@ -482,6 +483,33 @@ def test_built_in_drill_kills_the_new_process_of_a_victim_that_restarted_after_i
     DrillRunner(chain, Drill(name="kill", title="", row="", fault=create), DrillOptions(count=1), lines.append).run()
     assert (second.wait(), first.poll()) == (-signal.SIGKILL, None)
     assert lines[0].strip() == "sequencer-1/builder has restarted; preparing again"
+
+
+@pytest.mark.parametrize(("cause", "violations"), [("leader lost", 0), ("transfer", 1)])
+def test_built_in_drill_checks_a_failover_whose_summary_a_later_one_has_replaced(chain, cause, violations):
+    target, asked = chain.target, set()
+
+    async def conductor_status(group):
+        asked.add(target.epoch)
+        summary = {"cause": {2: cause}.get(target.epoch, "unhealthy"), "failed_component": "conductor", "reason": ""}
+        failover = Failover(epoch=target.epoch, to=group.name, took_ms=0.0, steps_ms={}, trace_id="", **summary)
+        return Status(component="conductor", last_failover=failover) if group.name == "sequencer-0" else None
+
+    class Kill(NotedFault):
+        async def inject(self):
+            target.epoch = 2
+
+        async def recovered(self, run):
+            await until(lambda: 2 in asked, "the conductor was asked")
+            target.epoch = 3
+            return await super().recovered(run)
+
+    target.conductor_status = conductor_status
+    kill = Drill(name="kill-conductor", title="", row="", fault=lambda context: Kill(hold_s=0))
+    running = DrillRunner(chain, kill, DrillOptions(count=1), lambda text: None)
+    running.run()
+    assert [each.epoch for each in running.report.history if isinstance(each, FailoverTraced)] == [2, 3]
+    assert sum(text.startswith("wrong trace") for text in running.report.result.violations) == violations
 
 
 def test_built_in_drill_gives_up_if_leadership_moves_during_every_setup(chain):

@@ -86,7 +86,9 @@ async def test_failover_during_a_users_code_is_recorded_beside_a_hung_conductor(
         return await asyncio.Future() if group.name == "hung" else answers[group.name].pop(0)
 
     groups = [SimpleNamespace(name=name) for name in ("hung", *answers)]
-    recorder = Recorder(SimpleNamespace(groups=lambda: groups, conductor_status=conductor_status), header=None)
+    recorder = Recorder(
+        SimpleNamespace(groups=lambda: groups, conductor_status=conductor_status), drill_started(count=0)
+    )
     recorder.history.append(seen(1.0, 1, 0, "frames", 3))
     recorder._background.append(asyncio.create_task(recorder._record_failovers()))
     await asyncio.sleep(0)
