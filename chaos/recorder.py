@@ -338,10 +338,10 @@ class Recorder:
                 return
             if status.owner != group.name:  # a leader republishes in its epoch before its own first flashblock
                 return
-            if run and status.publishing and status.epoch in epochs and status.index is not None:
+            if status.publishing and status.epoch in epochs and status.index is not None:
                 positions.add((status.number, status.index))
             if len(positions) > 1:  # it has committed a flashblock
-                if not any(isinstance(each, RewindAnnounced) and each.epoch in epochs for each in self.history):
+                if run and not any(isinstance(each, RewindAnnounced) and each.epoch in epochs for each in self.history):
                     self.record(untraced_failover(run))
                 return
             await asyncio.sleep(10 * POLL_S)

@@ -140,8 +140,8 @@ class DrillRunner:
             return f"{leader.name} is no longer the leader"
         if status.health == "healthy" and current_status.health != "healthy":
             return f"{leader.name} is no longer healthy"
-        current_pids = self._chain.target.endpoints().pids()
-        return next((f"{name} has restarted" for name in pids if current_pids.get(name) != pids[name]), None)
+        changed = pids.items() ^ self._chain.target.endpoints().pids().items()
+        return f"{min(changed)[0]} has restarted" if changed else None
 
     async def _create_fault(self, create: Callable[[FaultContext], Fault], leader: Group) -> Fault:
         target = self._chain.target

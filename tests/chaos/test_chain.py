@@ -468,16 +468,20 @@ def test_built_in_drill_waits_once_for_a_stake_after_the_setup(chain):
     assert waits == [[True]]
 
 
-def test_built_in_drill_kills_the_new_process_of_a_victim_that_restarted_after_it_was_chosen(chain, processes):
+@pytest.mark.parametrize("was_down", [False, True])
+def test_built_in_drill_kills_the_new_process_of_a_victim_that_has_restarted(chain, processes, was_down):
     first, second = processes["sequencer-1/builder"], processes["sequencer-2/builder"]
     path, lines = chain.target.endpoints_path, []
+    before, after = (path.read_text().replace(f'"pid": {first.pid}', f'"pid": {pid}') for pid in (0, second.pid))
+    if was_down:
+        path.write_text(before)
 
     class Kill(SignalFault):
         recovered = Fault.recovered  # nothing restarts these processes
 
     def create(context):
         fault = Kill(context.target, KILL, select_victims(context.followers[:1], ["builder"]))
-        path.write_text(path.read_text().replace(f'"pid": {first.pid}', f'"pid": {second.pid}'))
+        path.write_text(after)
         return fault
 
     DrillRunner(chain, Drill(name="kill", title="", row="", fault=create), DrillOptions(count=1), lines.append).run()

@@ -6,11 +6,12 @@ import random
 import time
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
 
-from flashblocks.actors.cluster.status import Failover
+from flashblocks.actors.cluster.status import Failover, Status
 from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.chaos.checking.checker import CHANGED_RESULT, check
 from flashblocks.chaos.checking.failover_causes import measured_failovers
@@ -78,7 +79,7 @@ async def test_failover_during_a_users_code_is_recorded_beside_a_hung_conductor(
     def status(epoch):
         cause = {"cause": "leader lost", "failed_component": "conductor", "reason": "no heartbeat"}
         failover = Failover(epoch=epoch, to="new", took_ms=100.0 * epoch, steps_ms={}, trace_id="", **cause)
-        return SimpleNamespace(owner="new", last_failover=failover)
+        return Status(owner="new", last_failover=failover)
 
     answers = {"follower": [status(2)], "new": [status(1), status(4)]}
 
@@ -96,6 +97,14 @@ async def test_failover_during_a_users_code_is_recorded_beside_a_hung_conductor(
     await until(lambda: not any(answers.values()), "the conductors were asked")
     await recorder.stop()
     assert [each.took_ms for each in measured_failovers(recorder.history)] == [400.0]
+
+
+async def test_leader_without_a_summary_is_asked_only_until_it_has_committed():
+    answers = [Status(owner="new", publishing=True, epoch=2, number=1, index=index) for index in range(3)]
+    recorder = Recorder(SimpleNamespace(conductor_status=AsyncMock(side_effect=answers)), drill_started())
+    await recorder._record_failover(SimpleNamespace(name="new"), range(2, 3))
+    assert recorder._target.conductor_status.await_count == 2
+    assert recorder.history == [recorder.header]
 
 
 @pytest.mark.parametrize(
