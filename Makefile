@@ -34,7 +34,7 @@ test: tools  ## format, lint, types, import contracts; unit and component tests,
 test-extended: tools  ## the other tests of every commit: one for each promise (as root)
 	@$(RUN_TIER) extended $(SUITE)
 
-gate: tools  ## check the last commit for a release, with fixed seeds (as root; under three hours); resumes
+gate: tools  ## check the last commit for a release, with fixed seeds (as root; hours); resumes
 	@test "$$(id -u)" = 0 || { echo "the gate needs root: sudo make gate"; exit 1; }
 	@$(BIN)/python -m tests.tiers.gate $(SUITE)
 
