@@ -20,6 +20,7 @@ LAST_FAILOVERS = {
     "data-2ffb8c7.tar.xz": "90bad755f0f3b0a136f962fc3f995681",
     "data-e54c30c.tar.xz": "563d109792801efbf77a9f6c166f9318",
     "data-6b8ede5.tar.xz": "6766383d375ed7496f5129c41915fc93",
+    "data-999c616.tar.xz": "e274b13ad19eb91ad2271f80c5bf2f03",
 }
 """The trace ids of the clusters whose leader was killed."""
 
