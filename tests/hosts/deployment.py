@@ -86,8 +86,6 @@ class Deployment:
                 file.write(f"[ ! -f {TLS_VARIABLES_FILE} ] || . {TLS_VARIABLES_FILE}\n")
         self.took_s: dict[str, float] = {}
         self.capture: Capture | None = None
-        self.status_sees_ray = True
-        """False if the head has TLS and release 0.7.0, whose `status` then says that Ray is not responding."""
         self.edge = EDGE
         """The name of the controller's host. One test replaces it."""
 

@@ -54,10 +54,7 @@ def wait_until_whole(deployment: Deployment) -> dict:
 
     def read() -> dict | None:
         code, status = read_status(deployment.machines[HEAD])
-        if deployment.status_sees_ray:
-            is_ray_lost = any("Ray cannot restart" in each for each in status.get("warnings", ()))
-        else:
-            is_ray_lost = deployment.machines[HEAD].run_in_shell("ray", "status", check=False).returncode != 0
+        is_ray_lost = any("Ray cannot restart" in each for each in status.get("warnings", ()))
         return status if code == 0 and all(host["alive"] for host in status["hosts"]) and not is_ray_lost else None
 
     deadline = time.monotonic() + RECOVERY_S_MAX

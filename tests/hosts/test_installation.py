@@ -211,9 +211,6 @@ def test_upgrade_with_a_stop_goes_back_to_a_release_and_forward_again(site: Depl
     ):
         sealed = eth.get_block("latest")
         site.run_as_operator("ray", "exec", "cluster.yaml", "flashblocks down --stop-ray")
-        if tree == released:  # as the runbook says
-            for host in (HEAD, *site.workers):
-                site.machines[host].run("rm", "-r", f"{HOME}/.flashblocks/tls")
         site.copy_sources(tree=tree)
         steps.update_hosts(site, name, 1)
         site.up("--wait", "300", "--groups", "1")

@@ -137,7 +137,6 @@ def test_way_back_from_a_cluster_that_this_tree_has_started(tmp_path: Path) -> N
         head = machines[HEAD]
         shutil.copy(program, head.file(JAEGER_PROGRAM))
         site.up("--groups", "3", "--jaeger", JAEGER_PROGRAM)
-        site.status_sees_ray = False
 
         with closing(Chain(NAME, site.endpoints, site.target())) as chain, chain.checked(TPS) as report:
             site.copy_sources(tree=released, launcher=released / "cluster.yaml")

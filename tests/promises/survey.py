@@ -121,10 +121,12 @@ def python_names() -> dict[str, list[str]]:
         "Preconfirmation.receipt": flashblock.FlashblockReceipt,
         "Account": api.Account,
         "Chain": api.Chain("", endpoints),
-        **{f"api.{each.__name__}": each for each in (api.Group, api.ActiveFault, api.Report)},
+        "api.Host": api.Host("", ()),
+        **{f"api.{each.__name__}": each for each in (api.Group, api.ActiveFault, api.Report, api.Schedule)},
     }
     methods = {name: each for name, each in vars(api.Chain).items() if inspect.isfunction(each) and name[0] != "_"}
-    functions = {"api.connect": api.connect, "api.drill": api.drill} | {f"Chain.{k}": v for k, v in methods.items()}
+    functions = {"api.connect": api.connect, "api.drill": api.drill, "Schedule.random": api.Schedule.random}
+    functions |= {f"Chain.{name}": each for name, each in methods.items()}
     return {
         "api": api.__all__,
         **{name: _keywords(each) for name, each in functions.items()},

@@ -24,6 +24,7 @@ RELEASES = {
     "0.5.0": "2ffb8c7a",  # aeaa217f counts as released too, and has the same code
     "0.6.0": "e54c30c3",  # ff2f0b87 counts as released too, and has the same code
     "0.7.0": "6b8ede54",
+    "0.8.0": "999c6165",
 }
 """The commit of each release. The data of all must open; only the last one runs together with this code."""
 PREVIOUS_RELEASE = list(RELEASES)[-1]

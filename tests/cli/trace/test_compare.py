@@ -17,6 +17,7 @@ from flashblocks.tracing.hops import STAGES, hop_name
 from flashblocks.tracing.reader import Span, spans_to_otlp
 from flashblocks.tracing.summary import summarize
 from flashblocks.tracing.window import Window
+from tests.promises.survey import missing_keys
 from tests.tracing.tracer_harness import write_failover
 
 START = 1_700_000_000
@@ -82,6 +83,7 @@ def test_ten_milliseconds_in_one_hop_fail_the_comparison_and_show_in_the_example
     status, found = trace("compare", "--json", before, after)
     assert (status, found["verdict"], found["worse"]) == (1, "worse", ["commit"])
     assert (found["before"]["releases"], found["after"]["releases"]) == (["1.0"], ["1.1"])
+    assert not missing_keys("trace compare", found)
     assert example_commit_ms(trace, found["before"]) + 8 < example_commit_ms(trace, found["after"])
 
     status, shown = trace("compare", before, after)

@@ -15,6 +15,7 @@ from flashblocks.cli.main import main
 from flashblocks.cli.trace.source import HostFiles, TraceFiles
 from flashblocks.cli.trace.timeline import show_timeline
 from flashblocks.tracing.events import Event, Kind
+from tests.promises.survey import missing_keys
 from tests.tracing.tracer_harness import write_events, write_failover, write_fault
 
 AT = 1_700_056_980  # 2023-11-15 14:03 UTC
@@ -46,6 +47,10 @@ def trace(tmp_path, capsys):
 
 def kinds(printed):
     return [each["kind"] for each in json.loads(printed)["events"]]
+
+
+def test_released_json_keys_are_printed(trace):
+    assert not missing_keys("trace events", json.loads(trace("events", "--json")))
 
 
 def test_options_may_stand_between_the_arguments(trace):
