@@ -150,7 +150,10 @@ def _is_starting(run: RunDirectory) -> bool:
 
 
 def load_endpoints(run: RunDirectory, disk: DiskGuard | None = None) -> Endpoints:
-    """Return the cluster's ``endpoints.json``. Raise `CommandError` if the cluster is still starting."""
+    """Return the cluster's ``endpoints.json``. Raise `CommandError` if the cluster is still starting.
+
+    On multiple hosts this blocks, and runs an event loop of its own, so call it before starting one.
+    """
     found = _fetch_from_controller(run, disk) or read_endpoints(run.endpoints)
     if found is None:
         raise CommandError(f"the cluster {run.name!r} is still starting; try again in a moment")

@@ -11,6 +11,8 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from flashblocks.actors.cluster.endpoints import Endpoints
+from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.cli.discovery import (
     add_jwt_secret_option,
     add_name_option,
@@ -71,7 +73,11 @@ def run(options: argparse.Namespace) -> int:
 
     if not options.seconds >= 0:
         raise CommandError(f"--seconds {options.seconds:g}: must be 0 or more", 2)
-    stories = _load_stories(options.kept) if options.kept else asyncio.run(_fetch_stories(options))
+    if options.kept:
+        stories = _load_stories(options.kept)
+    else:
+        directory = find_cluster(options.name)
+        stories = asyncio.run(_fetch_stories(options, directory, load_endpoints(directory)))
     if options.save is not None:
         _save_stories(options.save, stories)
     moments_by_node = {}
@@ -104,12 +110,10 @@ def _in_words(class_name: re.Match[str]) -> str:
     return " ".join(words).lower()
 
 
-async def _fetch_stories(options: argparse.Namespace) -> Stories:
+async def _fetch_stories(options: argparse.Namespace, directory: RunDirectory, cluster: Endpoints) -> Stories:
     from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
     from flashblocks.wire.jwt import derive_stream_secret
 
-    directory = find_cluster(options.name)
-    cluster = load_endpoints(directory)
     secret = read_cluster_secret(directory, cluster, options.jwt_secret)
     await wait_for_last_failover(directory)
 
