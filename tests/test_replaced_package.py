@@ -1,7 +1,8 @@
-"""Between `ray up` and `rollout`, the previous release's processes import what they have deferred from this tree.
+"""Between `ray up` and `rollout`, the running processes import what they have deferred from this tree.
 
 A module that is imported late must therefore not need a new name from one that is loaded at the start. If a test fails,
-move that name into a new module.
+move that name into a new module. This release needs a stop, so the running one is another build of this tree. After a
+release that this tree can replace, `release` must check that one out.
 """
 
 import os
@@ -11,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from flashblocks.wire.protocol import PROTOCOL
 from tests.support import replaced_package
-from tests.support.installations import PREVIOUS_RELEASE, check_out_release
+from tests.support.installations import create_installation, site_packages
 
 ROOT = Path(__file__).parents[1]
 COMPONENT = "flashblocks.actors.cluster.ray_actor"
@@ -40,13 +42,12 @@ def failed_imports(old: Path, new: Path, modules: list[str]) -> list[str]:
 
 @pytest.fixture(scope="module")
 def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    packages = ("flashblocks", "actors", "chaos", "cli", "raft", "tracing")
-    return check_out_release(PREVIOUS_RELEASE, tmp_path_factory.mktemp("release"), *packages)
+    return site_packages(create_installation(tmp_path_factory.mktemp("release"), "0.0.1", PROTOCOL))
 
 
 @pytest.mark.release
 @pytest.mark.parametrize("process", PROCESSES)
-def test_process_of_the_previous_release_finishes_its_imports_from_this_tree(process: str, release: Path) -> None:
+def test_running_process_finishes_its_imports_from_this_tree(process: str, release: Path) -> None:
     assert failed_imports(release, ROOT, PROCESSES[process]) == []
 
 

@@ -19,12 +19,12 @@ from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
 from flashblocks.actors.component.registry import COMPONENTS
 from flashblocks.actors.component.version import VERSION, Version
+from flashblocks.wire.protocol import STOP_STEPS
 
 MODULE = "flashblocks.actors.operations.installation"
 CONTROLLER = "flashblocks.actors.hosts.controller:Controller"
 INSPECT_S_MAX = 120.0
 NICENESS = 10  # the chain runs on the same host
-NEEDS_STOP = "stop the cluster with `flashblocks down`, then start it from that installation"
 
 
 class Installation(msgspec.Struct, frozen=True):
@@ -60,7 +60,7 @@ def inspect_installation(_: HostPaths, python: str) -> object:
     own = own_installation()
     for name, theirs, ours in (("Python", found.python, own.python), ("Ray", found.ray, own.ray)):
         if theirs != ours:
-            raise ClusterError(f"{python} has {name} {theirs}, but the cluster runs {ours}; to change it, {NEEDS_STOP}")
+            raise ClusterError(f"{python} has {name} {theirs}, but the cluster runs {ours}; to change it, {STOP_STEPS}")
     return msgspec.to_builtins(found.version)
 
 

@@ -6,7 +6,6 @@ and can be run again after an interruption.
 
 import asyncio
 import os
-import re
 import sys
 import time
 from collections.abc import Collection, Mapping, Sequence
@@ -21,7 +20,7 @@ from flashblocks.actors.cluster.endpoints import Group
 from flashblocks.actors.cluster.inventory import ComponentProcess, Inventory
 from flashblocks.actors.cluster.size import ClusterSize
 from flashblocks.actors.cluster.status import NO_STATUS, Status
-from flashblocks.actors.component.version import Version
+from flashblocks.actors.component.version import VERSION, Version
 from flashblocks.actors.operations.cluster import ManagedCluster
 from flashblocks.actors.operations.health import (
     IN_SYNC_S_MAX,
@@ -37,16 +36,14 @@ from flashblocks.actors.operations.host_setup import (
     read_head_setup,
     wait_for_hosts,
 )
-from flashblocks.actors.operations.installation import INSPECT_S_MAX, NEEDS_STOP
-from flashblocks.wire.protocol import IncompatibleProtocol, negotiate
+from flashblocks.actors.operations.installation import INSPECT_S_MAX
+from flashblocks.wire.protocol import STOP_STEPS, IncompatibleProtocol, negotiate
 
 STEADY_S = 1.0  # also lets proxies and ingresses reconnect to a restarted group
 LEADER_S_MAX = 30.0
 RESTART_S_MAX = 60.0
 AGENTS_S_MAX = 360.0
 TRANSFER_TRIES_MAX = 3
-OLDEST_RELEASE = "0.7.0"
-"""The oldest release whose processes can run in one cluster with those of this one."""
 EDGE_ORDER = ("websocket-proxy", "ingress", "rpc-node", "page")
 """Each comes after those that it connects to. The simulated L1, the batcher and Jaeger are not restarted."""
 
@@ -71,7 +68,7 @@ class Rollout:
         """Restart everything and return a summary. Raises ClusterError at the first step that is unsafe or fails."""
         now = asyncio.get_running_loop().time
         started_at = now()
-        await self._check_running_releases()
+        await self._check_protocols({"this command": VERSION})
         await self.check_size()
         inventory = await self.inventory()
         known = (inventory.python, *(each.python for each in inventory.components))
@@ -126,14 +123,6 @@ class Rollout:
 
     # Before the first restart
 
-    async def _check_running_releases(self) -> None:
-        for name, status in (await self._statuses()).items():
-            if (running := (status or NO_STATUS).version) and _is_too_old(running):
-                raise ClusterError(
-                    f"{name} runs release {running.release}, so nothing was restarted; first upgrade to "
-                    f"{OLDEST_RELEASE} with the rollout of that release, or run `flashblocks down` and `flashblocks up`"
-                )
-
     async def check_size(self) -> None:
         """Refuse after an interrupted `scale`: a group that is not a Raft member never becomes healthy."""
         size = msgspec.convert(await self._cluster.ask_manager("size"), ClusterSize)
@@ -172,7 +161,7 @@ class Rollout:
         for python in sorted(pythons):
             self._cluster.progress(f"checking {python}")
             await self._inspect(python, sorted(host for host, each in wanted if each == python))
-        self._check_protocols(await self._statuses())
+        await self._check_protocols(self._versions)
         for kind, processes in self._cluster.endpoints().edge().items():
             if len(processes) == 1 and processes[0].name in edge:
                 self._cluster.progress(f"there is only one {kind}: its clients will reconnect when it restarts")
@@ -216,26 +205,23 @@ class Rollout:
         if len({(each.release, each.protocol) for each in versions}) > 1:
             found = ", ".join(f"{version} on {host}" for host, version in zip(hosts, versions, strict=True))
             raise ClusterError(f"{python} differs between the hosts: {found}; install the same release on all")
-        if _is_too_old(versions[0]):
-            raise ClusterError(
-                f"{python} has release {versions[0].release}; go back to {OLDEST_RELEASE} first, or {NEEDS_STOP}"
-            )
         builds = {each.build for each in versions}
         if len(builds - {""}) > 1:
             found = ", ".join(f"{each.build} on {host}" for host, each in zip(hosts, versions, strict=True))
             self._cluster.progress(f"{python} has different builds of one release: {found}")
         self._versions[python] = msgspec.structs.replace(versions[0], build=builds.pop() if len(builds) == 1 else "")
 
-    def _check_protocols(self, statuses: dict[str, Status | None]) -> None:
-        for name, status in statuses.items():
+    async def _check_protocols(self, versions: Mapping[str, Version]) -> None:
+        """Refuse unless each of *versions*, by installation, has a protocol version in common with every component."""
+        for name, status in (await self._statuses()).items():
             running = (status or NO_STATUS).version
-            for python, version in self._versions.items():
+            for installation, version in versions.items():
                 try:
-                    negotiate(version.protocol, python, (running or version).protocol)
+                    negotiate(version.protocol, installation, (running or version).protocol)
                 except IncompatibleProtocol:
                     raise ClusterError(
-                        f"{python} has version {version}, which is incompatible with {running} of {name}; "
-                        f"upgrade one release at a time, or {NEEDS_STOP}"
+                        f"{installation} has version {version}, which is incompatible with {running} of {name}, so "
+                        f"nothing was restarted; {STOP_STEPS}"
                     ) from None
 
     # Order
@@ -382,13 +368,6 @@ class Rollout:
         """Return the status of each component, or of those of the instance *only*, by actor name."""
         components = self._cluster.endpoints().components()
         return await self._cluster.statuses([each for each in components if only in ("", each.instance)])
-
-
-def _is_too_old(version: Version) -> bool:
-    """Return whether *version* is known to precede `OLDEST_RELEASE`, as that release's development versions do."""
-    numbers = [int(each) for each in re.findall(r"\d+", version.release)[:3]]  # none in a checkout without a version
-    oldest = [int(each) for each in OLDEST_RELEASE.split(".")]
-    return [] < numbers < oldest or (numbers == oldest and ".dev" in version.release)
 
 
 def _is_same_installation(first: str, second: str) -> bool:

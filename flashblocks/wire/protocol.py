@@ -3,6 +3,8 @@
 A release that changes either raises `PROTOCOL.highest` and keeps speaking the previous version, so that adjacent
 releases can run in one cluster. It may use what is new only where the negotiated version allows it. A field
 with a default may be appended to a frame or to a flashblock's body without that, because receivers ignore it.
+
+A release that needs a stop has no version in common with the previous one. cluster-setup.sh reads `PROTOCOL` too.
 """
 
 import re
@@ -23,8 +25,13 @@ class VersionRange(msgspec.Struct, frozen=True, array_like=True):
         return str(self.lowest) if self.lowest == self.highest else f"{self.lowest} to {self.highest}"
 
 
-PROTOCOL = VersionRange(3, 3)
+PROTOCOL = VersionRange(4, 4)
 """The versions that this release speaks."""
+STOP_STEPS = (
+    "stop the whole cluster, and start it from one release: run `flashblocks down` (on hosts: `flashblocks down "
+    "--stop-ray`, then `ray up`), then `flashblocks up` with the same options. Only a chain with a --data-dir is kept; "
+    "see docs/runbooks/upgrade-release.md"
+)
 
 
 class IncompatibleProtocol(WireError):
@@ -32,8 +39,7 @@ class IncompatibleProtocol(WireError):
 
     def __init__(self, peer: VersionRange, peer_name: str, own: VersionRange) -> None:
         super().__init__(
-            f"{peer_name} speaks protocol version {peer}, but this process speaks version {own}; "
-            "upgrade one release at a time, or stop the cluster to upgrade it"
+            f"{peer_name} speaks protocol version {peer}, but this process speaks version {own}; {STOP_STEPS}"
         )
 
 

@@ -263,7 +263,7 @@ HEADERS: tuple[bytes, ...] = (
     *(b"Content-Encoding: gzip", b"Content-Encoding: br", b"Content-Encoding: deflate", b"Content-Type: \xff"),
     *(b"Content-Type: application/json; charset=nonsense", b"Expect: 100-continue", b"Expect: x", b"Cookie: a=\xff;;="),
     *(b"Upgrade: websocket", b"Sec-WebSocket-Key: x\r\nSec-WebSocket-Key: y", b"Sec-WebSocket-Version: 99"),
-    *(b"Sec-WebSocket-Protocol: \xff", b"Sec-WebSocket-Protocol: flashblocks.frame.v3\r\nSec-WebSocket-Protocol: a"),
+    *(b"Sec-WebSocket-Protocol: \xff", b"Sec-WebSocket-Protocol: flashblocks.frame.v4\r\nSec-WebSocket-Protocol: a"),
     *(b"Sec-WebSocket-Extensions: permessage-deflate; client_max_window_bits=99", b"Sec-WebSocket-Extensions: ;;=,"),
     *(
         b": empty",

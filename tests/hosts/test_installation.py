@@ -211,7 +211,7 @@ def test_upgrade_with_a_stop_goes_back_to_a_release_and_forward_again(site: Depl
     ):
         sealed = eth.get_block("latest")
         site.run_as_operator("ray", "exec", "cluster.yaml", "flashblocks down --stop-ray")
-        site.copy_sources(tree=tree)
+        site.copy_sources(tree=tree, launcher=tree / "cluster.yaml")
         steps.update_hosts(site, name, 1)
         site.up("--wait", "300", "--groups", "1")
         statuses = make_snapshot(steps.wait_until_whole(site)).statuses.values()

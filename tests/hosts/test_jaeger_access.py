@@ -9,18 +9,14 @@ from pathlib import Path
 
 import pytest
 
-import flashblocks
 from flashblocks.actors.cluster.jaeger import JAEGER, OTLP_PORT, STANDARD_JAEGER, JaegerError, find_jaeger
 from tests.hosts.deployment import EDGE, HEAD, OPERATOR, SEQUENCERS, SPARE
 from tests.hosts.machines import Machines
-from tests.support.installations import create_released_installation, site_packages
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(1200)]
 
 SEQUENCER, SECOND_SEQUENCER = SEQUENCERS[:2]
-RELEASE_WITHOUT_RELAY = "0.7.0"
-EARLIER_PYTHON = "/root/earlier/bin/python"
 PROGRAM = "/root/own-jaeger"
 TOKEN = "/root/.ray/auth_token"
 WAIT_S_MAX = 180.0
@@ -30,14 +26,13 @@ START_HEAD = ("ray", "start", "--restart", "--head", "--gcs-storage", "rocksdb:/
 
 
 class Site:
-    """Hosts on which Ray runs from *python*, without Ray's launcher."""
+    """Hosts on which Ray runs, without Ray's launcher."""
 
-    def __init__(self, machines: Machines, python: str) -> None:
+    def __init__(self, machines: Machines) -> None:
         self.machines = machines
-        self._python = python
 
     def run(self, name: str, *words: str) -> str:
-        return self.machines[name].run(self._python, "-m", "flashblocks.cli.main", *words, **PROXY).stdout
+        return self.machines[name].run(sys.executable, "-m", "flashblocks.cli.main", *words, **PROXY).stdout
 
     def join(self, name: str, *roles: str) -> None:
         (token := self.machines[name].file(TOKEN)).parent.mkdir(exist_ok=True)
@@ -72,19 +67,14 @@ class Site:
 
 
 @contextmanager
-def with_ray_head(workers: Sequence[str], python: str = sys.executable) -> Iterator[Site]:
+def with_ray_head(workers: Sequence[str]) -> Iterator[Site]:
     try:
         program, _ = find_jaeger(JAEGER)
     except JaegerError:
         pytest.skip(f"no {JAEGER} on the PATH")
     with Machines((OPERATOR, HEAD, *workers)) as machines:
         shutil.copy(program, machines[HEAD].file(PROGRAM))
-        for name in (HEAD, *workers) if python == EARLIER_PYTHON else ():
-            create_released_installation(RELEASE_WITHOUT_RELAY, machines[name].file(python).parents[1])
-            ray = machines[name].file(python).with_name("ray")
-            ray.write_text(f"#!{python}\nfrom ray.scripts.scripts import main\nmain()\n")
-            ray.chmod(0o755)
-        site = Site(machines, python)
+        site = Site(machines)
         site.run(HEAD, "ray", "token")
         site.run(HEAD, *START_HEAD)
         yield site
@@ -110,21 +100,3 @@ def test_access_follows_scale_and_replace_host() -> None:
         site.run(HEAD, *START_HEAD)
         site.wait_for_writers(SEQUENCER, SPARE)
         site.wait_for_spans()
-
-
-@pytest.mark.parametrize("replaces_installation", [False, True], ids=["--python", "ray up"])
-def test_rollout_closes_the_running_jaeger_of_an_earlier_release(replaces_installation: bool) -> None:
-    with with_ray_head((SEQUENCER,), EARLIER_PYTHON) as site:
-        site.join(SEQUENCER, "sequencer", "edge")
-        site.up(groups=3)
-        site.wait_for_writers(SEQUENCER, OPERATOR)
-        if replaces_installation:
-            for name in (HEAD, SEQUENCER):
-                package = site_packages(site.machines[name].file(EARLIER_PYTHON)) / "flashblocks"
-                shutil.copytree(Path(flashblocks.__file__).parent, package, dirs_exist_ok=True)
-            site.run(HEAD, *START_HEAD)
-            site.wait_for_spans()
-        site.run(HEAD, "rollout", "--python", sys.executable)
-        site.wait_for_writers(SEQUENCER)
-        site.wait_for_spans()
-        assert site.jaeger_addresses() == {"127.0.0.1"}

@@ -1,4 +1,4 @@
-"""The runbooks' upgrade with `ray up` and `rollout`, its way back, and the stop of everything."""
+"""The runbooks' upgrade with `ray up` and `rollout`, its way back, the upgrade with a stop, and the stop itself."""
 
 import re
 import shutil
@@ -14,13 +14,14 @@ from web3 import HTTPProvider, Web3
 from flashblocks.actors.cluster.jaeger import JAEGER, STANDARD_JAEGER, JaegerError, find_jaeger
 from flashblocks.actors.component.version import Version
 from flashblocks.chaos.chain import Chain
+from flashblocks.wire.protocol import PROTOCOL
 from tests.clients.first_transaction import first_transactions
 from tests.hosts import operator_steps as steps
 from tests.hosts.deployment import EDGE, HEAD, NAME, OPERATOR, SEQUENCERS, SOURCES, Deployment, download_packages
 from tests.hosts.machine import HOME, VENV, Machine
 from tests.hosts.machines import Machines
 from tests.support.endpoints import make_snapshot
-from tests.support.installations import PREVIOUS_RELEASE, check_out_release
+from tests.support.installations import check_out_release
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(1800)]
@@ -97,54 +98,92 @@ def roll_out(site: Deployment, name: str) -> None:
     assert first_transactions(site.endpoints["rpc"]["http"], count=3, key=site.keys[0])["transfers"] == 3
 
 
-def test_previous_release_is_upgraded_under_load_and_the_way_back(tmp_path: Path) -> None:
-    released = check_out_release(PREVIOUS_RELEASE, tmp_path)
-    download_packages(released)
-    with Machines((OPERATOR, HEAD, SEQUENCER, EDGE)) as machines:
-        site = Deployment(machines, [SEQUENCER], installs=True)
-        site.copy_sources(tree=released, launcher=released / "cluster.yaml")
-        run(site, "flashblocks ray token && ray up -y cluster.yaml")
-        site.await_nodes()
-        site.up("--groups", "3")
-
-        with closing(Chain(NAME, site.endpoints, site.target())) as chain, chain.checked(TPS) as report:
-            site.copy_sources()
-            roll_out(site, "forward")
-            upgraded = read_version(site)
-            assert upgraded.release != PREVIOUS_RELEASE
-            assert f"build {upgraded.build}" in run(site, "ray exec cluster.yaml 'flashblocks status'")
-            assert "1.0 sequencer" in run(site, "ray exec cluster.yaml 'ray status'")
-            assert "--flashblocks-cluster" in run(site, "ray exec cluster.yaml 'python -m pytest --help'")
-            assert machines[HEAD].file(f"{VENV}/bin/pytest").exists()
-
-            site.copy_sources(tree=released, launcher=released / "cluster.yaml")
-            roll_out(site, "back")
-            assert read_version(site).release == PREVIOUS_RELEASE
-        assert report.result.violations == []
-
-
-def test_way_back_from_a_cluster_that_this_tree_has_started(tmp_path: Path) -> None:
-    """Ray keeps the classes and the arguments with which this tree has created the actors."""
+def test_this_tree_is_upgraded_to_another_build_under_load_and_back() -> None:
     try:
         program, _ = find_jaeger(JAEGER)
     except JaegerError:
         pytest.skip(f"no {JAEGER} on the PATH")
-    released = check_out_release(PREVIOUS_RELEASE, tmp_path)
-    download_packages(released)
     with Machines((OPERATOR, HEAD, SEQUENCER, EDGE)) as machines:
         site = Deployment(machines, [SEQUENCER], installs=True)
         site.ray_up()
         head = machines[HEAD]
         shutil.copy(program, head.file(JAEGER_PROGRAM))
         site.up("--groups", "3", "--jaeger", JAEGER_PROGRAM)
+        builds = [read_version(site).build]
 
         with closing(Chain(NAME, site.endpoints, site.target())) as chain, chain.checked(TPS) as report:
-            site.copy_sources(tree=released, launcher=released / "cluster.yaml")
-            roll_out(site, "back")
-            assert read_version(site).release == PREVIOUS_RELEASE
+            for name in ("forward", "back"):
+                site.copy_sources()
+                roll_out(site, name)
+                builds.append(read_version(site).build)
+                assert f"build {builds[-1]}" in run(site, "ray exec cluster.yaml 'flashblocks status'")
         assert report.result.violations == []
+        assert len(set(builds)) == 3
+        assert "1.0 sequencer" in run(site, "ray exec cluster.yaml 'ray status'")
+        assert "--flashblocks-cluster" in run(site, "ray exec cluster.yaml 'pytest --help'")
         services = ("curl", "-s", f"{STANDARD_JAEGER}/api/services")
         wait_until(lambda: "conductor" in head.run(*services, check=False).stdout, "Jaeger gets spans", wait_s_max=300)
+
+
+def read_installation(host: Machine) -> str:
+    """Return the installed files with the times of their last change, and the pids of Ray's lasting processes."""
+    files = host.run("find", VENV, "-name", "__pycache__", "-prune", "-o", "-type", "f", "-printf", "%p %C@\\n").stdout
+    return files + host.run("pgrep", "-f", "/raylet/raylet |/gcs_server |ray_watchdog", check=False).stdout
+
+
+def test_release_0_8_refuses_ray_up_and_keeps_every_block_through_the_printed_steps(tmp_path: Path) -> None:
+    """The operator keeps that release's cluster.yaml, and the chain is in the directory to which it deploys."""
+    released = check_out_release("fb42c0c0", tmp_path)
+    download_packages(released)
+    options = f"--address auto --name {NAME} --wait 600 --detach --groups 3 --data-dir ~/flashblocks/data"
+    up = f"ray exec cluster.yaml 'flashblocks up {options}'"
+    with Machines((OPERATOR, HEAD, SEQUENCER, EDGE)) as machines:
+        site = Deployment(machines, [SEQUENCER], installs=True)
+        hosts = [machines[name] for name in (HEAD, SEQUENCER, EDGE)]
+
+        def monitor_log() -> str:
+            return machines[HEAD].run("sh", "-c", "cat /tmp/ray/session_latest/logs/monitor*").stdout
+
+        site.copy_sources(tree=released, launcher=released / "cluster.yaml")
+        run(site, "flashblocks ray token && ray up -y cluster.yaml")
+        run(site, up)
+        steps.install_tree(site, "stamped", 1)  # a second `ray up` of that release marks the chain's files as its own
+        genesis = machines[SEQUENCER].file(f"{HOME}/flashblocks/data/genesis.json")
+        wait_until(lambda: genesis.stat().st_mtime == genesis.parent.with_name(".stamp").stat().st_mtime)
+        url = site.endpoints["rpc"]["http"]
+        assert first_transactions(url, count=3, key=site.keys[0])["transfers"] == 3
+        eth = Web3(HTTPProvider(url)).eth
+
+        # The changed command makes the running autoscaler update its workers.
+        site.copy_sources(launcher=released / "cluster.yaml")
+        file = machines[OPERATOR].file(f"{SOURCES}/cluster.yaml")
+        file.write_text(file.read_text().replace("worker_setup_commands: []", "worker_setup_commands: [date]"))
+        before = [read_installation(host) for host in hosts]
+        with steps.no_restarts(site):
+            refusal = run(site, "ray up -y cluster.yaml; test $? = 1")
+            assert "speaks protocol 3 instead of 4" in refusal
+            for name in site.workers:
+                wait_until(lambda name=name: f"Ray is running on {name}," in monitor_log(), name, wait_s_max=300)
+        assert [read_installation(host) for host in hosts] == before
+        blocks = [eth.get_block(number)["hash"] for number in range(eth.block_number + 1)]
+
+        machines[EDGE].kill()
+        machines[EDGE].boot()
+        setup = f"RAY_HEAD_IP={machines.address(HEAD)} bash ~/flashblocks/.cluster-setup.sh"
+        assert "has not installed this release" in machines[EDGE].run("bash", "-c", setup, check=False).stderr
+        stop, on_each_host, ray_up, _ = re.findall(r"(?m)^ +\d\. (?:On each .*: )?(.*?)\s*$", refusal)
+        print(run(site, f"{stop} || true"))  # it fails if it has not reached the rebooted host
+        machines[EDGE].run("bash", "-c", on_each_host)
+        run(site, ray_up)
+        run(site, up)
+        assert read_version(site).protocol == PROTOCOL
+        assert [eth.get_block(number)["hash"] for number in range(len(blocks))] == blocks
+        assert first_transactions(url, count=3, key=site.keys[0])["transfers"] == 3
+
+        steps.install_tree(site, "next", 0)
+        for name in site.workers:
+            assert machines[name].file(f"{HOME}/flashblocks/data/jwt.hex").exists()
+        assert genesis.exists()
 
 
 def is_ray_stopped(host: Machine) -> bool:

@@ -8,7 +8,7 @@ import pytest
 
 from tests.raft.local_cluster import LocalCluster
 from tests.raft.member import Load
-from tests.support.installations import PREVIOUS_RELEASE, check_out_release
+from tests.support.installations import NEXT, create_installation, site_packages
 
 LOAD = Load(body_bytes=10_000, interval_s=0.02, leads=True)
 NO_LOAD = Load(body_bytes=10_000, interval_s=0.02, leads=False)
@@ -117,15 +117,15 @@ async def test_acknowledged_flashblocks_survive_kills_and_hangs(tmp_path):
 
 @pytest.mark.cluster
 @pytest.mark.extended
-@pytest.mark.parametrize("released", [(0, 1), (2,)], ids=["released leader", "released follower"])
-async def test_previous_release_exchanges_entries_and_snapshots_with_this_one(tmp_path, released):
+@pytest.mark.parametrize("upgraded", [(0, 1), (2,)], ids=["upgraded leader", "upgraded follower"])
+async def test_next_release_exchanges_entries_and_snapshots_with_this_one(tmp_path, upgraded):
     """The last member loses its disk. The blocks are large enough for some to be kept only for recovery."""
     load = Load(body_bytes=100_000, interval_s=0.01, leads=True)
     log = {"compaction_entries": 60, "trailing_entries": 10}
     cluster = LocalCluster(tmp_path, 3, leads=False, flashblocks_per_block=1, body_bytes=load.body_bytes, raft=log)
-    source = check_out_release(PREVIOUS_RELEASE, tmp_path / "source")
+    source = site_packages(create_installation(tmp_path / "next", NEXT.release, NEXT.protocol))
     *others, wiped = names = list(cluster.peers)
-    cluster.sources = {names[number]: source for number in released}
+    cluster.sources = {names[number]: source for number in upgraded}
 
     async def commit(flashblocks):
         target = len(cluster.acked) + flashblocks

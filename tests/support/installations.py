@@ -26,7 +26,7 @@ RELEASES = {
     "0.7.0": "6b8ede54",
     "0.8.0": "999c6165",
 }
-"""The commit of each release. The data of all must open; only the last one runs together with this code."""
+"""The commit of each release. The data of all must open. None runs together with this code, which needs a stop."""
 PREVIOUS_RELEASE = list(RELEASES)[-1]
 NEXT = Version("99.0.0", VersionRange(PROTOCOL.highest, PROTOCOL.highest + 1))
 

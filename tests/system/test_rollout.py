@@ -12,21 +12,22 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
+from web3 import HTTPProvider, Web3
 from websockets.sync.client import connect
 
+from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.version import VERSION, Version
 from flashblocks.chaos.chain import Chain
 from flashblocks.chaos.drill_cluster import open_chain
 from flashblocks.client import stream
 from flashblocks.wire.frames import FlashblockFrame, decode_frame
-from flashblocks.wire.protocol import PROTOCOL, VersionRange
+from flashblocks.wire.protocol import PROTOCOL, STOP_STEPS, VersionRange
 from tests.actors.links.websocket.helpers import SUBPROTOCOL
 from tests.promises.survey import missing_keys
 from tests.support.endpoints import make_snapshot
 from tests.support.installations import (
     NEXT,
-    PREVIOUS_RELEASE,
     add_distribution,
     create_installation,
     create_released_installation,
@@ -40,13 +41,14 @@ from tests.system.private_cluster import NAME, run
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 
 DISTANT = VersionRange(PROTOCOL.highest + 1, PROTOCOL.highest + 2)
+EARLIER_BUILD = f"{VERSION.release.partition('+')[0]}+earlier"
 BROKEN_BUILDER = """
 async def start(self):
     raise RuntimeError("a bug")
 Builder.start = start
 """
 RECEIPTS_FIELD = "list(metadata.receipts.items()),\n"
-RELEASED_SUBSCRIBER = """
+SUBSCRIBER = """
 import asyncio, sys
 from flashblocks.client import stream
 async def main():
@@ -116,25 +118,25 @@ def test_upgrade_and_rollback_lose_nothing(chain: Chain, tmp_path: Path) -> None
 
 
 @pytest.mark.extended
-def test_previous_release_is_upgraded_to_one_with_a_new_flashblock_field_and_back(tmp_path: Path) -> None:
-    released = create_released_installation(PREVIOUS_RELEASE, tmp_path / "released")
+def test_this_tree_is_upgraded_to_a_build_with_a_new_flashblock_field_and_back(tmp_path: Path) -> None:
+    earlier = create_installation(tmp_path / "earlier", EARLIER_BUILD, PROTOCOL)
     python = create_installation(tmp_path / "next", NEXT.release, PROTOCOL)
     edit_source(python, "wire/flashblock.py", RECEIPTS_FIELD, f'{RECEIPTS_FIELD}"new field",\n')
     try:
-        start_release(released, tmp_path)
+        start_release(earlier, tmp_path)
         with open_chain(RunDirectory(NAME)) as chain, chain.checked(tps=5) as report:
             urls = chain.target.endpoints().stream
-            command = [released, "-P", "-c", RELEASED_SUBSCRIBER, *urls]
+            command = [earlier, "-P", "-c", SUBSCRIBER, *urls]
             with open(tmp_path / "seen", "w") as output, subprocess.Popen(command, stdout=output) as subscriber:
                 try:
                     before = set(versions().values())
-                    assert {each.release for each in before} == {PREVIOUS_RELEASE}
+                    assert {each.release for each in before} == {EARLIER_BUILD}
                     run("rollout", "--python", python)
                     assert {str(each) for each in versions().values()} == {f"99.0.0 (protocol {PROTOCOL})"}
                     with connect(urls[0], subprotocols=[SUBPROTOCOL]) as stream_of_next:
                         first = next(each for each in stream_of_next if isinstance(decode_frame(each), FlashblockFrame))
                     assert b"new field" in first
-                    run("rollout", "--python", released)
+                    run("rollout", "--python", earlier)
                     assert set(versions().values()) == before
                     assert subscriber.poll() is None
                 finally:
@@ -148,6 +150,36 @@ def test_previous_release_is_upgraded_to_one_with_a_new_flashblock_field_and_bac
     seen = [tuple(map(int, line.split())) for line in (tmp_path / "seen").read_text().splitlines()]
     assert seen
     assert all(after in ((before[0], before[1] + 1), (before[0] + 1, 0)) for before, after in pairwise(seen))
+
+
+@pytest.mark.extended
+def test_release_0_8_refuses_a_rollout_and_is_upgraded_with_a_stop(tmp_path: Path) -> None:
+    released = create_released_installation("0.8.0", tmp_path / "released")
+    data = ("--data-dir", str(tmp_path / "data"))
+
+    def pids() -> dict[str, int]:
+        return {each.name: each.process.pid for each in read_endpoints(RunDirectory(NAME).endpoints).components()}
+
+    try:
+        start_release(released, tmp_path, *data)
+        before = pids()
+        eth = Web3(HTTPProvider(read_endpoints(RunDirectory(NAME).endpoints).rpc.http)).eth
+        sealed = wait_until(lambda: (block := eth.get_block("latest"))["number"] > 1 and block)
+        refused = run("rollout", "--python", sys.executable, check=False)
+        assert refused.returncode == 1
+        assert "incompatible with 0.8.0 (protocol 3)" in refused.stderr and STOP_STEPS in refused.stderr
+        command = [released, "-P", "-m", "flashblocks.cli.main", "rollout", "--name", NAME, "--python", sys.executable]
+        refused = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+        assert "incompatible with 0.8.0 (protocol 3)" in refused.stderr
+        assert pids() == before
+
+        run("down")
+        start_release(Path(sys.executable), tmp_path, *data)
+        assert set(versions().values()) == {VERSION}
+        eth = Web3(HTTPProvider(read_endpoints(RunDirectory(NAME).endpoints).rpc.http)).eth
+        assert eth.get_block(sealed["number"])["hash"] == sealed["hash"]
+    finally:
+        run("down", check=False)
 
 
 @pytest.mark.release
@@ -190,11 +222,11 @@ def fail_as_leader(chain: Chain, group: str) -> None:
 
 
 def upgrade_in_steps(directory: Path, after_step: Callable[[Chain, dict[str, bool]], None]) -> None:
-    """Upgrade the previous release under the checker. `after_step` learns what is upgraded while the rollout waits."""
-    released = create_released_installation(PREVIOUS_RELEASE, directory / "released")
+    """Upgrade a build of this tree under the checker. `after_step` learns what is upgraded while the rollout waits."""
+    earlier = create_installation(directory / "earlier", EARLIER_BUILD, PROTOCOL)
     python = create_installation(directory / "next", NEXT.release, PROTOCOL)
     try:
-        start_release(released, directory)
+        start_release(earlier, directory)
         with open_chain(RunDirectory(NAME)) as chain, chain.checked(tps=5) as report:
             command = [FLASHBLOCKS, "rollout", "--name", NAME, "--python", python, "--timeout", "600"]
             with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as rollout:
@@ -224,8 +256,8 @@ def rewind_and_wait_for_the_rpc_node(chain: Chain) -> None:
     chain.wait_until_healthy()
 
 
-def start_release(python: Path, directory: Path) -> None:
-    up = ["up", "--name", NAME, "--groups", "3", "--detach"]
+def start_release(python: Path, directory: Path, *options: str) -> None:
+    up = ["up", "--name", NAME, "--groups", "3", "--detach", *options]
     subprocess.run([python, "-P", "-m", "flashblocks.cli.main", *up], cwd=directory, check=True, capture_output=True)
 
 

@@ -114,7 +114,13 @@ GATE = (
     Suite("pages", "release", CLUSTER, "docs"),
     Suite("rollouts", "release", CLUSTER, "system/test_rollout.py"),
     BY_NAME["installation"],
-    Suite("hosts-rollout", "release", HOSTS, "hosts/test_upgrade_and_stop.py", options=("-k", "previous_release")),
+    Suite(
+        "hosts-rollout",
+        "release",
+        HOSTS,
+        "hosts/test_upgrade_and_stop.py",
+        options=("-k", "another_build or release_0_8"),
+    ),
     Suite("wheel", "release", HOSTS, "hosts/test_tutorial.py"),
 )
 """What `make gate` runs after `.ci/run`. The four new names are parts of `manual`, `earlier-releases` and `hosts`."""

@@ -44,7 +44,7 @@ def test_bad_query_is_rejected_with_400(parameters):
 
 
 def test_picks_first_supported_subprotocol():
-    assert pick_subprotocol(["soap", "flashblocks.json-brotli.v1", "flashblocks.frame.v3"]) == (
+    assert pick_subprotocol(["soap", "flashblocks.json-brotli.v1", "flashblocks.frame.v4"]) == (
         "flashblocks.json-brotli.v1"
     )
     assert pick_subprotocol(["soap"]) is None

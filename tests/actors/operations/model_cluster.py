@@ -14,16 +14,17 @@ from flashblocks.actors.cluster.size import ClusterSize
 from flashblocks.actors.cluster.status import Status
 from flashblocks.actors.component.version import Version
 from flashblocks.actors.operations.cluster import ManagedCluster
-from flashblocks.wire.protocol import VersionRange
+from flashblocks.wire.protocol import PROTOCOL, VersionRange
 from tests.support.virtual_clock import now
 
 START_S = 1.0
 SYNC_S = 3.0
+NOW = PROTOCOL.highest
 VERSIONS = {
-    "/old": Version("1.0", VersionRange(1, 1)),
-    "/new": Version("2.0", VersionRange(1, 2)),
-    "/broken": Version("2.1", VersionRange(1, 2)),
-    "/distant": Version("3.0", VersionRange(2, 3)),
+    "/old": Version("1.0", VersionRange(NOW, NOW)),
+    "/new": Version("2.0", VersionRange(NOW, NOW + 1)),
+    "/broken": Version("2.1", VersionRange(NOW, NOW + 1)),
+    "/distant": Version("3.0", VersionRange(NOW + 1, NOW + 2)),
 }
 
 

@@ -1,6 +1,7 @@
 """The order and the safety checks of a rollout, against a model of a cluster on the virtual clock."""
 
 import asyncio
+import re
 
 import msgspec
 import pytest
@@ -9,10 +10,12 @@ from flashblocks.actors.cluster.client import ClusterError
 from flashblocks.actors.cluster.inventory import Installations
 from flashblocks.actors.component.version import Version
 from flashblocks.actors.operations.rollout import Rollout
+from flashblocks.wire.protocol import PROTOCOL, VersionRange
 from tests.actors.operations.model_cluster import SYNC_S, VERSIONS, ModelCluster, sequencers
 from tests.support.virtual_clock import now, on_virtual_clock
 
 EDGE = ["proxy-0", "proxy-1", "ingress-0", "rpc-0", "page-0"]
+STEPS = "`flashblocks down --stop-ray`, then `ray up`.* `flashblocks up`"
 
 
 @on_virtual_clock
@@ -79,29 +82,30 @@ async def test_every_name_of_an_environments_interpreter_means_one_installation(
     assert cluster.installations == Installations(f"/venv/bin/{name}")
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.6.0", "0.7.0.dev0"])
+@pytest.mark.parametrize("python", ["", "/new"])
+@pytest.mark.parametrize("release", ["0.8.0", "0.9.0.dev0+gfb42c0c0"])
 @on_virtual_clock
-async def test_cluster_before_the_oldest_release_is_refused_before_any_restart(release, monkeypatch):
-    monkeypatch.setitem(VERSIONS, "/old", Version(release, VERSIONS["/old"].protocol))
+async def test_cluster_of_protocol_3_is_refused_with_the_steps_of_a_stop(release, python, monkeypatch):
+    monkeypatch.setitem(VERSIONS, "/old", Version(release, VersionRange(3, 3)))
     cluster = ModelCluster()
-    with pytest.raises(ClusterError, match=f"runs release {release}, .* first upgrade to 0.7.0 .* `flashblocks down`"):
-        await Rollout(cluster, "/new").run()
+    with pytest.raises(ClusterError, match=rf"this command .* {re.escape(release)} \(protocol 3\) .* {STEPS}"):
+        await Rollout(cluster, python).run()
     assert not cluster.steps
 
 
 @on_virtual_clock
-async def test_installation_before_the_oldest_release_is_refused_before_any_restart(monkeypatch):
-    monkeypatch.setitem(VERSIONS, "/new", Version("0.6.0", VERSIONS["/new"].protocol))
+async def test_installation_of_protocol_3_is_refused_with_the_steps_of_a_stop(monkeypatch):
+    monkeypatch.setitem(VERSIONS, "/new", Version("0.8.0", VersionRange(3, 3)))
     cluster = ModelCluster()
-    with pytest.raises(ClusterError, match=r"/new has release 0.6.0; go back to 0.7.0 first, or stop the cluster"):
+    with pytest.raises(ClusterError, match=rf"/new has version 0.8.0 \(protocol 3\), which is incompatible .* {STEPS}"):
         await Rollout(cluster, "/new").run()
     assert not cluster.steps
 
 
-@pytest.mark.parametrize("release", ["0.7.0", "0.8.0.dev0+g1a2b3c4d", "0.10.0", "unknown"])
+@pytest.mark.parametrize("release", ["0.9.0.dev0+g1a2b3c4d", "0.10.0", "unknown"])
 @on_virtual_clock
-async def test_cluster_of_the_oldest_release_or_a_later_one_is_upgraded(release, monkeypatch):
-    monkeypatch.setitem(VERSIONS, "/old", Version(release, VERSIONS["/old"].protocol))
+async def test_any_build_with_this_protocol_is_upgraded(release, monkeypatch):
+    monkeypatch.setitem(VERSIONS, "/old", Version(release, PROTOCOL))
     assert (await Rollout(ModelCluster(3), "/new").run())["restarted"][3:] == EDGE
 
 
@@ -119,7 +123,7 @@ async def test_unfinished_scale_is_refused_before_any_restart():
     [
         (2, (), (), "", "stopping sequencer-0 would cost the quorum: .* run at least 3 groups"),
         (3, (0, 2), (), "", "would cost the quorum: .* first bring back sequencer-2"),
-        (3, (), (), "/distant", r"3.0 \(protocol 2 to 3\), which is incompatible with 1.0 \(protocol 1\)"),
+        (3, (), (), "/distant", r"3.0 \(protocol 5 to 6\), which is incompatible with 1.0 \(protocol 4\)"),
         (3, (), (0, 2), "", "no group other than sequencer-1 is ready to lead"),
     ],
 )

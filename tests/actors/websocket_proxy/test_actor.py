@@ -73,7 +73,7 @@ async def test_subblocks_dialect_applies_to_json_but_not_frames(upstream):
         cluster.conductors[0].publish(*frames)
         async with connect(cluster.url + "?from=7.0") as reader:
             texts = [await reader.recv() for _ in frames]
-        async with connect(cluster.url + "?from=7.0", subprotocols=["flashblocks.frame.v3"]) as ours:
+        async with connect(cluster.url + "?from=7.0", subprotocols=["flashblocks.frame.v4"]) as ours:
             assert [decode_frame(await ours.recv()) for _ in frames] == frames
     messages = [orjson.loads(text) for text in texts]
     assert all(message["diff"][name] == ZERO for message in messages for name in ZEROED_FIELDS)
@@ -87,7 +87,7 @@ async def test_appended_fields_reach_the_subscribers():
     frame = frame_with_additions(flashblock_frame(7, 0))
     async with ProxyHarness() as cluster:
         cluster.conductors[0].publish(frame)
-        async with connect(cluster.url + "?from=7.0", subprotocols=["flashblocks.frame.v3"]) as client:
+        async with connect(cluster.url + "?from=7.0", subprotocols=["flashblocks.frame.v4"]) as client:
             assert decode_frame(await client.recv()) == frame
 
 
@@ -96,7 +96,7 @@ async def test_every_format_by_subprotocol_and_by_query():
         frame = flashblock_frame(7, 0)
         text = text_of(frame)
         unpack = {
-            "flashblocks.frame.v3": lambda m: text_of(decode_frame(m)),
+            "flashblocks.frame.v4": lambda m: text_of(decode_frame(m)),
             "flashblocks.json.v1": lambda m: m,
             "flashblocks.json-binary.v1": bytes.decode,
             "flashblocks.json-brotli.v1": lambda m: brotli.decompress(m).decode(),
@@ -178,7 +178,7 @@ async def test_a_gap_is_filled_over_a_second_link_without_touching_the_first():
 async def test_unfillable_gap_is_announced_to_opted_in_subscribers():
     async with (
         ProxyHarness(gap_wait_ms=30) as cluster,
-        connect(cluster.url, subprotocols=["flashblocks.frame.v3"]) as ours,
+        connect(cluster.url, subprotocols=["flashblocks.frame.v4"]) as ours,
         connect(cluster.url + "?announce=1") as opted_in,
         connect(cluster.url) as plain,
     ):
@@ -208,7 +208,7 @@ async def test_joining_mid_block_and_resuming():
             assert position_of(await client.recv()) == (9, 0)
         async with connect(cluster.url + "?from=7.1") as client:
             assert [position_of(await client.recv()) for _ in range(3)] == [(7, 1), (7, 2), (8, 0)]
-        async with connect(cluster.url + "?from=3.0", subprotocols=["flashblocks.frame.v3"]) as client:
+        async with connect(cluster.url + "?from=3.0", subprotocols=["flashblocks.frame.v4"]) as client:
             assert decode_frame(await client.recv()) == AnnounceGapFrame(3, 0, 0)
             assert decode_frame(await client.recv()).key == (7, 0)
 
@@ -239,7 +239,7 @@ async def test_new_proxy_fetches_history_for_resuming_subscribers():
 async def test_subscriber_that_resumed_before_the_first_flashblock_is_told_of_its_gap():
     async with (
         ProxyHarness(resume_wait_ms=1) as cluster,
-        connect(cluster.url + "?from=3.2", subprotocols=["flashblocks.frame.v3"]) as client,
+        connect(cluster.url + "?from=3.2", subprotocols=["flashblocks.frame.v4"]) as client,
     ):
         await asyncio.sleep(0.02)  # longer than the proxy waits for its history
         cluster.conductors[0].publish(flashblock_frame(7, 0))
@@ -296,7 +296,7 @@ async def test_heads_reach_only_the_subscribers_of_frames_even_while_they_wait_t
         await until(lambda: cluster.proxy.core.ordering.lineage.head == first)
         async with (
             connect(cluster.url + "?announce=true") as json,
-            connect(cluster.url + "?from=7.0", subprotocols=["flashblocks.frame.v3"]) as new,
+            connect(cluster.url + "?from=7.0", subprotocols=["flashblocks.frame.v4"]) as new,
         ):
             assert decode_frame(await new.recv()) == first
             conductor.server.publish(second)
@@ -348,7 +348,7 @@ async def test_proxies_can_be_chained():
         second = WebsocketProxy(Settings(port=0, upstream_ws=[cluster.url]), structlog.get_logger())
         await second.start()
         conductor = cluster.conductors[0]
-        async with connect(f"ws://127.0.0.1:{second.port}/ws", subprotocols=["flashblocks.frame.v3"]) as client:
+        async with connect(f"ws://127.0.0.1:{second.port}/ws", subprotocols=["flashblocks.frame.v4"]) as client:
             frames = [flashblock_frame(7, i) for i in range(3)]
             conductor.publish(*frames)
             assert [decode_frame(await client.recv()) for _ in frames] == frames
@@ -479,7 +479,7 @@ async def test_foreign_upstreams_text_binary_and_brotli_are_one_stream():
         async with connect(f"ws://127.0.0.1:{proxy.port}/ws") as client:
             send.set()
             assert [await client.recv() for _ in frames] == texts
-        async with connect(f"ws://127.0.0.1:{proxy.port}/ws", subprotocols=["flashblocks.frame.v3"]) as client:
+        async with connect(f"ws://127.0.0.1:{proxy.port}/ws", subprotocols=["flashblocks.frame.v4"]) as client:
             assert [decode_frame(await client.recv()) for _ in frames] == frames
         await proxy.close()
 

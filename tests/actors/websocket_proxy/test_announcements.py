@@ -139,7 +139,7 @@ async def test_each_kind_of_subscriber_gets_each_rewind_once_whether_it_connects
         for frames in ([*rewinds, rebuilt], []):
             plain = await join()
             opted_in = await join("?announce=true")
-            native = await join(subprotocols=["flashblocks.frame.v3"])
+            native = await join(subprotocols=["flashblocks.frame.v4"])
             for frame in frames:
                 cluster.conductors[0].server.publish(frame)
             assert orjson.loads(await plain.recv())["index"] == 0

@@ -25,7 +25,7 @@ async def test_subscriber_with_only_unknown_frame_versions_is_told_to_upgrade(ve
     async with ProxyHarness() as cluster:
         with pytest.raises(InvalidStatus, match="426") as rejected:
             await connect(cluster.url, subprotocols=[f"flashblocks.frame.v{each}" for each in versions], proxy=None)
-    assert f"but this process speaks version {PROTOCOL}; upgrade" in rejected.value.response.body.decode()
+    assert f"but this process speaks version {PROTOCOL}; stop the whole" in rejected.value.response.body.decode()
 
 
 async def test_malformed_message_is_counted_and_an_empty_ping_is_not():

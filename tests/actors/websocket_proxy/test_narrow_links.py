@@ -59,7 +59,7 @@ class Edge:
         url = await link.to(f"ws://127.0.0.1:{self.proxy.port}/ws")
         url += "" if start is None else f"?from={start[0]}.{start[1]}"
         return await self._stack.enter_async_context(
-            connect(url, subprotocols=["flashblocks.frame.v3"], max_size=None, max_queue=None)
+            connect(url, subprotocols=["flashblocks.frame.v4"], max_size=None, max_queue=None)
         )
 
     async def expect_stream(self, subscriber: ClientConnection, first: int = 0) -> None:

@@ -81,7 +81,7 @@ async def test_frames_travel_both_ways_unchanged():
 async def test_appended_fields_reach_the_subscribers():
     frame = frame_with_additions(flashblock_frame())
     server = FrameServer("127.0.0.1", 0, greet=lambda _: [frame])
-    async with connect(await start_server(server), subprotocols=["flashblocks.frame.v3"]) as client:
+    async with connect(await start_server(server), subprotocols=["flashblocks.frame.v4"]) as client:
         received = [await client.recv()]
         server.publish(frame)
         received.append(await client.recv())
@@ -360,7 +360,7 @@ async def test_frame_subprotocol_requires_a_valid_token():
     url = await start_server(server)
     for headers in ({}, bearer_header(secrets.token_bytes(32), time.time()), bearer_header(secret, time.time() - 61)):
         with pytest.raises(InvalidStatus) as rejected:
-            await connect(url, subprotocols=["flashblocks.frame.v3"], additional_headers=headers)
+            await connect(url, subprotocols=["flashblocks.frame.v4"], additional_headers=headers)
         assert rejected.value.response.status_code == 401
     async with connect(url) as listener:  # a JSON subscriber may connect, but its frames are ignored
         await listener.send(encode_frame(LeadershipFrame(9, True)))
