@@ -2,18 +2,35 @@
 # Installs the source tree that `ray up` has copied to a host, from a checkout or an installation. It runs at every
 # `ray up`, also while the chain runs. Its argument is the Python with which it creates the virtual environment.
 #
-# `flashblocks rollout` of this release and of the previous one reads STAMP and INSTALLED_HASH, so keep their paths.
+# The launcher file says where the tree is. That directory may also hold the user's files, such as a chain or a clone,
+# and nothing records which files `ray up` has made. So nothing in it is ever deleted. Instead, the head lists the files
+# of the last `ray up`, and every host builds from a private copy of those.
+#
+# `flashblocks rollout` reads SOURCE and INSTALLED_HASH, so keep their paths.
 set -euo pipefail
 
 VERSION=3.14
 PYTHON=${1:-python$VERSION}
-TREE=~/flashblocks
+TREE=$(realpath "$(dirname "$0")")
+MOUNTED_FILES=(pyproject.toml setup.py requirements.lock README.md)
+MOUNTED_DIRECTORIES=(flashblocks raft tracing actors chaos cli)
 STAMP=$TREE/.stamp
+STALE_AT=300000000 # the time of a file that the last `ray up` did not copy
+# The files that the head has installed, with their hashes. It is in a mount, so that the head sends it to the workers.
+HEAD_MANIFEST=$TREE/cli/.manifest
+MANIFEST=~/.flashblocks/manifest
+SOURCE=~/.flashblocks/source
 VENV=~/.flashblocks/venv
+PACKAGES=$VENV/lib/python$VERSION/site-packages
 INSTALLED_HASH=$VENV/tree
 # shellcheck disable=SC2088 # the shell that reads ~/.bashrc expands it
 TLS='~/.flashblocks/tls/variables.sh'
-STEPS=(check_environment create_environment remove_stale_files install_dependencies install_package install_pytest set_up_shell)
+INSTALLATION=(copy_source install_dependencies install_package install_pytest set_up_shell)
+if [[ ${RAY_HEAD_IP-} ]]; then # the head's autoscaler sets it for a worker
+    STEPS=(check_environment check_own_ray check_head create_environment read_manifest "${INSTALLATION[@]}")
+else
+    STEPS=(check_environment check_own_ray create_environment write_manifest "${INSTALLATION[@]}" publish_manifest)
+fi
 
 # A cluster may be running from the environment, and Ray needs the same Python on all hosts. So it is never replaced here.
 check_environment() {
@@ -32,6 +49,64 @@ EOF
     fi
 }
 
+# Processes of another Ray or protocol cannot work with new ones, and may still import from the installation.
+check_own_ray() {
+    local old
+    if is_ray_running && old=$(describe_incompatible_installation); then
+        refuse "Ray is running on $(uname -n), with $old."
+    fi
+}
+
+# Ray copies the files before it runs this script, so a head that has refused them still sends them to its workers.
+check_head() {
+    [[ -f $HEAD_MANIFEST ]] || refuse "The Ray head $RAY_HEAD_IP has not installed this release."
+}
+
+refuse() {
+    rm -f "$HEAD_MANIFEST" # one from before a return to an earlier release may list these very files
+    cat >&2 <<EOF
+$1
+This release needs a stop. Nothing was installed or restarted. Only a chain that has a --data-dir keeps its data.
+  1. ray exec cluster.yaml 'flashblocks down --stop-ray'
+  2. On each host that this did not reach, once it is up: flashblocks ray stop
+  3. ray up -y cluster.yaml
+  4. Run 'flashblocks up' on the head, with the same options and --data-dir as before.
+See "Upgrade with a stop" in docs/runbooks/upgrade-release.md.
+EOF
+    exit 1
+}
+
+# A watchdog holds its lock also between two starts of Ray, and a raylet outlives a killed watchdog.
+is_ray_running() {
+    local lock
+    for lock in ~/.flashblocks/ray-*.lock; do
+        if [[ -f $lock ]] && ! flock --shared --nonblock "$lock" true; then
+            return 0
+        fi
+    done
+    grep -qszxF "$PACKAGES/ray/core/src/ray/raylet/raylet" /proc/[0-9]*/cmdline
+}
+
+# Prints what keeps the installation from running beside the tree. Fails if nothing does.
+describe_incompatible_installation() {
+    local wanted installed lowest highest old_lowest old_highest
+    wanted=$(sed -n 's/^ray==\([^ ]*\).*/\1/p' "$TREE/requirements.lock")
+    for installed in "$PACKAGES"/ray-*.dist-info; do
+        if [[ -d $installed && $installed != */ray-$wanted.dist-info ]]; then
+            echo "$(basename "$installed" .dist-info) instead of ray-$wanted"
+            return
+        fi
+    done
+    read -r lowest highest < <(read_protocol "$TREE") &&
+        read -r old_lowest old_highest < <(read_protocol "$PACKAGES") &&
+        ((old_highest < lowest || highest < old_lowest)) &&
+        echo "a release that speaks protocol $old_highest instead of $lowest"
+}
+
+read_protocol() {
+    sed -n 's/^PROTOCOL = VersionRange(\([0-9]*\), \([0-9]*\))$/\1 \2/p' "$1/flashblocks/wire/protocol.py" 2>/dev/null
+}
+
 create_environment() {
     install -d -m 700 ~/.flashblocks
     # Without the package python3.14-venv, a failed attempt leaves an environment that has no pip.
@@ -46,40 +121,76 @@ create_environment() {
 
 # Ray's rsync deletes nothing, and skips a file of the same size and time. So every file gets the same random time here.
 # The next rsync then replaces all files of its tree, and those that still have that time do not belong to it.
-remove_stale_files() {
-    local stamp
-    remove_build_files
+write_manifest() (
+    cd "$TREE"
+    local stamp stamped
     if [[ -f $STAMP ]]; then
         stamp=$(stat -c %Y "$STAMP")
-        if [[ $(stat -c %Y "$TREE/pyproject.toml") != "$stamp" ]]; then # otherwise rsync has not run since
-            find "$TREE/" ! -type d -newermt "@$((stamp - 1))" ! -newermt "@$stamp" -delete
+        stamped=(-newermt "@$((stamp - 1))" ! -newermt "@$stamp")
+        # Every tree has these files. If one is not replaced, rsync has not run, or has copied a clone onto itself.
+        if [[ -z $(find "${MOUNTED_FILES[@]}" "${MOUNTED_DIRECTORIES[@]/%//__init__.py}" "${stamped[@]}") ]]; then
+            find_mounted "${stamped[@]}" -exec touch -h -d "@$STALE_AT" {} +
         fi
     fi
-    touch "$STAMP"
-    find "$TREE/" -exec touch -h -d "@$(shuf -i 400000000-900000000 -n 1)" {} +
+    local current=(\( -newermt "@$STALE_AT" -o ! -newermt "@$((STALE_AT - 1))" \))
+    stamp=$(shuf -i 400000000-900000000 -n 1)
+    touch -d "@$stamp" "$STAMP"
+    find_mounted "${current[@]}" -exec touch -h -d "@$stamp" {} +
+    find_mounted "${current[@]}" -print | LC_ALL=C sort | xargs -d '\n' sha256sum >"$MANIFEST"
+)
+
+# This omits a checkout's symlinks, which setup.py does not need, and names that sha256sum would escape.
+find_mounted() {
+    find "${MOUNTED_FILES[@]}" "${MOUNTED_DIRECTORIES[@]}" \
+        \( -name '.*' -o -name __pycache__ -o -name '*[[:cntrl:]\\]*' \) -prune -o -type f "$@"
+}
+
+# Moved, so that a later update finds none unless the head has sent it again.
+read_manifest() {
+    mv "$HEAD_MANIFEST" "$MANIFEST"
+}
+
+publish_manifest() {
+    cp "$MANIFEST" "$HEAD_MANIFEST"
+}
+
+# A worker that has what the head has installed keeps it, even if the head's tree has changed since.
+copy_source() {
+    mkdir -p "$SOURCE"
+    if cmp -s "$MANIFEST" "$SOURCE/.manifest"; then
+        return
+    fi
+    if ! (cd "$TREE" && sha256sum --check --quiet "$MANIFEST"); then
+        echo "The files in $TREE are not those that the head has installed. Nothing was changed; repeat 'ray up'." >&2
+        exit 1
+    fi
+    find "$SOURCE" -mindepth 1 -delete
+    cut -c 67- "$MANIFEST" | rsync --files-from=- "$TREE" "$SOURCE" # the names follow the hashes
+    cp "$MANIFEST" "$SOURCE/.manifest"
 }
 
 install_dependencies() {
-    pip_install --require-hashes -r "$TREE/requirements.lock"
+    pip_install --require-hashes -r "$SOURCE/requirements.lock"
 }
 
 # Components may be running from the installed package, so it is replaced only if the tree differs, or if another
 # version has been installed by hand since.
 install_package() {
     local hash
-    hash=$(cd "$TREE" && find . -type f ! -name '.*' -print0 | LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum)
+    hash=$(sha256sum <"$MANIFEST")
     if grep -qsxF "$hash" "$INSTALLED_HASH" && [[ ! $VENV/bin/flashblocks -nt $INSTALLED_HASH ]]; then
         return
     fi
     rm -f "$INSTALLED_HASH" # so that an interrupted installation is repeated
-    pip_install --no-deps --no-build-isolation "$TREE"
+    remove_build_files
+    pip_install --no-deps --no-build-isolation "$SOURCE"
     remove_build_files
     echo "$hash" >"$INSTALLED_HASH"
 }
 
 # Chaos tests run on the head, which alone has the launcher's config. The chain does not need pytest.
 install_pytest() {
-    if [[ -f ~/ray_bootstrap_config.yaml ]] && ! pip_install --require-hashes -r "$TREE/cli/install/pytest.lock"; then
+    if [[ -f ~/ray_bootstrap_config.yaml ]] && ! pip_install --require-hashes -r "$SOURCE/cli/install/pytest.lock"; then
         echo "flashblocks setup: pytest could not be installed; continuing without it" >&2
     fi
 }
@@ -102,11 +213,11 @@ pip_install() {
 }
 
 remove_build_files() {
-    rm -rf "$TREE/build" "$TREE"/*.egg-info
+    rm -rf "$SOURCE/build" "$SOURCE"/*.egg-info
 }
 
-# On any other machine, TREE may be a checkout, whose files must not be deleted.
-if [[ ! $0 -ef $TREE/.cluster-setup.sh ]]; then
+# `ray up` gives the script this name. Under its own, it is in a checkout.
+if [[ $(basename "$0") != .cluster-setup.sh ]]; then
     echo "Only 'ray up' runs this script, on a cluster's hosts. To install on this machine, run: make setup" >&2
     exit 2
 fi

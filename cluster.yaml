@@ -2,7 +2,7 @@
 # Enter your addresses in the three places marked ADDRESS, and your SSH user and key under `auth`. Then follow
 # docs/tutorials/many-hosts.md. For a failed host or head, see docs/runbooks/host-failure.md.
 
-cluster_name: flashblocks
+cluster_name: flashblocks  # each cluster that you deploy from one machine needs its own
 
 provider:
   type: local
@@ -34,22 +34,22 @@ initialization_commands:
   - test ! -f ~/.flashblocks/auth_token || cp -p ~/.flashblocks/auth_token ~/.ray/auth_token
 # All hosts need Python 3.14 with venv. If it is not on their PATH, give its full path.
 setup_commands:
-  - bash ~/flashblocks/.cluster-setup.sh python3.14
+  - bash ~/.flashblocks/tree/.cluster-setup.sh python3.14
 head_setup_commands: []
 worker_setup_commands: []
 
 file_mounts:
   ~/.ray/auth_token: ~/.ray/auth_token
-  ~/flashblocks/.cluster-setup.sh: cluster-setup.sh
-  ~/flashblocks/pyproject.toml: pyproject.toml
-  ~/flashblocks/setup.py: setup.py
-  ~/flashblocks/requirements.lock: requirements.lock
-  ~/flashblocks/README.md: README.md
-  ~/flashblocks/flashblocks: flashblocks
-  ~/flashblocks/raft: raft
-  ~/flashblocks/tracing: tracing
-  ~/flashblocks/actors: actors
-  ~/flashblocks/chaos: chaos
-  ~/flashblocks/cli: cli
+  ~/.flashblocks/tree/.cluster-setup.sh: cluster-setup.sh
+  ~/.flashblocks/tree/pyproject.toml: pyproject.toml
+  ~/.flashblocks/tree/setup.py: setup.py
+  ~/.flashblocks/tree/requirements.lock: requirements.lock
+  ~/.flashblocks/tree/README.md: README.md
+  ~/.flashblocks/tree/flashblocks: flashblocks
+  ~/.flashblocks/tree/raft: raft
+  ~/.flashblocks/tree/tracing: tracing
+  ~/.flashblocks/tree/actors: actors
+  ~/.flashblocks/tree/chaos: chaos
+  ~/.flashblocks/tree/cli: cli
   ~/.ray/last_up: /proc/sys/kernel/random/uuid  # differs each time, so that `ray up` never skips an update
 rsync_exclude: ["**/__pycache__"]

@@ -33,11 +33,11 @@ from flashblocks.actors.hosts.host_addresses import local_addresses
 from flashblocks.actors.hosts.ray_probe import Mode, has_plain_clients, probe_server
 from flashblocks.actors.hosts.ray_tls import NodeTls
 from flashblocks.actors.hosts.start import find_clusters
-from flashblocks.cli.launcher_file import TEMPLATE, write_launcher_file
+from flashblocks.cli.launcher_file import TEMPLATE, TOKENS_DIRECTORY, create_token, find_token, write_launcher_file
 from flashblocks.cli.libraries import check_libraries
 from flashblocks.cli.output import CommandError, print_json, print_line, print_notice
 from flashblocks.tracing.cluster_variables import check_variables
-from flashblocks.wire.durable import make_directory, write_file
+from flashblocks.wire.durable import write_file
 from flashblocks.wire.forwarded_for import is_loopback
 from flashblocks.wire.named_values import RepeatedName, unique_dict
 
@@ -82,7 +82,15 @@ def build_parser() -> argparse.ArgumentParser:
             metavar="IP",
             help="address of the Ray node, if this machine runs several (default: this host's primary address)",
         )
-    add_verb("token", _create_token, "create Ray's authentication token for a new cluster, unless it exists")
+    token = add_verb("token", _create_token, "create Ray's authentication token for a new cluster, unless it exists")
+    token.add_argument(
+        "file",
+        nargs="?",
+        type=Path,
+        metavar="FILE",
+        help="the launcher file whose token to create (default: Ray's own, ~/.ray/auth_token)",
+    )
+    token.add_argument("--replace", action="store_true", help="replace an existing token, because it has leaked")
     credentials = add_verb(
         "credentials",
         _write_credentials,
@@ -164,8 +172,8 @@ def _write_config(options: argparse.Namespace) -> int:
     file = shlex.quote(str(options.file))
     ray = own_program("ray")
     print_line(
-        f"wrote {options.file}. Enter your hosts where it says ADDRESS, and your SSH user and key. Then run:\n"
-        f"  {own_program('flashblocks')} ray token\n"
+        f"wrote {options.file}, and its Ray token {find_token(options.file)}\n"
+        "Enter your hosts where it says ADDRESS, and your SSH user and key. Then run:\n"
         f"  {ray} up -y {file}\n"
         f"  {ray} exec {file} 'flashblocks up --address auto --wait 300 --detach --data-dir /var/lib/flashblocks'"
     )
@@ -416,18 +424,14 @@ def stop_watchdog(files: ray_watchdog.WatchdogFiles) -> None:
 
 
 def _create_token(options: argparse.Namespace) -> int:
-    from flashblocks.actors.cluster.storage.data_directory import write_secret
-
-    path = token_path()
-    if not path.parent.is_dir():
-        make_directory(path.parent)
-        path.parent.chmod(0o700)
+    path = token_path() if options.file is None else find_token(options.file)
+    if options.replace:
+        path.unlink(missing_ok=True)
     existed = path.exists()
-    write_secret(path)
-    if path.stat().st_mode & 0o077:
-        print_notice(f"{path} was readable by other users; changing its mode to 0600")
-        path.chmod(0o600)
+    create_token(path)
     print_line(f"{path}: {'exists' if existed else 'created'}; ray up copies it to every host (file_mounts)")
+    if options.file is None and Path(TOKENS_DIRECTORY).expanduser().exists():
+        print_notice("a file of 'flashblocks ray config' has its own token; for that: flashblocks ray token FILE")
     return 0
 
 

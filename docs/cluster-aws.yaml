@@ -93,17 +93,17 @@ available_node_types:
 
 file_mounts:
   ~/.ray/auth_token: ~/.ray/auth_token
-  ~/flashblocks/.cluster-setup.sh: cluster-setup.sh
-  ~/flashblocks/pyproject.toml: pyproject.toml
-  ~/flashblocks/setup.py: setup.py
-  ~/flashblocks/requirements.lock: requirements.lock
-  ~/flashblocks/README.md: README.md
-  ~/flashblocks/flashblocks: flashblocks
-  ~/flashblocks/raft: raft
-  ~/flashblocks/tracing: tracing
-  ~/flashblocks/actors: actors
-  ~/flashblocks/chaos: chaos
-  ~/flashblocks/cli: cli
+  ~/.flashblocks/tree/.cluster-setup.sh: cluster-setup.sh
+  ~/.flashblocks/tree/pyproject.toml: pyproject.toml
+  ~/.flashblocks/tree/setup.py: setup.py
+  ~/.flashblocks/tree/requirements.lock: requirements.lock
+  ~/.flashblocks/tree/README.md: README.md
+  ~/.flashblocks/tree/flashblocks: flashblocks
+  ~/.flashblocks/tree/raft: raft
+  ~/.flashblocks/tree/tracing: tracing
+  ~/.flashblocks/tree/actors: actors
+  ~/.flashblocks/tree/chaos: chaos
+  ~/.flashblocks/tree/cli: cli
   ~/.ray/last_up: /proc/sys/kernel/random/uuid  # differs each time, so that `ray up` never skips an update
 rsync_exclude: ["**/__pycache__"]
 
@@ -113,7 +113,7 @@ initialization_commands:
 setup_commands:
   - sudo apt-get update -q && sudo apt-get install -qy python3.14-venv rsync
   - sudo install -d -o "$(id -un)" -m 700 /var/lib/flashblocks
-  - bash ~/flashblocks/.cluster-setup.sh python3.14
+  - bash ~/.flashblocks/tree/.cluster-setup.sh python3.14
 head_setup_commands:
   - ~/.flashblocks/venv/bin/pip install --quiet --disable-pip-version-check 'boto3>=1.26,<2'  # the head creates the workers
 worker_setup_commands: []

@@ -9,14 +9,13 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from flashblocks._version import BUILD_FILE
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.placement import read_hosts
 from flashblocks.actors.hosts import ray_cluster
 
 # The paths of cluster-setup.sh.
 VENV = "~/.flashblocks/venv"
-STAMP = "~/flashblocks/.stamp"
+SOURCE = "~/.flashblocks/source"
 INSTALLED_HASH = "tree"
 
 RESPONSE_S_MAX = 20.0
@@ -51,12 +50,10 @@ def _make_setup_reader() -> Callable[[Sequence[str]], dict[str, Any]]:
                 return []
 
         venv = Path(VENV).expanduser()
-        built = [word for path in venv.glob(f"lib/*/site-packages/flashblocks/{BUILD_FILE}") for word in words(path)]
         return {
-            "is_managed": Path(STAMP).expanduser().exists(),
+            "is_managed": Path(SOURCE).expanduser().exists(),
             "python": str(venv / "bin/python"),
             "matching": [each for each in pythons if Path(each).parent.resolve() == (venv / "bin").resolve()],
-            "build": "".join(built[1:2]),
             "tree": "".join(words(venv / INSTALLED_HASH)[:1]),
         }
 

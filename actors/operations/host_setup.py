@@ -20,12 +20,10 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     python: str
     matching: list[str]  # those of the interpreters in question that belong to this installation
     tree: str  # the hash of the source tree; empty until the package is completely installed
-    build: str
 
     def lacks(self, head: Setup) -> bool:
-        """Return whether `ray up` has yet to install what *head* has. A tree may also hold files of the user's."""
-        is_same = self.tree == head.tree or (head.build and self.build == head.build)
-        return self.is_managed and not (self.tree and is_same)
+        """Return whether `ray up` has yet to install what *head* has."""
+        return self.is_managed and self.tree != head.tree
 
 
 class HostsOutdated(ClusterError):

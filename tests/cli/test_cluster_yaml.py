@@ -59,7 +59,7 @@ def test_the_setup_script_and_the_whole_package_are_mounted(name: str) -> None:
     assert mounts.pop(script) == "cluster-setup.sh"
     assert mounts.pop("~/.ray/auth_token") == "~/.ray/auth_token"
     assert mounts.pop("~/.ray/last_up") == "/proc/sys/kernel/random/uuid"
-    assert all(target == f"~/flashblocks/{source}" for target, source in mounts.items())
+    assert all(target == f"~/.flashblocks/tree/{source}" for target, source in mounts.items())
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     packages = {"flashblocks", *(path.name for path in (ROOT / "flashblocks").iterdir() if path.is_symlink())}
     # Mounted individually, because Ray hashes every file under a mount and the full tree includes a virtualenv.

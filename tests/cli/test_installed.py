@@ -132,7 +132,7 @@ def test_launcher_file_gives_a_host_the_tree_of_a_checkout_and_can_alternate_wit
         config = yaml.safe_load(launcher.read_text())
         excludes = [f"--exclude={pattern}" for pattern in config["rsync_exclude"]]
         for target, source in config["file_mounts"].items():
-            if target.startswith("~/flashblocks/"):
+            if target.startswith("~/.flashblocks/tree/"):
                 slash = "/" if (launcher.parent / source).is_dir() else ""
                 run(["rsync", "-a", *excludes, source + slash, str(tree / Path(target).name)], launcher.parent)
         for command in config["initialization_commands"]:
@@ -140,7 +140,7 @@ def test_launcher_file_gives_a_host_the_tree_of_a_checkout_and_can_alternate_wit
         assert config["rsync_exclude"] == ["**/__pycache__"], "`ray rsync-up` would skip the user's files"
         return read_package(tree)
 
-    (tree := tmp_path / "flashblocks").mkdir()
+    (tree := tmp_path / ".flashblocks/tree").mkdir(parents=True)
     project.run("flashblocks", "ray", "config", str(tmp_path / "mine.yaml"))
     assert str(ROOT) not in (tmp_path / "mine.yaml").read_text()
     installed = copy_to_host(tmp_path / "mine.yaml")

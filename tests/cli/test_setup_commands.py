@@ -61,14 +61,14 @@ def modules(root: Path, package: str) -> set[Path]:
 def test_setup_commands_install_package_and_are_idempotent(tmp_path: Path) -> None:
     config = yaml.safe_load((ROOT / "cluster.yaml").read_text())
     for target, source in config["file_mounts"].items():
-        if target.startswith("~/flashblocks/"):
+        if target.startswith("~/.flashblocks/tree/"):
             place = tmp_path / target.removeprefix("~/")
-            place.parent.mkdir(exist_ok=True)
+            place.parent.mkdir(parents=True, exist_ok=True)
             if (ROOT / source).is_dir():
                 shutil.copytree(ROOT / source, place, symlinks=True)  # keep symlinks, as rsync does
             else:
                 shutil.copy(ROOT / source, place)
-    (tmp_path / ".flashblocks").mkdir(mode=0o755)  # the mode that an earlier version used
+    (tmp_path / ".flashblocks").chmod(0o755)  # as Ray creates it
     run(tmp_path, "python3.14 -m venv ~/.flashblocks/venv")
     (packages,) = (tmp_path / ".flashblocks/venv/lib").glob("python*/site-packages")
     # Reuse this environment's locked packages, so that nothing is downloaded.
@@ -82,6 +82,6 @@ def test_setup_commands_install_package_and_are_idempotent(tmp_path: Path) -> No
     )
     assert "GCS" in output
     assert output.splitlines()[-1].startswith(str(packages)), "the delivered package, not this repository"
-    assert modules(tmp_path / "flashblocks", "flashblocks") <= modules(packages, "flashblocks")
+    assert modules(tmp_path / ".flashblocks/tree", "flashblocks") <= modules(packages, "flashblocks")
     for folder in ("raft", "tracing", "actors", "chaos", "cli"):
-        assert modules(tmp_path / "flashblocks", folder) <= modules(packages / "flashblocks", folder)
+        assert modules(tmp_path / ".flashblocks/tree", folder) <= modules(packages / "flashblocks", folder)

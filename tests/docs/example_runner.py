@@ -14,7 +14,7 @@ from tests.docs.terminal import Terminal, open_terminal
 
 PAGE_S_MAX = 1800
 STARTS_CLUSTER = re.compile(r"(flashblocks|make) up\b")
-USES_LAUNCHER = re.compile(r"ray [a-z-]+ (-y )?cluster\.yaml")
+USES_LAUNCHER = re.compile(r"(flashblocks )?ray [a-z-]+ (-y |--replace )?cluster\.yaml")
 """These commands need several hosts. tests/hosts runs them on emulated ones."""
 
 OTHER_PROGRAMS = {

@@ -94,7 +94,7 @@ def has_tree(machine: Machine, name: str) -> bool:
         return (
             [path.name for path in package.glob("only_in_*")] == [f"only_in_{name}.py"]
             and (package / "settings.py").read_text().endswith(f"TREE = {name!r}")
-            and not machine.file(f"{HOME}/flashblocks/build").exists()
+            and machine.file(f"{VENV}/tree").exists()
         )
     except FileNotFoundError:
         return False

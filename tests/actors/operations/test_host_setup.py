@@ -12,8 +12,8 @@ from flashblocks.actors.operations.rollout import Rollout
 from tests.actors.operations.model_cluster import VERSIONS, ModelCluster
 from tests.support.virtual_clock import now, on_virtual_clock
 
-HEAD = {"is_managed": True, "python": "/old", "tree": "new tree", "build": "new build"}
-OUTDATED = HEAD | {"tree": "old tree", "build": "old build"}
+HEAD = {"is_managed": True, "python": "/old", "tree": "new tree"}
+OUTDATED = HEAD | {"tree": "old tree"}
 AGENTS = "restart-agents-and-controller"
 
 
@@ -94,7 +94,6 @@ async def test_lost_host_is_reported_without_waiting():
     [
         pytest.param({}, "/new", id="another installation"),
         pytest.param({"late": OUTDATED | {"is_managed": False}}, "", id="a host that joined by hand"),
-        pytest.param({"late": HEAD | {"tree": "with the user's files"}}, "", id="the same build"),
         pytest.param({"head": HEAD | {"tree": ""}}, "", id="no ray up"),
         pytest.param({"head": None}, "", id="a silent head"),
     ],
