@@ -11,7 +11,7 @@ import msgspec
 
 from flashblocks.wire.flashblock import Flashblock, body_digest
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.protocol import PROTOCOL, Subprotocols
+from flashblocks.wire.protocol import Subprotocols
 from flashblocks.wire.sizes import FRAME_SIZE_BYTES_MAX
 
 FRAME_SUBPROTOCOLS = Subprotocols("flashblocks.frame")
@@ -106,14 +106,10 @@ class SealedFrame(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LeadershipFrame(msgspec.Struct, frozen=True, array_like=True):
-    """Conductor to rollup-boost: whether this group is the leader, and the leader epoch.
-
-    Only the rollup-boost of release 0.7.0 reads `protocol`. Without it, that one encodes every flashblock again.
-    """
+    """Conductor to rollup-boost: whether this group is the leader, and the leader epoch."""
 
     epoch: int
     leading: bool
-    protocol: int = PROTOCOL.lowest
 
 
 class RewindFrame(msgspec.Struct, frozen=True, array_like=True):

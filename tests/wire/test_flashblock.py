@@ -190,7 +190,7 @@ def test_bodies_tolerate_appended_fields(flashblock):
 
 
 def test_frames_are_flat_arrays_after_their_tag():
-    assert encode_frame(LeadershipFrame(7, True)) == msgpack.packb(["leadership", 7, True, 3])
+    assert encode_frame(LeadershipFrame(7, True)) == msgpack.packb(["leadership", 7, True])
     assert encode_frame(CommittedFrame(FRAME)) == msgpack.packb(["committed", msgspec.structs.astuple(FRAME), b"", []])
 
 

@@ -27,7 +27,7 @@ def test_compatible_installation_reports_its_version(tmp_path):
 @pytest.mark.parametrize(
     ("script", "reason"),
     [
-        (prints(python="3.99"), r"has Python 3.99, but the cluster runs 3\.\d+; to change it, stop the cluster"),
+        (prints(python="3.99"), r"has Python 3.99, but the cluster runs 3\.\d+; to change it, stop the whole cluster"),
         (prints(ray="9.0.0"), r"has Ray 9.0.0, but the cluster runs 2\."),
         ("echo 'SyntaxError: bad' >&2", "cannot load flashblocks: SyntaxError: bad"),
     ],
