@@ -135,7 +135,7 @@ def test_release_0_8_refuses_ray_up_and_keeps_every_block_through_the_printed_st
     """The operator keeps that release's cluster.yaml, and the chain is in the directory to which it deploys."""
     released = check_out_release("fb42c0c0", tmp_path)
     download_packages(released)
-    options = f"--address auto --name {NAME} --wait 600 --detach --groups 3 --data-dir ~/flashblocks/data"
+    options = f"--address auto --name {NAME} --detach --groups 3 --data-dir ~/flashblocks/data"
     up = f"ray exec cluster.yaml 'flashblocks up {options}'"
     with Machines((OPERATOR, HEAD, SEQUENCER, EDGE)) as machines:
         site = Deployment(machines, [SEQUENCER], installs=True)
@@ -146,6 +146,7 @@ def test_release_0_8_refuses_ray_up_and_keeps_every_block_through_the_printed_st
 
         site.copy_sources(tree=released, launcher=released / "cluster.yaml")
         run(site, "flashblocks ray token && ray up -y cluster.yaml")
+        site.await_nodes()
         run(site, up)
         steps.install_tree(site, "stamped", 1)  # a second `ray up` of that release marks the chain's files as its own
         genesis = machines[SEQUENCER].file(f"{HOME}/flashblocks/data/genesis.json")
@@ -175,6 +176,7 @@ def test_release_0_8_refuses_ray_up_and_keeps_every_block_through_the_printed_st
         print(run(site, f"{stop} || true"))  # it fails if it has not reached the rebooted host
         machines[EDGE].run("bash", "-c", on_each_host)
         run(site, ray_up)
+        site.await_nodes()
         run(site, up)
         assert read_version(site).protocol == PROTOCOL
         assert [eth.get_block(number)["hash"] for number in range(len(blocks))] == blocks
