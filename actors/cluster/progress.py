@@ -9,7 +9,6 @@ from typing import Any, BinaryIO
 
 import orjson
 
-READ_BYTES = 1 << 16
 WARNING_EVENT = "warning"
 
 
@@ -35,22 +34,30 @@ class ProgressWriter:
         self._file.close()
 
 
-class ProgressReader:
-    """Reads a progress file incrementally. Events remain readable after the file is removed."""
+class FileReader:
+    """Reads a growing file, also after it has been removed."""
 
     def __init__(self, path: Path) -> None:
         path.touch()
         self._file = os.open(path, os.O_RDONLY)
-        self._buffer = b""
 
     def __del__(self) -> None:
         os.close(self._file)
 
+    def read(self) -> bytes:
+        """Return what has been written since the last call."""
+        with open(self._file, "rb", closefd=False) as file:
+            return file.read()
+
+
+class ProgressReader(FileReader):
+    """Reads a progress file incrementally."""
+
+    _buffer = b""
+
     def read_new(self) -> list[dict[str, Any]]:
         """Return the events written since the last call."""
-        while part := os.read(self._file, READ_BYTES):
-            self._buffer += part
-        *lines, self._buffer = self._buffer.split(b"\n")
+        *lines, self._buffer = (self._buffer + self.read()).split(b"\n")
         events = []
         for line in lines:
             with suppress(orjson.JSONDecodeError):  # a full disk cut it short

@@ -8,6 +8,7 @@ with ``state.json`` and finally ``endpoints.json``. It leaves no process running
 
 import sys
 import time
+import traceback
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -323,10 +324,10 @@ def main(arguments: list[str]) -> int:
             return 0 if join(request, directory, progress) else 1
     except (AlreadyDeployed, OptionsError, PlacementError) as error:
         progress.emit("failed", error=str(error))
-        return 1
     except Exception as error:
+        traceback.print_exc()  # first, because `up` reads the log when it gets the event
         progress.emit("failed", error=f"{type(error).__name__}: {error}")
-        raise
+    return 1
 
 
 if __name__ == "__main__":

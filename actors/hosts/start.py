@@ -16,7 +16,7 @@ import orjson
 from flashblocks.actors.cluster.jaeger import head_jaeger_ports
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError
 from flashblocks.actors.cluster.ports import largest_cluster_ports
-from flashblocks.actors.cluster.progress import ProgressReader
+from flashblocks.actors.cluster.progress import FileReader, ProgressReader
 from flashblocks.actors.cluster.ray_environment import driver_environment, token_path
 from flashblocks.actors.cluster.ray_nodes import watched_addresses, with_cluster_tls
 from flashblocks.actors.cluster.reaper import raylet_gcs_addresses
@@ -52,6 +52,7 @@ class MultiHostClusterHandle:
     def __init__(self, directory: RunDirectory, process: subprocess.Popen[bytes], marker: str = "") -> None:
         self.directory = directory
         self.progress = ProgressReader(directory.progress)
+        self.log = FileReader(directory.supervisor_log)
         self.detached = False
         self._process = process
         self._marker = marker

@@ -112,8 +112,8 @@ class ActorMonitor:
                 continue
             try:
                 await self._ray.call(partial(self._ray.cluster.recreate_missing, missing))
-            except Exception:  # a failed Ray call must not stop the chain
-                log_exception()
+            except Exception as error:  # a failed Ray call must not stop the chain
+                log_exception(error)
 
     async def poll_memory_kills(self) -> None:
         """Note the kernel's kills as they happen, so that an old one is not blamed for a later exit."""
@@ -171,7 +171,7 @@ class ActorMonitor:
         self._progress.emit("component-up", component=actor.name, pid=pid)
 
 
-def log_exception() -> None:
-    """Write the exception that is being handled to the supervisor's log."""
+def log_exception(error: BaseException) -> None:
+    """Write the traceback of *error* to the supervisor's log."""
     with suppress(OSError):  # the log's disk is full
-        traceback.print_exc()
+        traceback.print_exception(error)

@@ -30,7 +30,7 @@ from flashblocks.actors.cluster.ports import (
     cluster_ports,
     standard_ports,
 )
-from flashblocks.actors.cluster.progress import ProgressReader, ProgressWriter
+from flashblocks.actors.cluster.progress import FileReader, ProgressReader, ProgressWriter
 from flashblocks.actors.cluster.ray_environment import (
     TOKEN_FILE,
     local_ray_environment,
@@ -100,6 +100,7 @@ class LocalClusterHandle:
     def __init__(self, directory: RunDirectory, process: subprocess.Popen[bytes], alive: int) -> None:
         self.directory = directory
         self.progress = ProgressReader(directory.progress)
+        self.log = FileReader(directory.supervisor_log)
         self._process = process
         self._liveness_pipe: int | None = alive
 

@@ -15,7 +15,6 @@ import os
 import signal
 import sys
 import time
-import traceback
 from collections.abc import Awaitable, Coroutine, Sequence
 from contextlib import closing, suppress
 from functools import partial
@@ -135,13 +134,17 @@ class Supervisor:
                 starting.result()
                 await stopping
         except Exception as error:
-            self._failed = True
-            self._progress.emit("failed", error=self._describe_failure(error), trace=traceback.format_exc())
+            self._report_failure(error)
         starting.cancel()
         await self._shut_down()
         return 1 if self._failed else 0
 
-    def _describe_failure(self, error: Exception) -> str:
+    def _report_failure(self, error: BaseException) -> None:
+        self._failed = True
+        log_exception(error)  # first, because `up` reads the log when it gets the event
+        self._progress.emit("failed", error=self._describe_failure(error))
+
+    def _describe_failure(self, error: BaseException) -> str:
         """Return a human-readable reason for a failed start."""
         if not isinstance(error, TimeoutError):
             return str(error) or type(error).__name__
@@ -293,10 +296,7 @@ class Supervisor:
     def _on_watcher_done(self, task: asyncio.Task[None]) -> None:
         self._watchers.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            self._failed = True
-            self._progress.emit(
-                "failed", error=self._describe_failure(error) if isinstance(error, Exception) else repr(error)
-            )
+            self._report_failure(error)
             self._stop("failed")
 
     def _write_endpoints(self) -> None:
@@ -346,8 +346,8 @@ class Supervisor:
         try:
             async with asyncio.timeout(2 * STOP_COMPONENTS_S_MAX):
                 await step
-        except Exception:
-            log_exception()
+        except Exception as error:
+            log_exception(error)
 
 
 def _with_genesis_hash(plan: ComponentPlan, genesis_hash: str) -> ComponentPlan:

@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from contextlib import aclosing
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -14,6 +15,7 @@ from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan
 from flashblocks.actors.cluster.preparation import PREPARING_EVENT, extend_deadline
+from flashblocks.actors.cluster.ray_environment import HOST_DIRECTORY
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.component.host_health import with_host_problems
@@ -23,6 +25,7 @@ from flashblocks.actors.local.start import LaunchSpec, LocalClusterHandle
 from flashblocks.cli.output import CommandError, print_notice
 from flashblocks.cli.up.start_progress import FirstFlashblockDetector, StartProgress, progress_events
 from flashblocks.http_proxy import add_cluster_hosts
+from flashblocks.wire.durable import make_directory, write_file
 
 if TYPE_CHECKING:
     from flashblocks.cli.status.view import StreamView
@@ -34,8 +37,8 @@ DIAGNOSIS_AFTER_S = 3.0
 """An ordinary start has elected a leader and built a block within this time, so its steps are not reported."""
 DIAGNOSIS_PERIOD_S = 5.0
 POLL_S = 1.0
-LOG_TAIL_BYTES = 2000
-RAY_NOISE_PREFIX = "SIGTERM handler is not set"
+FAILED_START_LOG = f"{HOST_DIRECTORY}/failed-start.log"
+"""Outlasts the run directory and a temporary data directory, which a failed start removes."""
 
 ClusterHandle = LocalClusterHandle | MultiHostClusterHandle
 
@@ -79,8 +82,6 @@ async def wait_for_first_flashblock(
                     if event["event"] == "actors-created":
                         first = asyncio.create_task(_first_flashblock(_stream_urls(directory), stream, resumed))
                     if event["event"] == "failed":
-                        if tail := _log_tail(directory):
-                            print_notice(tail)
                         raise CommandError(f"the cluster failed to start: {event['error']}")
                     if event["event"] == "ready":
                         break
@@ -92,6 +93,7 @@ async def wait_for_first_flashblock(
     except CommandError as error:
         for note in progress.notes:
             print_notice(note)
+        _keep_traceback(cluster.log.read())
         raise error if first is not None and first.done() else StartFailed(str(error)) from None
     finally:
         if first is not None:
@@ -181,13 +183,16 @@ def _log_dir(directory: RunDirectory) -> str:
     return f"{state.data_dir}/logs" if state is not None else "gone"
 
 
-def _log_tail(directory: RunDirectory) -> str:
-    """Return the end of the supervisor's log, without the warning that Ray always prints."""
-    try:
-        lines = directory.supervisor_log.read_text(errors="replace")[-LOG_TAIL_BYTES:].splitlines()
-    except OSError:
-        return ""
-    return "\n".join(line for line in lines if line.strip() and not line.startswith(RAY_NOISE_PREFIX))
+def _keep_traceback(log: bytes) -> None:
+    """Save the log of a failed start if it has a traceback, and say where. Print a log that cannot be saved."""
+    if b"Traceback" in log:
+        try:
+            path = Path(FAILED_START_LOG).expanduser()
+            make_directory(path.parent)
+            write_file(path, log, private=True)
+            print_notice(f"the log of this start, with a traceback, is in {path}")
+        except OSError, RuntimeError:  # RuntimeError: the user has no home directory
+            print_notice(log.decode(errors="replace"))
 
 
 def format_unreachable_stream(name: str, urls: list[str]) -> str:

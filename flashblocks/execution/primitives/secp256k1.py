@@ -12,8 +12,9 @@ with warnings.catch_warnings():
     warnings.simplefilter("ignore")  # its types warn on creation, which as an error crashes Python
     import wallycore
 # SWIG's shared type table is freed too late at shutdown, which crashes Python; an extra reference leaks it.
-for name in [name for name in sys.modules if name.startswith("swig_runtime_data")]:
-    ctypes.pythonapi.Py_IncRef(ctypes.py_object(sys.modules[name].type_pointer_capsule))
+for name, module in sys.modules.copy().items():  # a copy, because another thread may be importing
+    if name.startswith("swig_runtime_data"):
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(module.type_pointer_capsule))
 
 PARITY_BASE = 27  # wallycore's first signature byte is this plus the parity, plus 4 for a compressed key
 
