@@ -4,6 +4,7 @@ import asyncio
 import copy
 from collections.abc import Callable, Collection, Sequence
 from functools import cached_property
+from pathlib import Path
 from typing import Any, Self
 
 import msgspec
@@ -11,6 +12,7 @@ import msgspec
 from flashblocks.actors.cluster.catch_up import CatchUpDeadline
 from flashblocks.actors.cluster.client import POLL_S, ClusterClient, ClusterError
 from flashblocks.actors.cluster.endpoints import ComponentEntry, Endpoints, Group
+from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
 from flashblocks.actors.cluster.status import NO_STATUS
 from flashblocks.actors.component import real_time as time
 from flashblocks.actors.hosts.fault_requests import find_silent_agents
@@ -42,6 +44,11 @@ class DrillTarget(ClusterClient):
         super().__init__(*arguments, **options)
         self.excuses = Excuses()
         self._omitted: Collection[str] = ()
+
+    @cached_property
+    def pid_dir(self) -> Path:
+        """The directory of the pid files, which record the processes that a fault may signal on this machine."""
+        return self.endpoints_path.with_name(PID_FILES_DIRECTORY)
 
     @cached_property
     def fault_reporter(self) -> FaultReporter:
@@ -149,7 +156,7 @@ class DrillTarget(ClusterClient):
         deadline = time.monotonic() + timeout_s
         while True:
             found = self._components(actor_names)
-            missing = [each.actor_name for each in found if has_ended(each.process.pid)]
+            missing = [each.actor_name for each in found if has_ended(self.pid_dir, each.process.pid)]
             if not missing:
                 return found
             await self.reject_lost({each.instance for each in found})

@@ -18,9 +18,9 @@ from typing import Final
 import msgspec
 
 from flashblocks.actors.cluster.ownership import become_owner, read_ancestry, read_owner
+from flashblocks.actors.cluster.reaper import identify_process
 from flashblocks.actors.cluster.run_directory import RunDirectory, is_locked
 from flashblocks.actors.component import real_time as time
-from flashblocks.actors.component.processes import identify_process
 from flashblocks.chaos.directory_lock import lock_directory
 from flashblocks.chaos.target import DrillError
 

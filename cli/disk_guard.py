@@ -9,6 +9,8 @@ import warnings
 from collections.abc import Callable
 from multiprocessing import Pipe
 
+from flashblocks.actors.cluster.reaper import identify_process, signal_process
+
 RESPONSE_S_MAX = 5.0
 
 
@@ -37,7 +39,7 @@ class DiskGuard:
         sender.close()
         with receiver:
             if not receiver.poll(self.timeout_s):
-                os.kill(pid, signal.SIGKILL)
+                signal_process(identify_process(pid), signal.SIGKILL)
                 self.has_timed_out = True
                 return fallback()
             result: T

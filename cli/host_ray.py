@@ -23,6 +23,7 @@ from flashblocks.actors.cluster.ray_environment import (
     token_path,
 )
 from flashblocks.actors.cluster.ray_nodes import TLS_VARIABLE, watched_addresses, without_generated_tls
+from flashblocks.actors.cluster.reaper import signal_found
 from flashblocks.actors.component.command_line import ArgumentParser, StoreList
 from flashblocks.actors.component.own_programs import find_program, own_program
 from flashblocks.actors.component.start_directory import ROOT, absolute_path, detached_environment
@@ -415,11 +416,7 @@ def stop_watchdog(files: ray_watchdog.WatchdogFiles) -> None:
             raise CommandError(
                 f"Ray's watchdog (pid {found[0]}) is still running after {STOPPED_S_MAX:.0f} s; see {files.log}"
             )
-        if found[0]:
-            try:
-                os.kill(found[0], signal.SIGTERM)
-            except ProcessLookupError:
-                pass
+        signal_found(files.find_watchdog, signal.SIGTERM)
         time.sleep(POLL_S)
 
 

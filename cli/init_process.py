@@ -26,6 +26,8 @@ def continue_under_init() -> None:
     """
     if os.getpid() != INIT_PID:
         return
+    from flashblocks.actors.cluster.reaper import identify_process, signal_process  # it needs Linux
+
     os.environ[CONTAINER_VARIABLE] = "1"
     awaited = {signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
@@ -36,7 +38,7 @@ def continue_under_init() -> None:
         received = signal.sigwaitinfo(awaited)
         is_from_terminal = (received.si_signo, received.si_code) == (signal.SIGINT, SI_KERNEL)  # the child has it too
         if received.si_signo != signal.SIGCHLD and not is_from_terminal:
-            os.kill(child, received.si_signo)
+            signal_process(identify_process(child), received.si_signo)
         while (exited := os.waitpid(-1, os.WNOHANG))[0]:
             if exited[0] == child:
                 status = os.waitstatus_to_exitcode(exited[1])

@@ -33,8 +33,8 @@ from typing import Any, NamedTuple
 
 from flashblocks.actors.cluster.errors import ClusterError
 from flashblocks.actors.cluster.net_admin import search_path, with_net_admin
+from flashblocks.actors.cluster.reaper import is_running
 from flashblocks.actors.cluster.requests import Handler, Request, RequestClient, dispatch, find_handler, serve_requests
-from flashblocks.actors.component.processes import is_running
 from flashblocks.actors.component.start_directory import ROOT, own_python, with_absolute_paths
 
 LEASE_S = 15.0

@@ -3,8 +3,9 @@
 import os
 from collections.abc import Iterable
 
+from flashblocks.actors.cluster.reaper import identify_process
 from flashblocks.actors.cluster.run_directory import RunDirectory
-from flashblocks.actors.component.processes import identify_process, read_parent_pid
+from flashblocks.actors.component.processes import read_parent_pid
 
 OWNER_VARIABLE = "FLASHBLOCKS_OWNER"
 """Tells `flashblocks up` whose temporary cluster it starts."""

@@ -21,10 +21,11 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from flashblocks.actors.cluster.reaper import identify_process
 from flashblocks.wire.durable import write_file
 
 if TYPE_CHECKING:
@@ -254,8 +255,8 @@ def settings_digest(settings: dict[str, Any]) -> str:
 
 
 def format_pid_file(pid: int, serving: bool) -> str:
-    """Return the content of an actor's pid file: the pid, and whether the component is serving."""
-    return f"{pid} {'serving' if serving else 'starting'}"
+    """Return the content of an actor's pid file: the pid, whether the component is serving, and the identity."""
+    return f"{pid} {'serving' if serving else 'starting'} {identify_process(pid)}"
 
 
 def worker_pid_path(pid_file: Path) -> Path:
@@ -301,10 +302,30 @@ def read_start_error(pid_file: Path) -> str:
 def read_pid_file(path: Path) -> tuple[int, bool] | None:
     """Return (pid, serving) from an actor's pid file, or None if the file is missing or malformed."""
     try:
-        pid, state = path.read_text().split()
+        pid, state, *_ = path.read_text().split()
         return int(pid), state == "serving"
     except OSError, ValueError:
         return None
+
+
+def identify_component(pid_dir: Path, pid: int) -> str:
+    """Return the identity of the process *pid* if a pid file in *pid_dir* records it, or else that of no process.
+
+    A pid file and ``endpoints.json`` keep a dead component's pid, which another program may have by now.
+    """
+    try:
+        return _check_recorded(pid_dir, identify_process(pid))
+    except LookupError:
+        return f"{pid}:"
+
+
+@lru_cache  # faults poll their victims; an exception is not cached
+def _check_recorded(pid_dir: Path, identity: str) -> str:
+    for path in pid_dir.glob("*.*"):  # reading the wake pipe would block
+        with suppress(OSError):
+            if identity in path.read_text().split():
+                return identity
+    raise LookupError(identity)
 
 
 def skip_unneeded_imports() -> None:

@@ -5,6 +5,8 @@ whether cleanly, by SIGKILL or out of memory, the reaper kills all remaining des
 temporary files. It imports only the standard library and is started by file name without site-packages, so it uses
 about 10 MB and cannot be broken by the code that it supervises.
 
+For that reason, this module also has `signal_process`, through which the whole product sends its signals.
+
     python -I -S reaper.py --lock FD --alive FD --remove PATH … -- COMMAND …
 """
 
@@ -16,9 +18,13 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable, Iterable
 
 PR_SET_PDEATHSIG = 1
 PR_SET_CHILD_SUBREAPER = 36
+SYS_PIDFD_SEND_SIGNAL = 424  # on every architecture; the Pythons of uv and conda-forge lack these two functions
+SYS_PIDFD_OPEN = 434
+START_TIME_FIELD = 19  # of `_read_stat`
 KILL_ROUNDS_MAX = 100
 KILL_PAUSE_S = 0.05
 SUPERVISOR_MODULE = "flashblocks.actors.local.supervisor"
@@ -68,14 +74,71 @@ def _wait_for(pid: int) -> int:
             return status if status >= 0 else 128 - status
 
 
+def identify_process(pid: int) -> str:
+    """Return "PID:START_TIME", which differs from that of a later process with the same pid, or "PID:" without one.
+
+    The time is in ticks since the boot. psutil reports only a Unix time, which changes when the clock is set.
+    """
+    try:
+        return f"{pid}:{_read_stat(pid)[START_TIME_FIELD].decode()}"
+    except OSError:
+        return f"{pid}:"
+
+
+def pid_of(identity: str) -> int:
+    """Return the pid in a result of `identify_process`."""
+    return int(identity.partition(":")[0])
+
+
+def is_running(identity: str) -> bool:
+    """Return whether the process that `identify_process` described is still alive, and no zombie."""
+    pid = pid_of(identity)
+    try:
+        return _read_stat(pid)[0] not in b"ZX" and identify_process(pid) == identity
+    except OSError:
+        return False
+
+
+def signal_process(identity: str, number: int, *, with_group: bool = False) -> bool:
+    """Signal the process that `identify_process` described, and never a later one with its pid. Return whether sent.
+
+    The identity must date from a time when the pid was certain, as in a pid file or for a child that is not yet reaped.
+    Only the methods of a child's `Popen` may bypass this function: they check that it is not yet reaped.
+
+    Args:
+        with_group: Whether to signal the process group that it leads.
+    """
+    if identity.endswith(":"):  # also for pid 0, which would mean the caller's process group
+        return False
+    pid = pid_of(identity)
+    pidfd = libc.syscall(SYS_PIDFD_OPEN, pid, 0)  # before the check, so that it refers to the checked process
+    try:
+        if identify_process(pid) != identity:
+            return False
+        if pidfd >= 0 and not with_group:
+            return not libc.syscall(SYS_PIDFD_SEND_SIGNAL, pidfd, number, None, 0)
+        os.kill(-pid if with_group else pid, number)  # for a group, or before Linux 5.3
+        return True
+    except OSError:
+        return False
+    finally:
+        if pidfd >= 0:
+            os.close(pidfd)
+
+
+def signal_found(find: Callable[[], Iterable[int]], number: int) -> list[int]:
+    """Signal the processes that *find* returns both before and after they are identified, and return their pids."""
+    identities = {pid: identify_process(pid) for pid in find()}
+    return [pid for pid in find() if pid in identities and signal_process(identities[pid], number)]
+
+
 def kill_descendants() -> None:
     """SIGKILL all descendants of this process, repeating until none is left.
 
     The children of a killed process are reparented to this subreaper, so the loop terminates. It is bounded anyway.
     """
     for _ in range(KILL_ROUNDS_MAX):
-        for pid in descendants(os.getpid()):
-            _kill(pid)
+        signal_found(lambda: descendants(os.getpid()), signal.SIGKILL)
         if not _reap_children():
             return
         time.sleep(KILL_PAUSE_S)
@@ -97,8 +160,7 @@ def descendants(root: int) -> list[int]:
     children: dict[int, list[int]] = {}
     for pid in _all_pids():
         try:
-            with open(f"/proc/{pid}/stat", "rb") as file:
-                parent = int(file.read().rpartition(b")")[2].split()[1])
+            parent = int(_read_stat(pid)[1])
         except OSError:
             continue
         children.setdefault(parent, []).append(pid)
@@ -175,6 +237,12 @@ def reapers_and_supervisors() -> dict[int, tuple[list[str], list[str]]]:
     return found
 
 
+def _read_stat(pid: int) -> list[bytes]:
+    """Return the fields of /proc/PID/stat that follow the program's name: the state, the parent's pid, and so on."""
+    with open(f"/proc/{pid}/stat", "rb") as file:
+        return file.read().rpartition(b")")[2].split()
+
+
 def _read_strings(path: str) -> list[str]:
     with open(path, "rb") as file:
         return os.fsdecode(file.read()).split("\0")
@@ -184,12 +252,9 @@ def kill_marked_processes(marker: str) -> int:
     """SIGKILL all processes with *marker* and return their number. Used when a cluster's reaper has died."""
     ended: set[int] = set()
     for _ in range(KILL_ROUNDS_MAX):
-        left = marked_processes(marker)
-        if not left:
+        if not marked_processes(marker):
             break
-        for pid in left:
-            _kill(pid)
-        ended.update(left)
+        ended.update(signal_found(lambda: marked_processes(marker), signal.SIGKILL))
         time.sleep(KILL_PAUSE_S)
     return len(ended)
 
@@ -218,13 +283,6 @@ def remove_path(path: str) -> None:
 def _all_pids() -> list[int]:
     names = os.listdir("/proc") if os.path.isdir("/proc") else []  # commands on macOS look for clusters too
     return [int(name) for name in names if name.isdigit()]
-
-
-def _kill(pid: int) -> None:
-    try:
-        os.kill(pid, signal.SIGKILL)
-    except OSError:
-        pass
 
 
 if __name__ == "__main__":

@@ -97,7 +97,7 @@ def crash_if_exists(marker: Path) -> None:
     if marker.exists():
         marker.unlink()
         record_own_fault()
-        os.kill(os.getpid(), signal.SIGKILL)
+        signal.raise_signal(signal.SIGKILL)
 
 
 def diverge_if_armed(mint: Callable[[bytes, int], None]) -> None:

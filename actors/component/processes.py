@@ -10,7 +10,6 @@ import psutil
 
 EXIT_POLL_S = 0.1
 SYS_PIDFD_OPEN = 434  # on every architecture; the Pythons of uv and conda-forge lack os.pidfd_open
-START_TIME_FIELD = 19  # of /proc/PID/stat, counted after the program's name
 
 
 async def wait_for_exit(pid: int) -> None:
@@ -48,24 +47,6 @@ def is_killed(pid: int) -> bool:
 def is_stalled(pid: int) -> bool:
     """Return whether a process is stopped by a signal or a debugger, or is in an uninterruptible wait."""
     return _read_status(pid) in (psutil.STATUS_STOPPED, psutil.STATUS_TRACING_STOP, psutil.STATUS_DISK_SLEEP)
-
-
-def identify_process(pid: int) -> str:
-    """Return "PID:START_TIME", which differs from that of a later process with the same pid.
-
-    The time is in ticks since the boot. psutil reports only a Unix time, which changes when the clock is set.
-    """
-    try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            return f"{pid}:{file.read().rpartition(b')')[2].split()[START_TIME_FIELD].decode()}"
-    except OSError:
-        return f"{pid}:"
-
-
-def is_running(identity: str) -> bool:
-    """Return whether the process that `identify_process` described is still alive."""
-    pid = int(identity.partition(":")[0])
-    return is_alive(pid) and identify_process(pid) == identity
 
 
 def read_parent_pid(pid: int) -> int:

@@ -10,7 +10,6 @@ import contextlib
 import hashlib
 import os
 import pkgutil
-import signal
 import stat
 import threading
 import time
@@ -29,8 +28,8 @@ from flashblocks.actors.cluster.plan import GENESIS_FILE, JWT_FILE, LOG_DIRECTOR
 from flashblocks.actors.cluster.ports import can_listen
 from flashblocks.actors.cluster.preparation import read_preparations
 from flashblocks.actors.cluster.process_registry import KILLS_MAX, MemoryKills
-from flashblocks.actors.cluster.ray_actor import VARIABLES_FILE, read_pid_file
-from flashblocks.actors.cluster.reaper import remove_path
+from flashblocks.actors.cluster.ray_actor import VARIABLES_FILE, identify_component, read_pid_file
+from flashblocks.actors.cluster.reaper import is_running, remove_path, signal_process
 from flashblocks.actors.cluster.requests import respond
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
 from flashblocks.actors.cluster.size import SIZE_FILE, encode_settings, encode_size
@@ -42,7 +41,6 @@ from flashblocks.actors.component import fault_points
 from flashblocks.actors.component.address_updates import SETTINGS_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.component.event_reports import report_event
-from flashblocks.actors.component.processes import is_alive
 from flashblocks.actors.hosts.host_losses import ControllerHostLoss
 from flashblocks.actors.hosts.known_clusters import forget_cluster, remember_cluster
 from flashblocks.actors.hosts.registry import HostReport
@@ -199,10 +197,8 @@ class HostAgent:
 
     def send_signal(self, pid: int, number: int) -> bool:
         """Send signal *number* to *pid*. Return False, sending nothing, if *pid* is not a live actor's process."""
-        if pid not in {found for found, _ in self._report().actors.values()}:
-            return False
-        os.kill(pid, signal.Signals(number))
-        return True
+        identity = identify_component(self._run_dir / PID_FILES_DIRECTORY, pid)
+        return is_running(identity) and signal_process(identity, number)
 
     def stop_watching_controller(self) -> None:
         """Stop recreating the controller, because the cluster is being torn down."""
@@ -241,7 +237,7 @@ class HostAgent:
             entry = read_pid_file(path)
             if entry is not None:
                 pid, serving = entry
-                alive = is_alive(pid)
+                alive = is_running(identify_component(path.parent, pid))
                 actors[path.name] = (pid if alive else 0, serving and alive)
         self._memory_kills.poll()
         live = {pid for pid, _ in actors.values() if pid}

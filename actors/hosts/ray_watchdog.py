@@ -32,6 +32,7 @@ from flashblocks.actors.cluster.reaper import (
     descendants,
     find_descendants_by_name,
     kill_descendants,
+    signal_found,
 )
 from flashblocks.actors.cluster.run_directory import is_locked
 from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE
@@ -128,6 +129,11 @@ class WatchdogFiles:
         except FileNotFoundError:  # the watchdog exited meanwhile
             return None
         return int(pid), state == RUNNING
+
+    def find_watchdog(self) -> list[int]:
+        """Return the pid of the watchdog that holds the lock, if there is one and it has written its pid."""
+        status = self.read_status()
+        return [status[0]] if status is not None and status[0] else []
 
     def try_lock(self) -> int | None:
         """Acquire the lock and return its descriptor, or None if another watchdog holds it."""
@@ -276,9 +282,7 @@ class Watchdog:
 
     def _stop_ray(self) -> None:
         """Stop Ray's remaining processes with SIGTERM, then SIGKILL."""
-        for pid in essential_children():
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGTERM)
+        signal_found(essential_children, signal.SIGTERM)
         deadline = time.monotonic() + STOP_S_MAX
         while essential_children() and time.monotonic() < deadline:
             for _ in _reap_children():
@@ -312,11 +316,13 @@ def _has_log_monitor() -> bool:
 
 def kill_autoscaler(files: WatchdogFiles) -> None:
     """Kill the autoscaler of a head's watchdog, and its SSH commands. It returns only when Ray restarts."""
-    status = files.read_status()
-    for autoscaler in _find_program(status[0], AUTOSCALER_PROGRAM) if status is not None and status[0] else ():
-        for pid in (autoscaler, *descendants(autoscaler)):
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
+
+    def find() -> Iterator[int]:
+        for watchdog in files.find_watchdog():
+            for autoscaler in _find_program(watchdog, AUTOSCALER_PROGRAM):
+                yield from (autoscaler, *descendants(autoscaler))
+
+    signal_found(find, signal.SIGKILL)
 
 
 def _find_program(watchdog: int, program: str) -> list[int]:

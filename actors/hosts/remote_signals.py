@@ -103,8 +103,8 @@ class RemoteHosts:
         self._helper.communicate()  # it still writes Ray's messages, such as that of a lost host
         self._removal.run()
 
-    def signal(self, encoded_pid: int, number: signal.Signals) -> None:
-        """Signal the process with the `remote_pid` *encoded_pid*. Raise `ProcessLookupError` if there is none."""
+    def signal(self, encoded_pid: int, number: signal.Signals) -> bool:
+        """Signal the process with the `remote_pid` *encoded_pid*. Return False if its host has no such component."""
         index, pid = divmod(encoded_pid, REMOTE_PIDS_PER_HOST)
         group = "" if number == signal.SIGCONT else self._groups.get(encoded_pid, "")
         assert self._helper.stdin is not None and self._helper.stdout is not None
@@ -113,10 +113,10 @@ class RemoteHosts:
             self._helper.stdin.flush()
             while (response := self._helper.stdout.readline().strip()) not in ("0", "1", ""):
                 pass  # skip Ray's own log lines
-        if response != "1":
-            raise ProcessLookupError(f"no actor process with pid {pid} on {self._hosts[index - 1]}")
-        if number == signal.SIGKILL:
+        is_sent = response == "1"
+        if is_sent and number == signal.SIGKILL:
             self.ended_pids.add(encoded_pid)
+        return is_sent
 
     def record_fault(self, group: str) -> None:
         """Have every host record that a fault is being injected into *group*."""

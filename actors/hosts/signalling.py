@@ -1,43 +1,38 @@
 """Send signals to a cluster's processes, on this machine or on the remote hosts of a multi-host cluster."""
 
 import contextlib
-import os
 import signal
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 
 from flashblocks.actors.cluster.client import ClusterError
-from flashblocks.actors.cluster.ray_actor import read_pid_file
+from flashblocks.actors.cluster.ray_actor import identify_component, read_pid_file
+from flashblocks.actors.cluster.reaper import is_running, pid_of, signal_process
 from flashblocks.actors.cluster.run_directory import RunDirectory, all_runs
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.component.fault_times import record_fault
-from flashblocks.actors.component.processes import identify_process, is_killed
+from flashblocks.actors.component.processes import is_killed
 from flashblocks.actors.hosts.remote_signals import RemoteHosts, is_remote_pid
 from flashblocks.actors.hosts.start import MissingRayToken
 
 _remote_hosts: list[RemoteHosts] = []  # connection to the target cluster's remote hosts, if it has any
 
 
-def signal_process(pid: int, number: signal.Signals) -> None:
-    """Signal a process listed in ``endpoints.json``. Raises `ProcessLookupError` if it does not exist."""
-    if pid <= 0:  # a restarting process has pid 0, with which os.kill would signal the caller's process group
-        raise ProcessLookupError("the process is not running")
-    if not is_remote_pid(pid):
-        if number != signal.SIGCONT:
-            record_process_fault(pid)
-        os.kill(pid, number)
-    elif _remote_hosts:
-        _remote_hosts[-1].signal(pid, number)
-    else:
-        raise ProcessLookupError(
-            f"process {pid} runs on another host, and there is no connection to the cluster's hosts"
-        )
+def signal_component(identity: str, number: signal.Signals) -> bool:
+    """Signal a local process, or one on another host, whose agent checks its identity. Return whether it was sent."""
+    pid = pid_of(identity)
+    if is_remote_pid(pid):
+        return bool(_remote_hosts) and _remote_hosts[-1].signal(pid, number)
+    if number != signal.SIGCONT and is_running(identity):
+        record_process_fault(pid)
+    return signal_process(identity, number)
 
 
-def has_ended(pid: int) -> bool:
+def has_ended(pid_dir: Path, pid: int) -> bool:
     """Return whether a process listed in ``endpoints.json`` has exited, or is exiting after SIGKILL."""
     if is_remote_pid(pid):
         return bool(_remote_hosts) and pid in _remote_hosts[-1].ended_pids
-    return is_killed(pid)
+    return is_killed(pid) or not is_running(identify_component(pid_dir, pid))
 
 
 def note_ended(pids: Iterable[int]) -> None:
@@ -62,17 +57,15 @@ def record_remote_fault(group: str) -> None:
         _remote_hosts[-1].record_fault(group)
 
 
-def send_signal(pid: int, number: signal.Signals) -> None:
-    """Signal a process. Raises `ClusterError` if the process does not exist."""
-    try:
-        signal_process(pid, number)
-    except ProcessLookupError:
-        raise ClusterError(f"process {pid} does not exist, so endpoints.json is stale; try again in a second") from None
+def send_signal(pid_dir: Path, pid: int, number: signal.Signals) -> None:
+    """Signal a process listed in ``endpoints.json``. Raises `ClusterError` if the process does not exist."""
+    if not signal_component(identify_component(pid_dir, pid), number):
+        raise ClusterError(f"process {pid} does not exist, so endpoints.json is stale; try again in a second")
 
 
-def arm_signal(undo: Undo, pids: Iterable[int], number: signal.Signals) -> None:
+def arm_signal(undo: Undo, identities: Iterable[str], number: signal.Signals) -> None:
     """Make *undo* signal those of these processes that still exist by then."""
-    undo.arm(signal_survivors, {identify_process(pid): pid for pid in pids}, number, connected_cluster())
+    undo.arm(signal_survivors, list(identities), number, connected_cluster())
 
 
 def connected_cluster() -> str:
@@ -80,15 +73,13 @@ def connected_cluster() -> str:
     return _remote_hosts[-1].name if _remote_hosts else ""
 
 
-def signal_survivors(pids: dict[str, int], number: int, cluster: str) -> None:
-    """Signal those of *pids* that still have the identity in their key. *cluster* is the `connected_cluster`."""
+def signal_survivors(identities: list[str], number: int, cluster: str) -> None:
+    """Signal those of these processes that still exist. *cluster* is the `connected_cluster`."""
     with contextlib.ExitStack() as stack:
-        if not _remote_hosts and any(map(is_remote_pid, pids.values())):
+        if not _remote_hosts and any(is_remote_pid(pid_of(each)) for each in identities):
             stack.enter_context(connect_to_hosts(RunDirectory(cluster)))
-        for identity, pid in pids.items():
-            if identify_process(pid) == identity:  # on another host, the agent signals only the cluster's processes
-                with contextlib.suppress(ProcessLookupError):
-                    signal_process(pid, signal.Signals(number))
+        for identity in identities:
+            signal_component(identity, signal.Signals(number))
 
 
 @contextlib.contextmanager

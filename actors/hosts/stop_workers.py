@@ -5,7 +5,6 @@
 The WORKERs are those of the launcher file. Prints one JSON object with the hosts that have stopped, and the others.
 """
 
-import os
 import signal
 import sys
 import time
@@ -16,6 +15,7 @@ import orjson
 
 from flashblocks.actors.cluster.placement import read_hosts
 from flashblocks.actors.cluster.plan import ClusterOptions
+from flashblocks.actors.cluster.reaper import signal_found
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.host_addresses import resolve
 from flashblocks.actors.hosts.ray_watchdog import WatchdogFiles, kill_autoscaler
@@ -32,12 +32,8 @@ Nodes = Sequence[Mapping[str, Any]]
 def stop_workers(listed: Collection[str]) -> dict[str, list[str]]:
     """Ask every worker's watchdog to stop Ray, and wait until the workers have left the cluster."""
 
-    # Ray sends a nested function's code, so the hosts may run any release.
     def stop(_: None) -> bool:
-        status = WatchdogFiles(ray_cluster.own_address()).read_status()
-        if status is not None and status[0]:
-            os.kill(status[0], signal.SIGTERM)
-        return status is not None
+        return bool(signal_found(WatchdogFiles(ray_cluster.own_address()).find_watchdog, signal.SIGTERM))
 
     kill_autoscaler(WatchdogFiles(ray_cluster.own_address()))  # it would start the workers again
     before = ray_cluster.nodes()

@@ -7,14 +7,13 @@ import os
 import signal
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flashblocks.actors.cluster.plan import count_needed_for_first_block
 from flashblocks.actors.cluster.progress import ProgressWriter
 from flashblocks.actors.cluster.ray_actor import create_wake_pipe
-from flashblocks.actors.cluster.reaper import descendants
+from flashblocks.actors.cluster.reaper import descendants, signal_found
 from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.host_health import describe_host_problems
 from flashblocks.actors.component.processes import EXIT_POLL_S, is_alive
@@ -80,7 +79,7 @@ class RayInstance:
                 may_be_overload = not isinstance(error, PATCH_ERRORS) and bool(describe_host_problems())
                 fast = fast and may_be_overload and attempt + 1 < RAY_TRIES_MAX
                 self._progress.emit("ray-again", error=str(error), unmodified=not fast)
-                await _kill_and_wait(set(descendants(os.getpid())) - before)
+                await _kill_descendants(except_for=before)
                 self.stop_preloaded()
         self.is_up = True
         self._progress.emit("ray-up")
@@ -104,9 +103,7 @@ class RayInstance:
             self.preloaded = None
 
 
-async def _kill_and_wait(pids: set[int]) -> None:
-    for pid in pids:
-        with suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGKILL)
+async def _kill_descendants(except_for: set[int]) -> None:
+    pids = signal_found(lambda: set(descendants(os.getpid())) - except_for, signal.SIGKILL)
     while any(map(is_alive, pids)):  # noqa: ASYNC110
         await asyncio.sleep(EXIT_POLL_S)

@@ -10,7 +10,7 @@ import os
 import signal
 import subprocess
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import msgspec
@@ -354,7 +354,7 @@ def stop(directory: RunDirectory) -> bool:
         while directory.is_running() and time.monotonic() < deadline:
             if markers and (state := directory.read_state()) is not None and state.marker not in markers:
                 break  # another cluster has taken the name
-            signalled = signalled or _signal_supervisor(directory, number)
+            signalled = signalled or signal_supervisor(directory, number)
             time.sleep(STOP_POLL_S)
     left = []
     for marker in (f"{MARKER_VARIABLE}={each}" for each in markers):
@@ -367,19 +367,19 @@ def stop(directory: RunDirectory) -> bool:
     return was_running
 
 
-def _signal_supervisor(directory: RunDirectory, number: signal.Signals) -> bool:
+def signal_supervisor(directory: RunDirectory, number: signal.Signals) -> bool:
     """Send signal *number* to the supervisor. Return False if it has not started yet, or has exited."""
     state = directory.read_state()
     if state is not None and state.supervisor_pid == 0 and number != signal.SIGKILL:
         return False
-    pids = [each.pid for each in directory.processes() if not each.is_reaper]
-    # The pid may have been reused, so signal the process only if it has this run's marker.
-    if state is not None and state.supervisor_pid in reaper.marked_processes(f"{MARKER_VARIABLE}={state.marker}"):
-        pids = [state.supervisor_pid]
-    for pid in pids:
-        with suppress(ProcessLookupError):
-            os.kill(pid, number)
-    return bool(pids)
+
+    def find() -> list[int]:
+        # The pid may have been reused, so signal the process only if it has this run's marker.
+        if state is not None and state.supervisor_pid in reaper.marked_processes(f"{MARKER_VARIABLE}={state.marker}"):
+            return [state.supervisor_pid]
+        return [each.pid for each in directory.processes() if not each.is_reaper]
+
+    return bool(reaper.signal_found(find, number))
 
 
 @contextmanager

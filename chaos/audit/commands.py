@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from flashblocks.actors.component.processes import identify_process, is_alive
+from flashblocks.actors.cluster.reaper import identify_process, is_running, signal_process
 
 RELAY_S: Final = 0.05
 TERMINATE_S_MAX: Final = 3.0
@@ -61,8 +61,7 @@ class ShellCommand:
         """End the command and its children, if it still runs."""
         for number in (signal.SIGTERM, signal.SIGKILL):
             if self._process.returncode is None:
-                with suppress(ProcessLookupError, PermissionError):  # as for a command under sudo
-                    os.killpg(self.pid, number)
+                signal_process(identify_process(self.pid), number, with_group=True)  # may fail, as under sudo
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self.wait(), TERMINATE_S_MAX)
 
@@ -81,13 +80,10 @@ def recover_after_exit(command: str, fault: str) -> None:
     Args:
         fault: The `identify_process` of the `--fault` command.
     """
-    pid = int(fault.partition(":")[0] or 0)
-    with suppress(ProcessLookupError, PermissionError):
-        if pid and identify_process(pid) == fault:
-            os.killpg(pid, signal.SIGTERM)
-            deadline = time.monotonic() + TERMINATE_S_MAX
-            while is_alive(pid) and time.monotonic() < deadline:
-                time.sleep(RELAY_S)
-            if is_alive(pid):
-                os.killpg(pid, signal.SIGKILL)
+    if fault and signal_process(fault, signal.SIGTERM, with_group=True):
+        deadline = time.monotonic() + TERMINATE_S_MAX
+        while is_running(fault) and time.monotonic() < deadline:
+            time.sleep(RELAY_S)
+        if is_running(fault):
+            signal_process(fault, signal.SIGKILL, with_group=True)
     subprocess.run(command, shell=True, stdin=subprocess.DEVNULL, check=False)

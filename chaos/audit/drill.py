@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import msgspec
 
+from flashblocks.actors.cluster.reaper import identify_process
 from flashblocks.actors.cluster.undo import Undo
-from flashblocks.actors.component.processes import identify_process
 from flashblocks.actors.links.websocket.stream_check import NotAStream
 from flashblocks.chaos.audit.auditor import Audit
 from flashblocks.chaos.audit.collector import SEAL_S_MAX, collect, finish

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import Sequence
 
+from flashblocks.actors.cluster.reaper import identify_process
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.hosts.signalling import arm_signal
 from flashblocks.chaos.drills.definition import Drill, FaultContext
@@ -53,7 +54,7 @@ class OperationFault(Fault):
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
         )
-        arm_signal(self._interrupt, [process.pid], signal.SIGTERM)
+        arm_signal(self._interrupt, [identify_process(process.pid)], signal.SIGTERM)
         self._following = asyncio.create_task(self._follow(process))
 
     async def lift(self) -> None:

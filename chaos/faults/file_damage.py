@@ -43,7 +43,7 @@ class FileDamage(Fault):
         for victim in self.victims:
             self._damage_files(data_dir / victim.group / victim.actor)
         for victim in self.victims:
-            send_signal(victim.pid, signal.SIGKILL)
+            send_signal(self._target.pid_dir, victim.pid, signal.SIGKILL)
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until the processes have restarted and their group is in sync."""

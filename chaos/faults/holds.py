@@ -13,8 +13,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from flashblocks.actors.cluster.reaper import identify_process, is_running
 from flashblocks.actors.cluster.undo import Undo, remove_paths
-from flashblocks.actors.component.processes import identify_process, is_running
 from flashblocks.chaos.directory_lock import lock_directory
 from flashblocks.chaos.target import DrillTarget
 from flashblocks.wire.durable import write_file

@@ -12,9 +12,9 @@ from typing import Any
 from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.fault_holder import PREPARE_S_MAX, HolderGone, ask_at, ask_holder
 from flashblocks.actors.cluster.ports import can_listen
+from flashblocks.actors.cluster.reaper import identify_process
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.component import real_time as time
-from flashblocks.actors.component.processes import identify_process
 from flashblocks.actors.hosts.fault_requests import LIFT_S_MAX, NOT_ALLOWED, forwarder_socket
 from flashblocks.actors.hosts.signalling import connected_cluster, record_remote_fault
 from flashblocks.chaos.faults.process import Fault

@@ -1,7 +1,6 @@
 """Reproductions of outages on large chains (an unready new leader, failing transactions) and Ray process failures."""
 
 import asyncio
-import os
 import signal
 import time
 from collections.abc import Callable, Sequence
@@ -11,7 +10,7 @@ from typing import Any
 import psutil
 
 from flashblocks.actors.cluster.endpoints import Group
-from flashblocks.actors.cluster.reaper import marked_processes
+from flashblocks.actors.cluster.reaper import marked_processes, signal_found
 from flashblocks.actors.cluster.run_directory import MARKER_VARIABLE, RunDirectory
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
 from flashblocks.actors.local import ray_access
@@ -209,12 +208,12 @@ class RayProcessKilled(Fault):
     async def inject(self) -> None:
         """Send SIGKILL to the Ray process. Raises DrillError if it is not found."""
         state = RunDirectory(self._target.endpoints_path.parent.name).read_state()
-        marker = "" if state is None else f"{MARKER_VARIABLE}={state.marker}"
-        found = [pid for pid in marked_processes(marker) if _process_name(pid) == self._process] if marker else []
-        if not found:
+        if state is None or not signal_found(partial(_find_processes, state.marker, self._process), signal.SIGKILL):
             raise DrillError(f"the cluster has no process named {self._process}")
-        for pid in found:
-            os.kill(pid, signal.SIGKILL)
+
+
+def _find_processes(marker: str, name: str) -> list[int]:
+    return [pid for pid in marked_processes(f"{MARKER_VARIABLE}={marker}") if _process_name(pid) == name]
 
 
 def _process_name(pid: int) -> str:

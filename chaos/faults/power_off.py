@@ -7,7 +7,7 @@ import itertools
 from collections.abc import Collection, Sequence
 
 from flashblocks.actors.cluster.net_admin import describe_missing_rights
-from flashblocks.actors.component.processes import identify_process
+from flashblocks.actors.cluster.reaper import identify_process
 from flashblocks.actors.hosts.signalling import note_ended
 from flashblocks.chaos.faults.holds import Effects, Hold, read_effects
 from flashblocks.chaos.faults.link_rules import LinkRules

@@ -12,9 +12,9 @@ from typing import Literal, get_args
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints, Group
+from flashblocks.actors.cluster.ray_actor import identify_component
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.component import real_time as time
-from flashblocks.actors.component.processes import identify_process
 from flashblocks.actors.hosts.signalling import arm_signal, connected_cluster, has_ended, send_signal, signal_survivors
 from flashblocks.chaos.faults.holds import Effects, Hold
 from flashblocks.chaos.history import ActorRestored, FaultInjected, HistoryEvent
@@ -122,17 +122,18 @@ class Suspension(Hold):
 
     def __init__(self, target: DrillTarget) -> None:
         super().__init__(target, HANG)
+        self._target = target
 
     def stop(self, pids: Iterable[int], then: signal.Signals = signal.SIGCONT) -> None:
         """Send SIGSTOP now, and `then` at the release. Raises DrillError if a process does not exist."""
-        by_identity = {identify_process(pid): pid for pid in pids}
-        with self.take(dict.fromkeys(by_identity, 1), _signal_released, by_identity, then, connected_cluster()):
+        by_identity = {identify_component(self._target.pid_dir, pid): pid for pid in pids}
+        with self.take(dict.fromkeys(by_identity, 1), _signal_released, list(by_identity), then, connected_cluster()):
             for pid in by_identity.values():
-                send_signal(pid, signal.SIGSTOP)
+                send_signal(self._target.pid_dir, pid, signal.SIGSTOP)
 
 
-def _signal_released(remaining: Effects, pids: dict[str, int], number: int, cluster: str) -> None:
-    signal_survivors({identity: pid for identity, pid in pids.items() if identity not in remaining}, number, cluster)
+def _signal_released(remaining: Effects, identities: list[str], number: int, cluster: str) -> None:
+    signal_survivors([each for each in identities if each not in remaining], number, cluster)
 
 
 class SignalFault(Fault):
@@ -156,15 +157,20 @@ class SignalFault(Fault):
             self._suspension.stop(victim.pid for victim in self.victims)
         else:
             for victim in self.victims:
-                send_signal(victim.pid, self._signal)
+                send_signal(self._target.pid_dir, victim.pid, self._signal)
 
     def has_ended(self) -> bool:
         """Return whether every process that this fault stopped has been killed since."""
-        return self._signal is signal.SIGSTOP and all(has_ended(victim.pid) for victim in self.victims)
+        return self._signal is signal.SIGSTOP and all(
+            has_ended(self._target.pid_dir, victim.pid) for victim in self.victims
+        )
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until every victim is running (under a new pid if it was killed) and its group is in sync."""
-        old = {one: one.pid if self._signal is signal.SIGKILL or has_ended(one.pid) else 0 for one in self.victims}
+        old = {
+            one: one.pid if self._signal is signal.SIGKILL or has_ended(self._target.pid_dir, one.pid) else 0
+            for one in self.victims
+        }
         return await wait_until_restored(self._target, old, run)
 
     def abandon(self) -> None:
@@ -229,17 +235,18 @@ class KeepDown(Fault):
     async def inject(self) -> None:
         """Kill or stop the victims, and from then on stop each process that Ray starts in their place."""
         if self._is_silent:
-            arm_signal(self._kill, (victim.pid for victim in self.victims), signal.SIGKILL)
+            identities = (identify_component(self._target.pid_dir, victim.pid) for victim in self.victims)
+            arm_signal(self._kill, identities, signal.SIGKILL)
             self._stop_new_processes()
         else:
             for victim in self.victims:
-                send_signal(victim.pid, signal.SIGKILL)
+                send_signal(self._target.pid_dir, victim.pid, signal.SIGKILL)
         self._hold_task = asyncio.create_task(self._stop_replacements())
 
     async def recovered(self, run: int) -> list[HistoryEvent]:
         """Wait until every victim has restarted and its group is in sync."""
         old = {victim: victim.pid for victim in self.victims}
-        old |= {victim: pid for victim, pid in self._stopped_pids.items() if has_ended(pid)}
+        old |= {victim: pid for victim, pid in self._stopped_pids.items() if has_ended(self._target.pid_dir, pid)}
         return await wait_until_restored(self._target, old, run)
 
     def abandon(self) -> None:
@@ -258,10 +265,14 @@ class KeepDown(Fault):
     def _stop_new_processes(self) -> None:
         pids = {(each.instance, each.component): each.process.pid for each in self._target.endpoints().components()}
         current = {victim: pids.get((victim.group, victim.actor), 0) for victim in self.victims}
-        running = {victim: pid for victim, pid in current.items() if pid and not has_ended(pid)}
+        running = {victim: pid for victim, pid in current.items() if pid and not has_ended(self._target.pid_dir, pid)}
         if not running.items() <= self._stopped_pids.items():
             # A host that the controller cannot reach has no pids for a while, but its processes remain stopped.
-            unlisted = [pid for victim, pid in self._stopped_pids.items() if not current[victim] and not has_ended(pid)]
+            unlisted = [
+                pid
+                for victim, pid in self._stopped_pids.items()
+                if not current[victim] and not has_ended(self._target.pid_dir, pid)
+            ]
             with contextlib.suppress(DrillError):  # one has just exited, so the next call stops the others
                 self._suspension.stop([*running.values(), *unlisted], then=signal.SIGKILL)
                 self._stopped_pids |= running

@@ -118,7 +118,7 @@ class UpgradeDay(Fault):
         for group in self._updated:
             await self._restart_group(group)
         for node in endpoints.rpc_nodes:
-            send_signal(node.pid, signal.SIGKILL)
+            send_signal(self._target.pid_dir, node.pid, signal.SIGKILL)
         await self._call_rpc("eth_chainId")
         if await self._sealed_height() > self._activation_block - 2:
             raise DrillError(
@@ -199,7 +199,7 @@ class UpgradeDay(Fault):
             raise DrillError(f"block {self._activation_block} has the wrong gas limit {blocks[0]['gasLimit']}")
 
     def _kill(self) -> None:
-        send_signal(self.victims[-1].pid, signal.SIGKILL)
+        send_signal(self._target.pid_dir, self.victims[-1].pid, signal.SIGKILL)
         self._killed_at.append(time.time())
 
     async def _target_leader_in_block(self, number: int) -> None:

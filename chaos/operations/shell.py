@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import orjson
 
 from flashblocks.actors.cluster.ownership import OWNER_VARIABLE, become_owner
+from flashblocks.actors.cluster.reaper import identify_process
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.hosts.signalling import arm_signal
 from flashblocks.chaos.drills.commands import OPERATION_S_MAX, PROGRAM
@@ -84,7 +85,7 @@ class Shell:
             env={**os.environ, OWNER_VARIABLE: become_owner()},
         )
         terminate = Undo()
-        arm_signal(terminate, [process.pid], signal.SIGTERM)
+        arm_signal(terminate, [identify_process(process.pid)], signal.SIGTERM)
         try:
             async with asyncio.timeout(OPERATION_S_MAX):
                 outcome = await self._follow(process, interruption)

@@ -1,19 +1,20 @@
 """The steps of the drill. Each runs an operator's commands, and checks that they did what they said or nothing."""
 
 import asyncio
-import os
 import shlex
 import signal
 import socket
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from enum import StrEnum
 from pathlib import Path
 from random import Random
 
 from flashblocks.actors.cluster.endpoints import GROUP_COMPONENTS, Group
+from flashblocks.actors.cluster.ray_actor import identify_component
+from flashblocks.actors.cluster.reaper import signal_process
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.actors.links.stream_reader import stream_messages
+from flashblocks.actors.local.start import signal_supervisor
 from flashblocks.chaos.operations.checks import ChainChecker
 from flashblocks.chaos.operations.cluster import (
     FIRST_BLOCKS,
@@ -104,8 +105,7 @@ class Operator:
     def _send(self, number: signal.Signals, group: Group, components: Iterable[str]) -> None:
         for component in components:
             self._cluster.shell.comment(f"{number.name} to {group.name}/{component}")
-            with suppress(ProcessLookupError):
-                os.kill(group.actors[component].pid, number)
+            signal_process(identify_component(self._cluster.directory.pid_dir, group.actors[component].pid), number)
 
     async def _operate(self, *arguments: object, lines_max: int, may_refuse: bool = False) -> Result:
         """Run an operation. After an interruption, either run it again as its message says, or leave it unfinished."""
@@ -267,9 +267,9 @@ class Operator:
         is_crash, has_stale_follower = random.random() < 0.2, random.random() < 0.5
         if has_stale_follower and self._voters >= GROUPS_FOR_ROLLOUT_MIN:
             await self._leave_first_group_behind()
-        if is_crash and (state := cluster.directory.read_state()) is not None:
+        if is_crash:
             cluster.shell.comment("SIGKILL to the supervisor")
-            os.kill(state.supervisor_pid, signal.SIGKILL)
+            signal_supervisor(cluster.directory, signal.SIGKILL)
         if not (await cluster.run("down", interruption=stop)).succeeded:
             _require(await cluster.run("down"))
         files = _read_files(cluster.data_dir)

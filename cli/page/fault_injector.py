@@ -9,7 +9,6 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from flashblocks.actors.cluster.ray_actor import mark_planned_stop
-from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.hosts.remote_signals import is_remote_pid
 from flashblocks.actors.hosts.signalling import has_ended, send_signal
@@ -59,13 +58,14 @@ class Restart(Fault):
 
     kind = RESTART
 
-    def __init__(self, victims: Sequence[Victim]) -> None:
+    def __init__(self, target: DrillTarget, victims: Sequence[Victim]) -> None:
+        self._target = target
         self.victims = list(victims)
 
     async def inject(self) -> None:
         """Send SIGTERM to every victim; raise DrillError if a process does not exist."""
         for victim in self.victims:
-            send_signal(victim.pid, signal.SIGTERM)
+            send_signal(self._target.pid_dir, victim.pid, signal.SIGTERM)
 
 
 class FaultInjector:
@@ -183,15 +183,14 @@ class FaultInjector:
             for instance, each, process in self._target.endpoints().components()
             if instance == name and component in ("", each)
         ]
-        if not victims or any(has_ended(victim.pid) for victim in victims):
+        if not victims or any(has_ended(self._target.pid_dir, victim.pid) for victim in victims):
             raise DrillError(f"{_full_name(name, component)}: no running component with that name")
         if any(is_remote_pid(victim.pid) for victim in victims):
             raise DrillError(f"{name} runs on another host, where the page cannot signal it; run a drill on the head")
         if kind == RESTART:
-            pid_dir = RunDirectory(self._target.endpoints().name).pid_dir
             for victim in victims:
-                mark_planned_stop(pid_dir / f"{victim.group}.{victim.actor}", victim.pid)
-        return Restart(victims) if kind == RESTART else SignalFault(self._target, kind, victims)
+                mark_planned_stop(self._target.pid_dir / f"{victim.group}.{victim.actor}", victim.pid)
+        return Restart(self._target, victims) if kind == RESTART else SignalFault(self._target, kind, victims)
 
     async def _create_group_fault(self, kind: str, name: str) -> Fault:
         chosen = next((group for group in self._target.groups() if group.name == name), None)

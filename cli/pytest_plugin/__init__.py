@@ -134,6 +134,7 @@ def _attach(config: pytest.Config, name: str) -> Iterator[Chain]:
 
 def _start_chain(config: pytest.Config) -> Iterator[Chain]:
     from flashblocks.actors.cluster.ownership import OWNER_VARIABLE, become_owner
+    from flashblocks.actors.cluster.reaper import identify_process
     from flashblocks.actors.cluster.run_directory import RunDirectory
     from flashblocks.actors.cluster.undo import Undo
     from flashblocks.actors.hosts.signalling import arm_signal
@@ -149,7 +150,7 @@ def _start_chain(config: pytest.Config) -> Iterator[Chain]:
         subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=stderr, text=True) as up,
     ):
         try:
-            arm_signal(stop, [up.pid], signal.SIGTERM)
+            arm_signal(stop, [identify_process(up.pid)], signal.SIGTERM)
             _wait_until_up(up, stderr)
             with open_chain(RunDirectory(name)) as chain:
                 yield chain

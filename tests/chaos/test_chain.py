@@ -38,6 +38,7 @@ from flashblocks.chaos.history import (
 from flashblocks.chaos.reports.result_store import load_results
 from flashblocks.chaos.runner import DrillOptions, DrillRunner
 from tests.chaos.scripted_cluster import TICK_S, NotedFault, scripted_chain
+from tests.support.endpoints import record_components
 from tests.support.waiting import until, wait_until
 
 OUTAGE_S = 0.1
@@ -63,6 +64,7 @@ def processes(chain):
         for name, process in started.items():
             stack.callback(process.kill)
             entries[name]["pid"] = process.pid
+            record_components(chain.target.endpoints_path, process.pid)
         chain.target.endpoints_path.write_text(json.dumps(endpoints))
         yield started
 
@@ -393,10 +395,10 @@ def test_bad_argument_is_rejected(chain, call, message):
         call(chain)
 
 
-def test_restarting_process_is_not_mistaken_for_the_callers_process_group(monkeypatch):
-    monkeypatch.setattr(signalling.os, "kill", lambda *_: pytest.fail("a signal was sent"))
+def test_restarting_process_is_not_mistaken_for_the_callers_process_group(monkeypatch, tmp_path):
+    monkeypatch.setattr(os, "kill", lambda *_: pytest.fail("a signal was sent"))
     with pytest.raises(ClusterError, match="does not exist"):
-        signalling.send_signal(0, signal.SIGCONT)
+        signalling.send_signal(tmp_path, 0, signal.SIGCONT)
 
 
 def test_built_in_drill_observes_each_fault_before_lifting_it(chain):

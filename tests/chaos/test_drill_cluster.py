@@ -7,8 +7,8 @@ import signal
 import pytest
 
 from flashblocks.actors.cluster.ownership import JOBS_VARIABLE
+from flashblocks.actors.cluster.reaper import identify_process
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory, claim_name
-from flashblocks.actors.component.processes import identify_process
 from flashblocks.actors.local.start import write_state
 from flashblocks.chaos import cli, drill_cluster
 from flashblocks.cli.discovery import find_cluster

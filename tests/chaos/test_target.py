@@ -9,7 +9,7 @@ import pytest
 from flashblocks.actors.links.jsonrpc.client import RpcRejected
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.wire.jsonrpc import METHOD_NOT_FOUND
-from tests.support.endpoints import make_group
+from tests.support.endpoints import make_group, record_components
 
 HEAD = 1000
 
@@ -109,6 +109,7 @@ async def test_restarting_actor_has_no_process_to_signal(target):
     known = msgspec.to_builtins(target.endpoints())
     actors = known["groups"][0]["actors"]
     actors["conductor"]["pid"] = os.getpid()
+    record_components(target.endpoints_path, os.getpid())
     actors["op-node"]["pid"] = 0
     target.endpoints_path.write_text(json.dumps(known))
     (found,) = await target.wait_for_processes(["sequencer-0/conductor"], 0)

@@ -3,7 +3,10 @@
 import msgspec
 
 from flashblocks.actors.cluster.endpoints import Endpoints, Group
+from flashblocks.actors.cluster.ray_actor import format_pid_file
+from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
 from flashblocks.actors.cluster.status import parse_status
+from flashblocks.actors.component.processes import is_alive
 from flashblocks.cli.status.snapshot import Snapshot
 
 DEFAULTS = {
@@ -22,9 +25,18 @@ def make_endpoints(**keys) -> Endpoints:
 
 
 def write_endpoints(path, **keys):
-    """Write the file, and return its path."""
-    path.write_bytes(make_endpoints(**keys).encode())
+    """Write the file and, beside it, the pid files of its running processes. Return its path."""
+    endpoints = make_endpoints(**keys)
+    record_components(path, *filter(is_alive, endpoints.pids().values()))
+    path.write_bytes(endpoints.encode())
     return path
+
+
+def record_components(endpoints_path, *pids):
+    """Write the pid files without which no fault signals these processes."""
+    for pid in pids:
+        (pid_dir := endpoints_path.with_name(PID_FILES_DIRECTORY)).mkdir(exist_ok=True)
+        (pid_dir / f"test.{pid}").write_text(format_pid_file(pid, serving=True))
 
 
 def make_group(name, **actors) -> Group:

@@ -7,9 +7,9 @@ import subprocess
 
 import pytest
 
+from flashblocks.actors.cluster.reaper import identify_process
 from flashblocks.actors.component import processes
 from flashblocks.actors.component.processes import (
-    identify_process,
     is_alive,
     is_stalled,
     read_parent_pid,

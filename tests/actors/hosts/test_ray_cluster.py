@@ -142,8 +142,8 @@ def test_trace_summary_asks_the_agent_of_every_host(endpoints: dict[str, Any]) -
 def test_the_agents_record_the_time_of_a_fault(endpoints: dict[str, Any]) -> None:
     with connect_to_hosts(RunDirectory(NAME)) as reached:
         pid = orjson.loads(reached.endpoints.read_bytes())["groups"][0]["actors"]["builder"]["pid"]
-        send_signal(pid, signal.SIGSTOP)
-        send_signal(pid, signal.SIGCONT)
+        send_signal(reached.pid_dir, pid, signal.SIGSTOP)
+        send_signal(reached.pid_dir, pid, signal.SIGCONT)
         wait_until((reached.path / f"{FILE_PREFIX}sequencer-0").exists)
 
 

@@ -42,7 +42,7 @@ from flashblocks.execution.block.genesis import default_genesis, load_genesis
 from flashblocks.execution.chain.store import ChainStore
 from flashblocks.execution.rpc.calls import call
 from flashblocks.raft.journal import Journal, JournalDamaged
-from tests.support.endpoints import make_group
+from tests.support.endpoints import make_group, record_components
 from tests.support.waiting import WAIT_S_MAX, until
 
 JOURNAL_BYTES = 1 << 16
@@ -260,6 +260,7 @@ async def test_file_damage_changes_the_files_and_kills_even_a_hung_process(targe
     file.parent.mkdir(parents=True)
     file.touch()
     with process_with_fault_points(tmp_path) as process:
+        record_components(target.endpoints_path, process.pid)
         victims = [Victim("sequencer-0", "conductor", process.pid)]
         faults = SignalFault(target, HANG, victims), FileDamage(target, "wiped", victims, wipe_directory)
         for fault in faults:

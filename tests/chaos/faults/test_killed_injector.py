@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from flashblocks.actors.cluster.reaper import identify_process
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.component.fault_points import FAULT_POINTS_VARIABLE
 from flashblocks.actors.component.processes import is_alive, is_stalled
@@ -131,13 +132,10 @@ def test_temporary_directory_is_unmounted_and_removed(tmp_path, components):
     assert str(tmp_path) not in Path("/proc/mounts").read_text()
 
 
-def test_process_that_has_reused_a_pid_is_not_signalled(components, monkeypatch):
+def test_process_that_has_reused_a_pid_is_not_signalled(components):
     (newcomer, victim), _ = components
     undo = Undo()
-    with monkeypatch.context() as patch:
-        identify = signalling.identify_process
-        patch.setattr(signalling, "identify_process", lambda pid: identify(pid) if pid == victim.pid else f"{pid}:1")
-        signalling.arm_signal(undo, [newcomer.pid, victim.pid], signal.SIGKILL)
+    signalling.arm_signal(undo, [f"{newcomer.pid}:1", identify_process(victim.pid)], signal.SIGKILL)
     undo.run()
     newcomer.terminate()
     assert (newcomer.wait(), victim.wait()) == (-signal.SIGTERM, -signal.SIGKILL)

@@ -16,6 +16,7 @@ from flashblocks.actors.component.processes import is_alive, is_killed
 from flashblocks.chaos.api import ClusterError
 from flashblocks.chaos.faults.process import ACTORS, KeepDown, select_victims
 from tests.chaos.scripted_cluster import scripted_chain
+from tests.support.endpoints import record_components
 from tests.support.waiting import wait_until
 
 GROUP = "sequencer-1"
@@ -41,6 +42,7 @@ def start(target):
             stack.callback(process.kill)
             endpoints = json.loads(target.endpoints_path.read_text())
             endpoints["groups"][1]["actors"][component]["pid"] = process.pid
+            record_components(target.endpoints_path, process.pid)
             draft = target.endpoints_path.with_name("draft")
             draft.write_text(json.dumps(endpoints))
             draft.replace(target.endpoints_path)

@@ -24,6 +24,7 @@ from flashblocks.chaos.faults.process import (
 )
 from flashblocks.chaos.history import FaultInjected
 from flashblocks.chaos.target import DrillError
+from tests.support.endpoints import record_components
 
 SLEEPER = [sys.executable, "-c", "import time; print('up', flush=True); time.sleep(600)"]
 STATE_S_MAX = 20.0
@@ -61,6 +62,7 @@ async def wait_for_state(wanted: str, pid: int) -> None:
 
 def register_conductor(target, pid: int) -> Victim:
     """Register `pid` as sequencer-0's conductor in endpoints.json and return it as a victim."""
+    record_components(target.endpoints_path, pid)
     known = json.loads(target.endpoints_path.read_text())
     known["groups"][0]["actors"]["conductor"]["pid"] = pid
     target.endpoints_path.write_text(json.dumps(known))
@@ -94,6 +96,33 @@ async def test_signalling_missing_process_raises(target, sleeper):
         await SignalFault(target, KILL, [Victim("sequencer-0", "conductor", process.pid)]).inject()
 
 
+def give_pid_to_another_program(target, pid: int) -> Victim:
+    """Make *pid* that of a conductor which has ended, and which started earlier than the process that has it now."""
+    victim = register_conductor(target, pid)
+    (path,) = target.pid_dir.iterdir()
+    path.write_text(f"{pid} serving {pid}:1")
+    return victim
+
+
+@pytest.mark.parametrize("kind", [KILL, HANG, "down", "silently down"])
+async def test_program_that_has_reused_a_dead_components_pid_is_left_alone(target, sleeper, kind):
+    other = sleeper()
+    victims = [give_pid_to_another_program(target, other.pid)]
+    is_silent = kind == "silently down"
+    fault = KeepDown(target, victims, 1, is_silent=is_silent) if "down" in kind else SignalFault(target, kind, victims)
+    with contextlib.nullcontext() if is_silent else pytest.raises(DrillError, match="does not exist"):
+        await fault.inject()
+    await fault.lift()
+    other.terminate()  # a stopped process would not end, and a killed one would have another status
+    assert other.wait(STATE_S_MAX) == -signal.SIGTERM
+
+
+async def test_reused_pid_does_not_count_as_the_components_process(target, sleeper):
+    give_pid_to_another_program(target, sleeper().pid)
+    with pytest.raises(DrillError, match="sequencer-0/conductor is not running"):
+        await target.wait_for_processes(["sequencer-0/conductor"], 0)
+
+
 async def test_keep_down_stops_replacement_and_kills_it_on_lift(target, sleeper):
     first = sleeper()
     second = sleeper()
@@ -113,6 +142,7 @@ async def test_keep_down_stops_replacement_and_kills_it_on_lift(target, sleeper)
 async def test_combined_fault_acts_as_one(target, sleeper):
     one = sleeper()
     other = sleeper()
+    record_components(target.endpoints_path, one.pid, other.pid)
     affected = [Victim("sequencer-0", "conductor", one.pid)], [Victim("sequencer-1", "conductor", other.pid)]
     fault = CombinedFault([SignalFault(target, KILL, affected[0]), SignalFault(target, HANG, affected[1], hold_s=3.0)])
     assert (fault.kind, fault.hold_s) == ("kill and hang", 3.0)

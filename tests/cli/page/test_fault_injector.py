@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory
 from flashblocks.chaos.faults import network
 from flashblocks.chaos.faults import process as faults
 from flashblocks.chaos.target import DrillError, DrillTarget
@@ -18,7 +19,7 @@ from flashblocks.cli.page.monitor import DOWN, HEALTHY, HUNG, process_state
 from flashblocks.cli.page.page_target import PageTarget
 from flashblocks.page.events import FaultEvent
 from tests.chaos.scripted_cluster import NotedSpans
-from tests.support.endpoints import write_endpoints
+from tests.support.endpoints import record_components, write_endpoints
 from tests.support.ports import CLOSED_ADDRESS
 
 
@@ -46,7 +47,7 @@ def wait_for(condition: Callable[[], bool]) -> None:
 
 
 @pytest.mark.parametrize("kind", ["kill", "hang", "restart"])
-async def test_pid_of_another_host_is_not_taken_for_a_local_process(processes, tmp_path, kind):
+async def test_pid_of_another_host_is_not_taken_for_a_local_process(processes, tmp_path, monkeypatch, kind):
     bystander, own, _ = processes.values()
     pids = {"192.0.2.7": bystander.pid, "127.0.0.1": own.pid}
     groups = [
@@ -56,6 +57,9 @@ async def test_pid_of_another_host_is_not_taken_for_a_local_process(processes, t
     hosts = [{"address": host, "for": "sequencer", "alive": True, "instances": []} for host in pids]
     target = PageTarget(write_endpoints(tmp_path / "endpoints.json", hosts=hosts, groups=groups))
     target.fault_reporter = NotedSpans()
+    monkeypatch.setenv(ROOT_VARIABLE, str(tmp_path))
+    (directory := RunDirectory("default")).path.mkdir()
+    record_components(directory.endpoints, bystander.pid, own.pid)
     injector = FaultInjector(target, lambda _: None)
     with pytest.raises(DrillError, match="sequencer-0 runs on another host"):
         await injector.inject(kind, "sequencer-0/builder")
