@@ -132,14 +132,14 @@ def _describe_stop(name: str, options: argparse.Namespace) -> str:
 
 
 def _stop(directory: RunDirectory) -> int:
-    existed = directory.path.exists()
+    existed = directory.is_recorded()
     switches = _describe_kept_switches(directory)
     try:
         was_running = stop(directory)
     except ClusterError as error:
         print_notice(f"flashblocks down: {error}")
         return 1
-    if directory.path.exists():
+    if directory.is_recorded():
         print_notice(f"flashblocks down: {directory.path} is still in use, or cannot be removed")
         return 1
     print_line(_format_result(directory.name, was_running, existed))

@@ -27,6 +27,7 @@ SYS_PIDFD_OPEN = 434
 START_TIME_FIELD = 19  # of `_read_stat`
 KILL_ROUNDS_MAX = 100
 KILL_PAUSE_S = 0.05
+ROOT_RECORD = ".flashblocks-root"  # in a run root that did not exist before its first cluster
 SUPERVISOR_MODULE = "flashblocks.actors.local.supervisor"
 
 libc = ctypes.CDLL(None, use_errno=True)
@@ -260,7 +261,7 @@ def kill_marked_processes(marker: str) -> int:
 
 
 def remove_path(path: str) -> None:
-    """Remove a file, or a directory tree and then its parent (the run root) if that is empty.
+    """Remove a file, or a directory tree and then its parent, if that is an empty run root with `ROOT_RECORD`.
 
     A directory is renamed first, so that a process recreating it concurrently does not lose its new files.
     """
@@ -275,7 +276,9 @@ def remove_path(path: str) -> None:
     try:
         os.rename(path, renamed)
         shutil.rmtree(renamed, ignore_errors=True)
-        os.rmdir(root)
+        if os.listdir(root) == [ROOT_RECORD]:
+            os.unlink(os.path.join(root, ROOT_RECORD))
+            os.rmdir(root)
     except OSError:
         pass
 

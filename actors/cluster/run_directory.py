@@ -3,6 +3,9 @@
 ``/tmp/flashblocks-<uid>/<name>/`` (mode 0700) exists while the cluster runs. The supervisor and its reaper hold an
 flock on its ``lock`` file as long as either is alive. A directory whose lock is free was left by a crash or a power
 loss, unless a cleaner of ``/tmp`` has deleted the lock: the two processes are then found through ``/proc``.
+
+The run root may have other programs' directories. Only one with a record is a run directory: the empty file
+``.flashblocks-run-<name>``, which is the first to be written, or a ``state.json`` of that name.
 """
 
 import fcntl
@@ -19,7 +22,7 @@ from typing import NamedTuple
 import msgspec
 
 from flashblocks.actors.cluster.ray_environment import TOKEN_FILE
-from flashblocks.actors.cluster.reaper import kill_marked_processes, reapers_and_supervisors, remove_path
+from flashblocks.actors.cluster.reaper import ROOT_RECORD, kill_marked_processes, reapers_and_supervisors, remove_path
 from flashblocks.actors.component.endpoints_file import ENDPOINTS_FILE as ENDPOINTS_FILE  # noqa: PLC0414
 from flashblocks.actors.component.start_directory import absolute_path
 
@@ -67,9 +70,10 @@ class AlreadyRunning(Exception):
 class RunDirectory:
     """The paths of one cluster's run directory."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, root: Path | None = None) -> None:
         self.name = name
-        self.path = run_root() / name
+        self.path = (root or run_root()) / name
+        self.record = self.path / f".flashblocks-run-{name}"
         self.lock = self.path / "lock"
         self.state = self.path / STATE_FILE
         self.options = self.path / "options.json"
@@ -86,11 +90,16 @@ class RunDirectory:
         self.temporary_data = self.path / "data"
 
     def read_state(self) -> RunState | None:
-        """Return the content of ``state.json``, or None if it is missing or incomplete."""
+        """Return the content of ``state.json``, or None if it is missing or incomplete, or this is a copy or a link."""
         try:
-            return msgspec.json.decode(self.state.read_bytes(), type=RunState)
-        except OSError, msgspec.DecodeError:
+            state = msgspec.json.decode(self.state.read_bytes(), type=RunState)
+        except OSError, ValueError:
             return None
+        return state if state.name == self.name and not self.path.is_symlink() else None
+
+    def is_recorded(self) -> bool:
+        """Return whether the directory exists, and a record shows that it was made for a cluster of this name."""
+        return (self.record.exists() and not self.path.is_symlink()) or self.read_state() is not None
 
     def is_multi_host(self) -> bool:
         """Return whether the cluster runs on the hosts of an existing Ray cluster."""
@@ -104,20 +113,29 @@ class RunDirectory:
         """
         if self.is_multi_host():
             return True
-        return is_locked(self.lock) or bool(self.processes())
+        return (self.is_recorded() and is_locked(self.lock)) or bool(self.processes())
 
     def processes(self) -> list[ManagingProcess]:
         """Return those of the cluster's reaper and supervisor that are alive, other than this process."""
         return [each for each in _managing_processes() if each.name == self.name]
 
     def create(self) -> None:
-        """Create the directory and the run root. Raise `PermissionError` if one exists and is not private."""
+        """Create the directory and the run root. Raise `PermissionError` if one is another's, or not private."""
+        with suppress(FileExistsError):
+            self.path.parent.mkdir(mode=0o700, parents=True)
+            self.path.with_name(ROOT_RECORD).touch()
         _make_private(self.path.parent)
+        if any(self.path.glob("*")) and not self.is_recorded():
+            raise PermissionError(
+                f"{self.path} has files that no cluster made; choose another --name or {ROOT_VARIABLE}, or move it away"
+            )
         _make_private(self.path)
+        self.record.touch()
 
     def remove(self) -> None:
-        """Remove the directory, and the run root too if this was the last cluster."""
-        remove_path(str(self.path))
+        """Remove the directory, and after the last cluster the run root. Leave one that no cluster made."""
+        if self.is_recorded():
+            remove_path(str(self.path))
 
 
 def _managing_processes() -> Iterator[ManagingProcess]:
@@ -166,7 +184,8 @@ def claim_name(name: str) -> NameClaim:
 
     Raises:
         AlreadyRunning: If a cluster with that name is running.
-        PermissionError: If the run root is not private to this user, or its path is too long for sockets.
+        PermissionError: If the run root is not private to this user, its path is too long for sockets, or it has
+            another program's directory of that name.
     """
     directory = RunDirectory(name)
     _check_socket_paths(directory)
@@ -212,7 +231,7 @@ def clean_after_crash(directory: RunDirectory) -> int:
     Returns:
         The number of processes killed.
     """
-    descriptor = _try_lock(directory.lock) if directory.path.is_dir() and not directory.is_running() else None
+    descriptor = _try_lock(directory.lock) if directory.is_recorded() and not directory.is_running() else None
     if descriptor is None:
         return 0
     try:
@@ -229,9 +248,9 @@ def _kill_processes(directory: RunDirectory) -> int:
 
 
 def _clear_directory(directory: RunDirectory) -> None:
-    """Remove everything but the lock, which the caller holds."""
+    """Remove everything but the record and the lock, which the caller holds."""
     for entry in directory.path.iterdir():
-        if entry == directory.lock:
+        if entry in (directory.record, directory.lock):
             continue
         if entry.is_dir() and not entry.is_symlink():
             shutil.rmtree(entry, ignore_errors=True)
@@ -243,7 +262,7 @@ def all_runs() -> Iterator[RunDirectory]:
     """Yield all run directories of this user, including those of crashed clusters, sorted by name."""
     names = {each.name for each in _managing_processes()}
     with suppress(OSError):
-        names.update(entry.name for entry in run_root().iterdir() if entry.is_dir())
+        names.update(entry.name for entry in run_root().iterdir() if RunDirectory(entry.name).is_recorded())
     for name in sorted(names):
         yield RunDirectory(name)
 

@@ -31,7 +31,7 @@ from flashblocks.actors.cluster.process_registry import KILLS_MAX, MemoryKills
 from flashblocks.actors.cluster.ray_actor import VARIABLES_FILE, identify_component, read_pid_file
 from flashblocks.actors.cluster.reaper import is_running, remove_path, signal_process
 from flashblocks.actors.cluster.requests import respond
-from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, PID_FILES_DIRECTORY, STATE_FILE, RunState
+from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, STATE_FILE, RunDirectory
 from flashblocks.actors.cluster.size import SIZE_FILE, encode_settings, encode_size
 from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE, describe_needed_restore
@@ -66,6 +66,7 @@ class HostAgent:
         self, run_dir: str, data_dir: str, marker: str, recreate_controller: Callable[[ClusterSpec], None] | None = None
     ) -> None:
         self._run_dir = Path(run_dir)
+        self._run = RunDirectory(self._run_dir.name, self._run_dir.parent)
         self._data_dir = Path(data_dir)
         self._marker = marker
         self._has_found_chain = (self._data_dir / CHAIN_FILE).exists()
@@ -91,15 +92,15 @@ class HostAgent:
         try:
             if reason := describe_needed_restore(self._data_dir):
                 return reason
-            state = self._read_state()
+            state = self._run.read_state()
             if state is not None and not state.ray_address and state.marker != self._marker:
                 return (
                     f"a single-machine cluster named {state.name!r} runs on this host; stop it there: flashblocks down"
                 )
             if state is not None and state.marker != self._marker:
-                remove_path(str(self._run_dir))
-            directories = (self._run_dir.parent, self._run_dir, self._run_dir / PID_FILES_DIRECTORY, self._data_dir)
-            for path in directories:
+                self._run.remove()
+            self._run.create()
+            for path in (self._run.pid_dir, self._data_dir):
                 with contextlib.suppress(FileExistsError):
                     make_directory(path)
                 if not _is_own_directory(path):
@@ -197,7 +198,7 @@ class HostAgent:
 
     def send_signal(self, pid: int, number: int) -> bool:
         """Send signal *number* to *pid*. Return False, sending nothing, if *pid* is not a live actor's process."""
-        identity = identify_component(self._run_dir / PID_FILES_DIRECTORY, pid)
+        identity = identify_component(self._run.pid_dir, pid)
         return is_running(identity) and signal_process(identity, number)
 
     def stop_watching_controller(self) -> None:
@@ -217,13 +218,13 @@ class HostAgent:
     def remove(self, keeps_chain: bool = False) -> None:
         """Remove this run's files. A persistent data directory and its logs are kept."""
         self._events.stop()
-        state = self._read_state()
+        state = self._run.read_state()
         if state is not None and state.marker == self._marker:
             if state.temporary_data and not keeps_chain:
                 remove_path(str(self._data_dir))
             for name in (ENDPOINTS_FILE, SPEC_FILE):
                 (self._data_dir / name).unlink(missing_ok=True)
-            remove_path(str(self._run_dir))
+            self._run.remove()
             forget_cluster(state.name)
             self._spec = None
 
@@ -233,7 +234,7 @@ class HostAgent:
 
     def _report(self) -> HostReport:
         actors = {}
-        for path in sorted((self._run_dir / PID_FILES_DIRECTORY).glob("[!.]*")):
+        for path in sorted(self._run.pid_dir.glob("[!.]*")):
             entry = read_pid_file(path)
             if entry is not None:
                 pid, serving = entry
@@ -278,12 +279,6 @@ class HostAgent:
             except OSError, msgspec.DecodeError:
                 continue
         return newest_spec(found, self._marker)
-
-    def _read_state(self) -> RunState | None:
-        try:
-            return msgspec.json.decode((self._run_dir / STATE_FILE).read_bytes(), type=RunState)
-        except OSError, msgspec.DecodeError:
-            return None
 
 
 def _is_own_directory(path: Path) -> bool:

@@ -8,7 +8,6 @@ Jaeger listens on loopback, and `CollectorRelay` passes it the hosts' spans.
 from __future__ import annotations  # Ray pickles those of `HeadJaeger`, and the previous release lacks their types
 
 import asyncio
-import os
 import threading
 import traceback
 from collections.abc import Callable
@@ -22,7 +21,7 @@ import structlog
 
 from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.cluster.jaeger import JAEGER, head_jaeger_ports, jaeger_program
-from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE
+from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.external.actor import ExternalBinary, ProgramSpec, Settings
 from flashblocks.actors.external.jaeger_failovers import FailoverKeeper, TraceChanges, TraceFollower
 from flashblocks.actors.hosts.collector_relay import Agents, CollectorRelay
@@ -94,8 +93,7 @@ async def keep_running(
     while True:
         jaeger = ExternalBinary(settings, structlog.wrap_logger(structlog.ReturnLogger()))
         try:
-            for path in (run_dir.parent, run_dir):  # a reboot removes them
-                os.makedirs(path, PRIVATE_DIRECTORY_MODE, exist_ok=True)
+            RunDirectory(run_dir.name, run_dir.parent).create()  # a reboot removes it
             await jaeger.start()
             async with relay.serving() if relay else nullcontext(), asyncio.TaskGroup() as tasks:
                 outcome.is_known.set()

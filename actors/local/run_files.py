@@ -16,6 +16,7 @@ from flashblocks.wire.durable import write_file
 
 KEPT_PATTERNS = (
     "*.json",
+    ".flashblocks-run-*",
     "requests",
     EVENT_SOCKET,
     TOKEN_FILE,

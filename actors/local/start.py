@@ -177,6 +177,8 @@ def start(
             notes += check_local_history(options, data_dir, overrides.append)
         check_host(options.host)
         check_external_binaries(options)
+        if data_dir is not None and data_dir.resolve().is_relative_to(RunDirectory(options.name).path.resolve()):
+            raise OptionsError(f"--data-dir {data_dir} is in the run directory, which `down` deletes; choose another")
         claim = claim_name(options.name)
         temporary = data_dir is None
         data = absolute_path(data_dir or claim.directory.temporary_data)

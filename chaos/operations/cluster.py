@@ -135,7 +135,7 @@ class OperatedCluster:
         """Stop the cluster, and the one that it was forked from."""
         await self.target.close()
         for name in (self.name, self._origin):
-            if RunDirectory(name).path.exists():
+            if RunDirectory(name).is_recorded():
                 await self.shell.run("down", "--name", name, listed=False)
 
     # RPC

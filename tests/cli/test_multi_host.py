@@ -53,8 +53,7 @@ def directory(monkeypatch: pytest.MonkeyPatch) -> Iterator[RunDirectory]:
     root = Path(f"/tmp/fbm{os.getpid()}")  # short, because Ray's socket paths are limited to 107 bytes
     monkeypatch.setenv(ROOT_VARIABLE, str(root))
     run = RunDirectory("x")
-    run.path.mkdir(mode=0o700, parents=True)
-    root.chmod(0o700)
+    run.create()
     run.state.write_bytes(msgspec.json.encode(SPEC.run_state()))
     yield run
     run.remove()

@@ -43,6 +43,7 @@ def test_kills_orphans_and_removes_paths_after_command_exits(tmp_path: Path, las
     root = tmp_path / "root"
     run = root / "run"
     run.mkdir(parents=True)
+    (root / reaper.ROOT_RECORD).touch()
     (run / "file").write_text("x")
     extra = tmp_path / "endpoints.json"
     extra.write_text("{}")
@@ -69,8 +70,9 @@ def test_keeps_root_that_contains_another_run(tmp_path: Path) -> None:
     root = tmp_path / "root"
     (root / "one").mkdir(parents=True)
     (root / "two").mkdir()
+    (root / reaper.ROOT_RECORD).touch()
     reaper.remove_path(str(root / "one"))
-    assert [path.name for path in root.iterdir()] == ["two"]
+    assert sorted(path.name for path in root.iterdir()) == [reaper.ROOT_RECORD, "two"]
     reaper.remove_path(str(root / "two"))
     assert not root.exists()
 

@@ -90,7 +90,7 @@ def test_next_claim_cleans_up_after_crash() -> None:
         first.release()  # as the kernel does when the supervisor dies
         second = claim_name("one")
         assert orphan.wait() == -9
-    assert sorted(path.name for path in second.directory.path.iterdir()) == ["lock"]
+    assert sorted(path.name for path in second.directory.path.iterdir()) == [".flashblocks-run-one", "lock"]
     second.release()
 
 
