@@ -16,7 +16,8 @@ import msgspec
 
 from flashblocks.actors.cluster.plan import ClusterOptions, OptionsError, parse_block_time
 from flashblocks.actors.cluster.ports import NoFreePorts
-from flashblocks.actors.cluster.run_directory import AlreadyRunning
+from flashblocks.actors.cluster.reaper import identify_process
+from flashblocks.actors.cluster.run_directory import AlreadyRunning, RunDirectory
 from flashblocks.actors.component.command_line import ArgumentParser, HelpFormatter
 from flashblocks.actors.component.host_health import with_host_problems
 from flashblocks.actors.component.terminal import print_wrapped
@@ -111,7 +112,8 @@ def parser() -> argparse.ArgumentParser:
         nargs="+",
         metavar="NAME",
         help=f"drill names from `drill list`, glob patterns, `{ALL}` for every drill that is not slow, "
-        "or FILE.py or FILE.py:FUNCTION for your own drills",
+        "or FILE.py or FILE.py:FUNCTION for your own drills; on a chain with a data directory, a drill that cannot "
+        "be undone needs its full name",
     )
     running.add_argument(
         "--fork",
@@ -331,7 +333,7 @@ def _run_drills(
         started_at = time.time()
         try:
             for drill in drills:
-                missing = drill.skip_reason(chain.target)
+                missing = _protect_stored_chain(drill, options, chain.name) or drill.skip_reason(chain.target)
                 if missing is not None and len(drills) == 1:
                     raise DrillError(f"cannot run {drill.name} on this cluster: {missing}")
                 if missing is not None:
@@ -351,6 +353,17 @@ def _run_drills(
             for text in skipped:
                 print_progress(f"skipped {text}")
     return [result for _, _, result in found]
+
+
+def _protect_stored_chain(drill: Drill, options: argparse.Namespace, cluster: str) -> str | None:
+    """Return a skip reason for a drill that would change a stored chain for good, and was not named in full."""
+    if not drill.is_irreversible or drill.name in options.drills:
+        return None
+    state = RunDirectory(cluster).read_state()
+    if state is not None and (state.temporary_data or state.owner == identify_process(os.getpid())):
+        return None
+    command = f"flashblocks drill run {drill.name} --name {cluster}"
+    return f"it cannot be undone, and this chain has a data directory; to run it anyway: {command}"
 
 
 def _run_and_evaluate(

@@ -58,6 +58,8 @@ class Drill(DrillEntry, frozen=True, kw_only=True):
     fault: Callable[[FaultContext], Fault] | Scenario
     destroys_cluster: bool = False
     """Whether the drill kills a process that is never restarted, so that no other drill can follow on the cluster."""
+    is_irreversible: bool = False
+    """Whether the cluster cannot undo the drill by itself. On a stored chain, it runs only if it is named in full."""
     needs_dev_chain: bool = False
     """Whether the drill needs a development chain. A temporary cluster is one only if all its drills need that."""
     needs_pruned_chain: bool = False

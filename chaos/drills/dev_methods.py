@@ -29,6 +29,7 @@ def dev_methods_drill() -> Drill:
         title="SIGKILL the leader's group during anvil's test methods; each must take effect once, in every group",
         row="a development chain loses its leader",
         fault=lambda context: KillDuringTestMethods(context.target, context.leader, context.random.random()),
+        is_irreversible=True,  # it edits the state and advances the chain's clock
         needs_dev_chain=True,
         preconditions=(dev_chain_skip_reason,),
     )

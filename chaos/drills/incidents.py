@@ -38,6 +38,7 @@ def upgrade_day_drill(rules: str = "") -> Drill:
         fault=fault,
         groups_min=5,
         slow=True,
+        is_irreversible=True,
         preconditions=(remote_hosts_skip_reason, partial(upgrade_skip_reason, wanted=rules)),
     )
 
@@ -99,6 +100,7 @@ def incident_drills() -> list[Drill]:
             title="rewind two sealed blocks and the open one; subscribers must be notified and the chain must resume",
             row="a sealed block that no node can execute",
             fault=lambda context: OperatorRewind(context.target, context.leader, 2),
+            is_irreversible=True,
             bound=BOUND_MEMBER,
         ),
         upgrade_day_drill(),
@@ -160,6 +162,7 @@ def incident_drills() -> list[Drill]:
             fault=lambda context: RayProcessKilled(context.target, "gcs_server"),
             expect=StreamExpectation.UNAFFECTED,
             destroys_cluster=True,
+            is_irreversible=True,
             slow=True,
             preconditions=(remote_hosts_skip_reason,),
         ),

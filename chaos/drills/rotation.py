@@ -79,6 +79,7 @@ def rotation_drills() -> list[Drill]:
             row="operation: secret rotation",
             fault=lambda context: SecretRotation(context.target),
             expect=StreamExpectation.UNAFFECTED,
+            is_irreversible=True,
             preconditions=preconditions,
         ),
         Drill(
@@ -87,6 +88,7 @@ def rotation_drills() -> list[Drill]:
             row="operation: secret rotation",
             fault=lambda context: SecretRotation(context.target, kill_leader_at="2/3"),
             expect=StreamExpectation.UNAFFECTED,
+            is_irreversible=True,
             preconditions=preconditions,
         ),
     ]
