@@ -3,6 +3,9 @@
 The writers keep the budget themselves as their files grow, so it needs no timer and no coordinator. Half of a budget is
 divided equally among the current files. Rotated files get the rest, and the oldest are evicted first, whichever
 component wrote them. Failovers and faults have files of their own, which are never evicted.
+
+The data directory may have other programs' files, with any names. So a writer lists its file in `RECORD_FILE`, and only
+the listed files and their rotations count.
 """
 
 import os
@@ -20,7 +23,9 @@ LOGS_BYTES_MAX = 64 * MIB
 RAY_LOGS_BYTES_MAX = 32 * MIB
 TRACES_BYTES_MAX = TOTAL_BYTES_MAX - FAILOVERS_BYTES_MAX - LOGS_BYTES_MAX - RAY_LOGS_BYTES_MAX
 ABANDONED_AFTER_S = 3600.0
-OWN_FILE = re.compile(r"[\w-]+-\d+(\.jsonl|\.log|(?=\.1))(?P<rotation>\.\d)?")  # excludes those of failovers and faults
+RECORD_FILE = ".flashblocks-files"
+"""A cluster creates it when it starts to use a data directory. Each line is a path below that directory."""
+OWN_FILE = re.compile(r"[\w-]+-\d+\.(jsonl|log)(?P<rotation>(\.\d)?)")  # excludes those of failovers and faults
 
 _cluster_dir: Path | None = None
 
@@ -32,12 +37,14 @@ class DiskBudget(msgspec.Struct, frozen=True):
     pattern: str
     bytes_max: int
 
-    def enforce(self) -> int:
-        """Evict files until every current file has room to reach its share, and return that share in bytes."""
+    def enforce(self, own: Path) -> int:
+        """Record the caller's file, evict others until each current one can reach its share, and return that share."""
+        recorded = self._record(own)
         current: dict[Path, os.stat_result] = {}
         evictable: dict[Path, os.stat_result] = {}
         for path in self.root.glob(self.pattern):
-            if name := OWN_FILE.fullmatch(path.name):
+            name = OWN_FILE.fullmatch(path.name)
+            if name and path.with_name(path.name.removesuffix(name["rotation"])) in recorded:
                 with suppress(OSError):  # its writer has just rotated it
                     (evictable if name["rotation"] else current)[path] = path.stat()
         share = self.bytes_max // (2 * max(1, len(current)))
@@ -51,6 +58,15 @@ class DiskBudget(msgspec.Struct, frozen=True):
                 _evict(path, status)
                 needed -= status.st_size - (share if path in current else 0)
         return share
+
+    def _record(self, own: Path) -> set[Path]:
+        """Add a file to `RECORD_FILE`, and return all that it lists. Raise OSError if there is no such list."""
+        record = self.root / RECORD_FILE
+        recorded = {self.root / line for line in record.read_text(errors="replace").splitlines()}
+        if own not in recorded:
+            with record.open("a") as file:
+                file.write(f"{own.relative_to(self.root)}\n")
+        return recorded | {own}
 
 
 def _evict(path: Path, status: os.stat_result) -> None:

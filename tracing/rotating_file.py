@@ -51,7 +51,7 @@ class RotatingFile:
         """Return the size at which to rotate."""
         if self._budget is not None:
             with suppress(OSError):
-                return min(self._bytes_max, self._budget.enforce())
+                return min(self._bytes_max, self._budget.enforce(self._path))
         return self._bytes_max
 
     def _open(self) -> int:

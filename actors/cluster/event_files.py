@@ -21,11 +21,11 @@ def create_event_tracer(data_dir: Path) -> Tracer:
     machine = socket.gethostname()
     own = data_dir / names.EVENTS / f"host-{machine}"
     with suppress(OSError):  # another host is rotating or evicting files
-        _evict_oldest([path for path in own.parent.glob("host-*") if path != own])
+        _evict_oldest({path.parents[1] for path in own.parent.glob(f"host-*/traces/{names.EVENTS}-*")} - {own})
     return create_tracer(names.EVENTS, machine, own)
 
 
-def _evict_oldest(directories: list[Path]) -> None:
+def _evict_oldest(directories: set[Path]) -> None:
     files = {directory: [path.stat() for path in directory.glob("traces/*")] for directory in directories}
     written_at = {directory: max((each.st_mtime for each in found), default=0) for directory, found in files.items()}
     total_bytes = 0

@@ -12,7 +12,7 @@ HOST_HANDLERS: dict[str, str] = {
     "start-copy": "flashblocks.actors.operations.backup_source:start_copy",
     "read-copy": "flashblocks.actors.operations.backup_source:read_copy",
     "stop-copy": "flashblocks.actors.operations.backup_source:stop_copy",
-    "remove-instances": "flashblocks.actors.cluster.size:remove_instances",
+    "remove-instances": "flashblocks.actors.cluster.storage.own_files:remove_instances",
     "inspect-installation": "flashblocks.actors.operations.installation:inspect_installation",
     "read-start-error": "flashblocks.actors.operations.installation:read_start_error",
     "read-trace-spans": "flashblocks.actors.operations.traces:read_trace_spans",

@@ -1,16 +1,13 @@
 """The size of a cluster: how ``flashblocks scale`` changes the options, and how the next ``up`` finds it again."""
 
-import shutil
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import msgspec
 
 from flashblocks.actors.cluster.errors import ClusterError
-from flashblocks.actors.cluster.host_requests import HostPaths
 from flashblocks.actors.cluster.placement import Placement
 from flashblocks.actors.cluster.plan import ClusterOptions, ComponentPlan, OptionsError
-from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY
 
 SIZE_FILE = "size.json"
 FIXED_PEER_BINARIES = ("op-node", "conductor", "batcher")
@@ -122,11 +119,3 @@ def describe_resize(
 ) -> dict[str, list[str]]:
     """Return a manager's response to a "resize" request."""
     return {"started": instances_of(started), "stopped": instances_of(stopped), "remarks": list(remarks)}
-
-
-def remove_instances(host: HostPaths, instances: Sequence[str]) -> None:
-    """Delete the data and pid files of stopped *instances* on this host. Their logs are kept."""
-    for instance in instances:
-        shutil.rmtree(host.data_dir / instance, ignore_errors=True)
-        for path in (host.run_dir / PID_FILES_DIRECTORY).glob(f"{instance}.*"):
-            path.unlink(missing_ok=True)

@@ -15,7 +15,7 @@ import threading
 import time
 import traceback
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -36,15 +36,18 @@ from flashblocks.actors.cluster.size import SIZE_FILE, encode_settings, encode_s
 from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.cluster.storage.data_directory import PRIVATE_DIRECTORY_MODE, describe_needed_restore
 from flashblocks.actors.cluster.storage.failed_start import SavedOptions
+from flashblocks.actors.cluster.storage.own_files import check_names_are_free
 from flashblocks.actors.cluster.storage.stored_secrets import SECRET_NAMES, read_secrets, without_secrets, write_secrets
 from flashblocks.actors.component import fault_points
 from flashblocks.actors.component.address_updates import SETTINGS_FILE
 from flashblocks.actors.component.chain_files import CHAIN_FILE
 from flashblocks.actors.component.event_reports import report_event
+from flashblocks.actors.external.programs import L1_CHAIN_FILE, ROLLUP_FILE
 from flashblocks.actors.hosts.host_losses import ControllerHostLoss
 from flashblocks.actors.hosts.known_clusters import forget_cluster, remember_cluster
 from flashblocks.actors.hosts.registry import HostReport
 from flashblocks.actors.hosts.spec import DATA_FILES, OPTIONAL_FILES, ClusterSpec, newest_spec
+from flashblocks.tracing.disk_budget import RECORD_FILE
 from flashblocks.wire.durable import make_directory, write_file
 
 RUN_FILES = (SPEC_FILE, STATE_FILE, ENDPOINTS_FILE)
@@ -84,14 +87,18 @@ class HostAgent:
             threading.Thread(target=self._watch_controller, args=(recreate_controller,), daemon=True).start()
             threading.Thread(target=_record_events, args=(self,), daemon=True).start()
 
-    def prepare(self) -> str:
+    def prepare(self, names: Collection[str] = ()) -> str:
         """Create the run and data directories. Return an error message, or "" on success.
 
         The run directory of an earlier cluster with the same name is removed. Persistent data directories are kept.
+
+        Args:
+            names: The files that are about to be delivered. For another L1, the operator provides two of them.
         """
         try:
             if reason := describe_needed_restore(self._data_dir):
                 return reason
+            check_names_are_free(self._data_dir, spared={ROLLUP_FILE, L1_CHAIN_FILE}.difference(names))
             state = self._run.read_state()
             if state is not None and not state.ray_address and state.marker != self._marker:
                 return (
@@ -132,9 +139,10 @@ class HostAgent:
         Raises:
             RuntimeError: If the directories are unusable, or the host already stores a different chain.
         """
-        reason = self.prepare() or self._chain_conflict(files)
+        reason = self.prepare(files) or self._chain_conflict(files)
         if reason:
             raise RuntimeError(reason)
+        (self._data_dir / RECORD_FILE).touch()
         if JWT_FILE in files:  # an edge host may share its data directory with a host that needs the Raft password
             write_secrets(self._data_dir, files, keep=set(SECRET_NAMES) - files.keys())
         for name, content in without_secrets(files).items():
@@ -222,8 +230,8 @@ class HostAgent:
         if state is not None and state.marker == self._marker:
             if state.temporary_data and not keeps_chain:
                 remove_path(str(self._data_dir))
-            for name in (ENDPOINTS_FILE, SPEC_FILE):
-                (self._data_dir / name).unlink(missing_ok=True)
+            if self._read_spec(self._data_dir) is not None:
+                (self._data_dir / SPEC_FILE).unlink(missing_ok=True)
             self._run.remove()
             forget_cluster(state.name)
             self._spec = None

@@ -55,6 +55,7 @@ from flashblocks.actors.cluster.storage.data_directory import (
     prepare_data_directory,
     write_secret,
 )
+from flashblocks.actors.cluster.storage.own_files import check_names_are_free
 from flashblocks.actors.cluster.storage.preflight import (
     check_disk_space,
     check_external_binaries,
@@ -74,6 +75,7 @@ from flashblocks.actors.component.override_file import StoredOverride
 from flashblocks.actors.component.start_directory import ROOT, absolute_path, detached_environment, own_python
 from flashblocks.actors.local.firewall import remove_stale_tables
 from flashblocks.tracing.cluster_variables import cluster_variables
+from flashblocks.tracing.disk_budget import RECORD_FILE
 from flashblocks.wire.durable import make_directory, write_file
 
 DETACH_MESSAGE = b"detach"
@@ -175,10 +177,9 @@ def start(
         overrides: list[StoredOverride] = []
         if data_dir is not None:
             notes += check_local_history(options, data_dir, overrides.append)
+            _check_data_directory(data_dir, options.name)
         check_host(options.host)
         check_external_binaries(options)
-        if data_dir is not None and data_dir.resolve().is_relative_to(RunDirectory(options.name).path.resolve()):
-            raise OptionsError(f"--data-dir {data_dir} is in the run directory, which `down` deletes; choose another")
         claim = claim_name(options.name)
         temporary = data_dir is None
         data = absolute_path(data_dir or claim.directory.temporary_data)
@@ -197,6 +198,7 @@ def start(
                 prepare_data_directory(data, options, int(command_at), custom, progress)
             spec = LaunchSpec(options=options, plan=plan, data_dir=str(data), command_at=command_at, ports=ports)
             make_directory(data)
+            (data / RECORD_FILE).touch()
             if data_lock is None and not temporary and (data_lock := lock_data_directory(data)) is not None:
                 held.append(data_lock)
             write_file(data / SIZE_FILE, encode_size(options), private=True)  # --set may hold API keys
@@ -214,6 +216,12 @@ def start(
     finally:
         for descriptor in held:
             os.close(descriptor)
+
+
+def _check_data_directory(data_dir: Path, name: str) -> None:
+    if data_dir.resolve().is_relative_to(RunDirectory(name).path.resolve()):
+        raise OptionsError(f"--data-dir {data_dir} is in the run directory, which `down` deletes; choose another")
+    check_names_are_free(data_dir)
 
 
 def _reserve_ports(options: ClusterOptions) -> tuple[ClusterPorts, list[int]]:

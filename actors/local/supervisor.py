@@ -37,8 +37,9 @@ from flashblocks.actors.cluster.ray_logs import LATEST_SESSION, ROTATION_VARIABL
 from flashblocks.actors.cluster.reaper import find_descendants_by_name
 from flashblocks.actors.cluster.requests import Handler
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE, RunDirectory, clean_after_crash
-from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instances_of, not_in, remove_instances
+from flashblocks.actors.cluster.size import ClusterSize, describe_resize, instances_of, not_in
 from flashblocks.actors.cluster.storage import data_directory
+from flashblocks.actors.cluster.storage.own_files import remove_instances
 from flashblocks.actors.cluster.storage.stored_secrets import LocalSecrets
 from flashblocks.actors.component.event_reports import report_event
 from flashblocks.actors.component.host_health import with_host_problems

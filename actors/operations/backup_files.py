@@ -8,6 +8,7 @@ No Raft data is included: it names the members, and a restored cluster may have 
 
 import hashlib
 import os
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path, PurePath
@@ -23,12 +24,13 @@ from flashblocks.actors.cluster.storage.data_directory import (
 )
 from flashblocks.actors.cluster.storage.own_files import own_paths, remove_tree
 from flashblocks.execution.chain.store import sync_path
-from flashblocks.wire.durable import PRIVATE_MODE
+from flashblocks.wire.durable import PRIVATE_MODE, write_file
 
 BACKUP_FORMAT = 1
 FILES_DIRECTORY = "files"
 CHUNK_BYTES = 4 << 20
 CREATED = "created"  # in the marker of a directory that did not exist before
+OWNER_PATTERN = "[0-9a-f]{64} "  # starts the marker; another program may have a file of that name
 IGNORED_ENTRY = "lost+found"  # in the root of a file system
 
 
@@ -126,12 +128,12 @@ class NewDirectory:
     def begin(self) -> None:
         """Create the directory, or remove what an interrupted command has left in it. Refuse any other content."""
         marker = self.path / INCOMPLETE_FILE
-        if self.path.exists() and not marker.exists() and not self._is_empty():
+        if self.path.exists() and not self._marker_words() and not self._is_empty():
             raise ClusterError(f"{self.path} is not an empty directory; choose a new or empty one")
         was_created = not self.path.exists() or CREATED in self._marker_words()
         self.path.mkdir(parents=True, exist_ok=True)
         self.path.chmod(PRIVATE_DIRECTORY_MODE)
-        marker.write_text(f"{self.owner} {CREATED if was_created else ''}")
+        write_file(marker, f"{self.owner} {CREATED if was_created else ''}".encode(), private=True)
         self._clear()
 
     def append(self, name: str, content: bytes) -> None:
@@ -192,7 +194,8 @@ class NewDirectory:
 
     def _marker_words(self) -> list[str]:
         marker = self.path / INCOMPLETE_FILE
-        return marker.read_text().split() if marker.is_file() else []
+        text = marker.read_text(errors="replace") if marker.is_file() else ""
+        return text.split() if re.match(OWNER_PATTERN, text) else []
 
     def _check_owner(self) -> None:
         if self.owner not in self._marker_words():

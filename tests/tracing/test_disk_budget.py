@@ -23,6 +23,7 @@ LINE = b"x" * 99 + b"\n"
 
 @pytest.fixture(autouse=True)
 def small_budget(tmp_path, monkeypatch):
+    (tmp_path / disk_budget.RECORD_FILE).touch()
     monkeypatch.setattr(disk_budget, "_cluster_dir", tmp_path)
     monkeypatch.setattr(disk_budget, "TRACES_BYTES_MAX", BUDGET)
     monkeypatch.setattr(disk_budget, "LOGS_BYTES_MAX", BUDGET)
@@ -30,7 +31,7 @@ def small_budget(tmp_path, monkeypatch):
 
 
 def used_bytes(directory):
-    return sum(path.stat().st_size for path in directory.rglob("*.*"))
+    return sum(path.stat().st_size for path in directory.glob("*/**/*.*"))
 
 
 @pytest.mark.parametrize("groups", [1, 3, pytest.param(GROUPS_MAX, marks=pytest.mark.extended)])
@@ -67,14 +68,38 @@ def test_a_noisy_log_does_not_evict_a_quiet_one(tmp_path):
     assert b"".join(map(Path.read_bytes, tmp_path.glob("logs/a-*"))) == LINE * 100
 
 
-def test_files_of_removed_components_and_earlier_releases_are_evicted_but_no_others(tmp_path):
+def write_old(path):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(bytes(BUDGET))
+    os.utime(path, (0, 0))
+    return path
+
+
+def test_files_of_removed_components_and_earlier_releases_are_evicted(tmp_path):
     logs = tmp_path / "logs"
-    logs.mkdir()
-    for name in ("builder-8.jsonl", "builder-0.jsonl.1", "jaeger-0.1", "notes.txt"):
-        (logs / name).write_bytes(bytes(BUDGET))
-        os.utime(logs / name, (0, 0))
+    RotatingFile(logs / "builder-8.jsonl", BUDGET, 2).append(LINE)
+    for name in ("builder-8.jsonl", "builder-0.jsonl.1"):  # an earlier release has not recorded the second
+        write_old(logs / name)
     RotatingFile(logs / "builder-0.jsonl", BUDGET, 2).append(LINE)
-    assert {path.name for path in logs.iterdir() if path.stat().st_size} == {"builder-0.jsonl", "notes.txt"}
+    assert {path.name for path in logs.iterdir() if path.stat().st_size} == {"builder-0.jsonl"}
+
+
+def test_other_programs_files_are_neither_evicted_nor_counted(tmp_path):
+    logs = ("notes.txt", "shop-20261231.log", "builder-20261231.log", "ingress-1.log", "builder-0.log", "l1-0.jsonl.1")
+    others = [write_old(tmp_path / "logs" / name) for name in logs]
+    others.append(write_old(tmp_path / "copy/builder/traces/builder-sequencer-0.jsonl"))
+    for name in ("logs/builder-0.jsonl", "sequencer-0/builder/traces/builder-sequencer-0.jsonl"):
+        file = RotatingFile(tmp_path / name, BUDGET, 2)
+        for _ in range(100):
+            file.append(LINE)
+        assert (tmp_path / name).read_bytes() == LINE * 100
+    assert [path.stat().st_size for path in others] == [BUDGET] * len(others)
+
+
+def test_a_writer_does_not_make_a_directory_count_as_a_clusters(tmp_path):
+    (tmp_path / disk_budget.RECORD_FILE).unlink()
+    RotatingFile(tmp_path / "logs" / "Keeper-0.jsonl", BUDGET, 2).append(LINE)  # before the hosts check the directory
+    assert os.listdir(tmp_path) == ["logs"]
 
 
 def test_the_limits_of_single_files_fit_the_budget():

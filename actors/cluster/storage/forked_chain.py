@@ -13,6 +13,7 @@ from flashblocks.actors.component.chain_files import FORK_FILE
 from flashblocks.actors.fork.bootstrap import PreparedFork
 from flashblocks.actors.fork.reader import ForkFile
 from flashblocks.execution.accounts import FundedAccount
+from flashblocks.tracing.disk_budget import RECORD_FILE
 from flashblocks.wire.durable import make_directory, write_file
 
 
@@ -25,6 +26,7 @@ def read_existing_genesis(data_dir: Path | None) -> dict[str, Any] | None:
 def install_fork(data_dir: Path, forked: PreparedFork, generated: tuple[FundedAccount, ...]) -> None:
     """Write a forked chain into an empty *data_dir*. Any *generated* accounts replace anvil's defaults."""
     make_directory(data_dir)
+    (data_dir / RECORD_FILE).touch()
     write_file(data_dir / FORK_FILE, msgspec.json.encode(forked.file), private=True)
     write_generated_accounts(data_dir, generated)
     write_file(data_dir / GENESIS_FILE, orjson.dumps(forked.genesis))

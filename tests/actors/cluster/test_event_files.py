@@ -22,3 +22,11 @@ def test_events_of_the_oldest_hostnames_are_evicted(tmp_path, monkeypatch, paddi
             os.utime(path, (start, start))
     assert {span.start for span in read_events(tmp_path, 0)} == set(range(13 - starts_kept, 13))
     assert len(os.listdir(tmp_path / "events")) == starts_kept
+
+
+def test_another_programs_directory_is_not_evicted(tmp_path, monkeypatch):
+    monkeypatch.setattr(event_files, "OTHER_HOSTS_BYTES_MAX", 0)
+    (other := tmp_path / "events" / "host-party" / "traces").mkdir(parents=True)
+    (other / "guests.jsonl").touch()
+    event_files.create_event_tracer(tmp_path).close()
+    assert (other / "guests.jsonl").exists()

@@ -281,7 +281,6 @@ async def test_delivery_to_a_full_disk_is_not_reported_as_done(agent: HostAgent,
 
 
 def test_failed_start_is_undone_unless_the_agent_has_restarted(tmp_path: Path) -> None:
-    RunDirectory("x", tmp_path).create()
     arguments = str(tmp_path / "x"), str(tmp_path / "data"), MARKER
     stored, _ = complete_files([], cluster_spec())
     earlier = HostAgent(*arguments)
@@ -289,7 +288,7 @@ def test_failed_start_is_undone_unless_the_agent_has_restarted(tmp_path: Path) -
     earlier.remove()
     before = {path: path.read_bytes() for path in (tmp_path / "data").glob("*.json")}
     spec = cluster_spec(options=ClusterOptions(name="x", upgrades={"lagoon": 2**40}, keep_blocks=1_000))
-    (tmp_path / "x").mkdir()
+    RunDirectory("x", tmp_path).create()
     (tmp_path / "x/order.json").write_bytes(msgspec.json.encode(spec))  # as on the host on which `up` runs
     agent = HostAgent(*arguments)
     agent.deliver({**complete_files([stored], spec)[0], "order.json": msgspec.json.encode(spec)})

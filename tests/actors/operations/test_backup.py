@@ -329,3 +329,13 @@ def test_slow_copy_releases_the_database_early_if_the_disk_has_space(tmp_path: P
     ahead = list(zip(chunks, [1, 33, 65, 97, *[100] * 96], strict=True))
     assert copy(3600) == in_step
     assert copy(0) == (ahead if has_space else in_step)
+
+
+@pytest.mark.parametrize("text", ["", "to do: finish the thesis"])
+def test_another_programs_file_is_not_taken_for_the_marker(tmp_path, text):
+    (tmp_path / "INCOMPLETE").write_text(text)
+    (tmp_path / "files").mkdir()
+    with pytest.raises(ClusterError, match="not an empty directory"):
+        NewDirectory(tmp_path).begin()
+    assert (tmp_path / "INCOMPLETE").read_text() == text
+    assert (tmp_path / "files").exists()
