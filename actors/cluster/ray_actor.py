@@ -313,18 +313,21 @@ def identify_component(pid_dir: Path, pid: int) -> str:
 
     A pid file and ``endpoints.json`` keep a dead component's pid, which another program may have by now.
     """
+    identity = identify_process(pid)
     try:
-        return _check_recorded(pid_dir, identify_process(pid))
+        find_pid_file(pid_dir, identity)
     except LookupError:
         return f"{pid}:"
+    return identity
 
 
 @lru_cache  # faults poll their victims; an exception is not cached
-def _check_recorded(pid_dir: Path, identity: str) -> str:
-    for path in pid_dir.glob("*.*"):  # reading the wake pipe would block
+def find_pid_file(pid_dir: Path, identity: str) -> Path:
+    """Return the pid file that records a process. Raise `LookupError` if there is none."""
+    for path in pid_dir.glob("[!.]*.*"):  # not the wake pipe, which would block
         with suppress(OSError):
             if identity in path.read_text().split():
-                return identity
+                return path
     raise LookupError(identity)
 
 

@@ -19,6 +19,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 
 PR_SET_PDEATHSIG = 1
 PR_SET_CHILD_SUBREAPER = 36
@@ -190,16 +191,12 @@ def find_descendants_by_name(root: int, names: tuple[str, ...]) -> dict[int, str
 
 def marked_processes(marker: str) -> list[int]:
     """Return this user's other processes that were started with *marker* (``NAME=value``) in their environment."""
-    wanted = marker.encode()
     found = []
-    for pid in _all_pids():
-        try:
-            with open(f"/proc/{pid}/environ", "rb") as file:
-                if wanted in file.read().split(b"\0"):
-                    found.append(pid)
-        except OSError:
-            continue
-    return [pid for pid in found if pid != os.getpid()]
+    for pid in set(_all_pids()) - {os.getpid()}:
+        with suppress(OSError):
+            if marker in _read_strings(f"/proc/{pid}/environ"):
+                found.append(pid)
+    return found
 
 
 def raylet_gcs_addresses(without_variable: str) -> list[str]:

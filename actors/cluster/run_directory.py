@@ -11,7 +11,6 @@ The run root may have other programs' directories. Only one with a record is a r
 import fcntl
 import os
 import secrets
-import shutil
 import stat
 import time
 from collections.abc import Iterator
@@ -250,12 +249,8 @@ def _kill_processes(directory: RunDirectory) -> int:
 def _clear_directory(directory: RunDirectory) -> None:
     """Remove everything but the record and the lock, which the caller holds."""
     for entry in directory.path.iterdir():
-        if entry in (directory.record, directory.lock):
-            continue
-        if entry.is_dir() and not entry.is_symlink():
-            shutil.rmtree(entry, ignore_errors=True)
-        else:
-            entry.unlink(missing_ok=True)
+        if entry not in (directory.record, directory.lock):
+            remove_path(str(entry))
 
 
 def all_runs() -> Iterator[RunDirectory]:

@@ -206,8 +206,7 @@ class HostAgent:
 
     def send_signal(self, pid: int, number: int) -> bool:
         """Send signal *number* to *pid*. Return False, sending nothing, if *pid* is not a live actor's process."""
-        identity = identify_component(self._run.pid_dir, pid)
-        return is_running(identity) and signal_process(identity, number)
+        return signal_process(identify_component(self._run.pid_dir, pid), number)
 
     def stop_watching_controller(self) -> None:
         """Stop recreating the controller, because the cluster is being torn down."""

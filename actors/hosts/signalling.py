@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from flashblocks.actors.cluster.client import ClusterError
-from flashblocks.actors.cluster.ray_actor import identify_component, read_pid_file
+from flashblocks.actors.cluster.ray_actor import find_pid_file, identify_component
 from flashblocks.actors.cluster.reaper import is_running, pid_of, signal_process
-from flashblocks.actors.cluster.run_directory import RunDirectory, all_runs
+from flashblocks.actors.cluster.run_directory import RunDirectory
 from flashblocks.actors.cluster.undo import Undo
 from flashblocks.actors.component.fault_times import record_fault
 from flashblocks.actors.component.processes import is_killed
@@ -23,8 +23,6 @@ def signal_component(identity: str, number: signal.Signals) -> bool:
     pid = pid_of(identity)
     if is_remote_pid(pid):
         return bool(_remote_hosts) and _remote_hosts[-1].signal(pid, number)
-    if number != signal.SIGCONT and is_running(identity):
-        record_process_fault(pid)
     return signal_process(identity, number)
 
 
@@ -41,16 +39,6 @@ def note_ended(pids: Iterable[int]) -> None:
         _remote_hosts[-1].ended_pids.update(pids)
 
 
-def record_process_fault(pid: int) -> None:
-    """Record a fault in the group that the local process *pid* belongs to, if any."""
-    for run in all_runs():
-        with contextlib.suppress(OSError):  # that cluster is being removed
-            for path in run.pid_dir.glob("sequencer-*"):
-                if (entry := read_pid_file(path)) is not None and entry[0] == pid:
-                    record_fault(run.path, path.stem)
-                    return
-
-
 def record_remote_fault(group: str) -> None:
     """Record a fault in *group* on all connected hosts, because any of them may trace the failover."""
     if _remote_hosts:
@@ -59,7 +47,10 @@ def record_remote_fault(group: str) -> None:
 
 def send_signal(pid_dir: Path, pid: int, number: signal.Signals) -> None:
     """Signal a process listed in ``endpoints.json``. Raises `ClusterError` if the process does not exist."""
-    if not signal_component(identify_component(pid_dir, pid), number):
+    identity = identify_component(pid_dir, pid)
+    if number != signal.SIGCONT and is_running(identity):
+        record_fault(pid_dir.parent, find_pid_file(pid_dir, identity).stem)
+    if not signal_component(identity, number):
         raise ClusterError(f"process {pid} does not exist, so endpoints.json is stale; try again in a second")
 
 
