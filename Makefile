@@ -85,6 +85,7 @@ $(VERSIONED_PIP):
 	@test "$$(uname)" = Linux || { echo "Linux is needed; on macOS and Windows, use the container (see the Dockerfile)"; exit 1; }
 	@$(PYTHON) --version 2>/dev/null | grep -qF "Python $(PYTHON_VERSION)." || { echo "Python $(PYTHON_VERSION) is needed, and $(PYTHON) is missing or another version. Install it as docs/how-to/install-python.md says, or run: make PYTHON=/path/to/python$(PYTHON_VERSION)"; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "Python's venv module is missing: apt install python$(PYTHON_VERSION)-venv"; exit 1; }
+	@test -f $(VENV)/pyvenv.cfg || test -z "$$(find $(VENV)/ ! -type d 2>/dev/null | grep -v /lib64$$ | head -n 1)" || { echo "$(VENV) is no virtual environment; move it away, or choose another VENV"; exit 1; }
 	@test ! -d $(VENV)/lib || test -d $(VENV)/lib/python$(PYTHON_VERSION) || { echo "replacing $(VENV), which has $$(ls $(VENV)/lib)"; rm -rf $(VENV); }
 	@# After Ctrl-C, venv prints a traceback, and leaves a part of pip that it would regard as installed.
 	@rm -rf $(VENV)/lib/*/site-packages/pip-*.dist-info

@@ -15,7 +15,7 @@ PYTHON = """#!/bin/sh
 version=${0##*/python}
 case $1 in
 --version) echo "Python $version.1" ;;
--m) mkdir -p "$3/bin" "$3/lib/python$version" && touch "$3/bin/pip$version"
+-m) mkdir -p "$3/bin" "$3/lib/python$version" && touch "$3/pyvenv.cfg" "$3/bin/pip$version"
     echo '#!/bin/sh' >"$3/bin/python" && chmod +x "$3/bin/python" ;;
 esac
 """
@@ -46,6 +46,14 @@ def test_environment_of_another_python_is_replaced_once(checkout):
     assert (checkout / ".venv/.installed").exists()
     done = make_setup(checkout, "PYTHON=missing")
     assert done.returncode == 0 and "installing" not in done.stdout
+
+
+def test_directory_that_is_no_environment_is_not_replaced(checkout):
+    (checkout / "prefix/lib").mkdir(parents=True)
+    (checkout / "prefix/lib/libshop.so").touch()
+    done = make_setup(checkout, "VENV=prefix")
+    assert done.returncode != 0 and "prefix is no virtual environment" in done.stdout
+    assert (checkout / "prefix/lib/libshop.so").exists()
 
 
 @pytest.mark.parametrize("python", ["python3.13", "python3.15", "missing"])

@@ -191,7 +191,7 @@ class Watchdog:
             self._trim_logs()
             if self._start_ray():
                 is_deliberate = self._wait_for_exit()
-                _remove_head_address(self._config.command)
+                _remove_head_address(self._config)
                 if is_deliberate:
                     break
             if not self._config.again:
@@ -297,16 +297,17 @@ def essential_children() -> dict[int, str]:
     return find_descendants_by_name(os.getpid(), RAY_PROCESSES)
 
 
-def _remove_head_address(command: Sequence[str]) -> None:
-    """Remove the address that a head has recorded, as ``ray stop`` does.
+def _remove_head_address(config: WatchdogConfig) -> None:
+    """Remove the address that a head has recorded, as ``ray stop`` does, unless another head has replaced it.
 
     With that file, ``ray start --head`` takes any process that still names the address for a running head.
     """
-    if "--head" in command:
+    if "--head" in config.command:
         default = Path(os.environ.get("RAY_TMPDIR") or os.environ.get("TMPDIR") or "/tmp", "ray")
-        directory = next((word.partition("=")[2] for word in command if word.startswith("--temp-dir=")), default)
+        path = Path(config.option("--temp-dir") or default, HEAD_ADDRESS_FILE)
         with contextlib.suppress(OSError):
-            Path(directory, HEAD_ADDRESS_FILE).unlink()
+            if path.read_text().endswith(f":{config.option('--port')}"):
+                path.unlink()
 
 
 def _has_log_monitor() -> bool:

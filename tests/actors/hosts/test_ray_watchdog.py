@@ -288,8 +288,12 @@ def test_foreground_watchdog_outlives_a_restart(watched: WatchedRay, has_taken_o
         assert unit.wait(WAIT_S_MAX) == 0
 
 
-@pytest.mark.parametrize(("role", "is_kept"), [("--head", False), ("--address=10.0.0.1:6379", True)])
+@pytest.mark.parametrize(
+    ("role", "is_kept"),
+    [("--head --port=6379", False), ("--head --port=7379", True), ("--address=10.0.0.1:6379", True)],
+)
 def test_only_a_head_removes_its_recorded_address(tmp_path: Path, role: str, is_kept: bool) -> None:
-    (tmp_path / "ray_current_cluster").touch()
-    ray_watchdog._remove_head_address(["ray", "start", role, f"--temp-dir={tmp_path}"])
+    (tmp_path / "ray_current_cluster").write_text("10.0.0.1:6379")
+    command = ["ray", "start", *role.split(), f"--temp-dir={tmp_path}"]
+    ray_watchdog._remove_head_address(ray_watchdog.WatchdogConfig(command=command, environment={}))
     assert (tmp_path / "ray_current_cluster").exists() == is_kept
