@@ -22,7 +22,8 @@ def two_clusters(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr("flashblocks.cli.stop_ray.stop_ray", lambda _: pytest.fail("Ray must keep running"))
     for name in ("default", "second"):
         RunDirectory(name).create()
-        RunDirectory(name).state.write_bytes(msgspec.json.encode(cluster_spec().run_state()))
+        state = msgspec.structs.replace(cluster_spec().run_state(), name=name)
+        RunDirectory(name).state.write_bytes(msgspec.json.encode(state))
 
 
 @pytest.fixture

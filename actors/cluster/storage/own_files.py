@@ -55,7 +55,8 @@ def check_names_are_free(data_dir: Path, spared: Collection[str] = ()) -> None:
         path for name in (*COMPONENTS, JAEGER, "batcher") for path in data_dir.glob(f"{LOG_DIRECTORY}/{name}-[0-9].*")
     ]
     for path in own_paths(data_dir) + logs:
-        if path.name not in (*INPUT_FILES, *spared):
+        # An operator may have copied a component's directory from a lost host.
+        if path.name not in (*INPUT_FILES, *spared) and not (path / IDENTITY_FILE).exists():
             raise FileExistsError(f"a cluster would overwrite {path}; move it away, or choose another --data-dir")
 
 

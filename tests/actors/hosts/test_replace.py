@@ -15,6 +15,7 @@ from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE
 from flashblocks.actors.hosts import ray_cluster
 from flashblocks.actors.hosts.agent import HostAgent
 from flashblocks.actors.hosts.replace import HostReplacement
+from flashblocks.wire.chain_identity import ChainIdentity, claim_directory
 from tests.actors.hosts.example_spec import cluster_spec
 
 OLD = "127.0.0.10"
@@ -101,7 +102,8 @@ def test_quorum_of_voters_moves_only_with_its_data(tmp_path: Path, monkeypatch: 
     hosts = Hosts(tmp_path, monkeypatch, sequencers=2)
     with pytest.raises(ClusterError, match=r"2 of the 3 voters .* copy sequencer-0, sequencer-2"):
         HostReplacement("x", OLD, NEW).check()
-    (tmp_path / NEW / "data" / "sequencer-0").mkdir(parents=True)
+    (tmp_path / NEW).mkdir(mode=0o700, exist_ok=True)  # it is also the host's run root
+    claim_directory(tmp_path / NEW / "data" / "sequencer-0" / "conductor", ChainIdentity("901"))
     HostReplacement("x", OLD, NEW).check()
     assert hosts.versions() == {1}
 
