@@ -126,7 +126,7 @@ def test_documented_log_events_are_logged():
         ),
         (
             HostAgent,
-            "_chain_conflict _read_spec _read_state _report _restore _store_spec _watch_controller busy_addresses "
+            "_chain_conflict _read_spec _report _restore _store_spec _watch_controller busy_addresses "
             "deliver fetch poll_report prepare remove request send_signal stop_watching_controller write_endpoints "
             "write_secrets",
         ),
