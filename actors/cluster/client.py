@@ -64,9 +64,7 @@ class ClusterClient:
     def client(self, url: str) -> RpcClient:
         """Return the cached RPC client for a URL, creating it on first use."""
         if url not in self._clients:
-            self._clients[url] = self._rpc_client(
-                url, jwt_secret=self.secret(), timeout_s=STATUS_S_MAX, token_time=time.time
-            )
+            self._clients[url] = self._rpc_client(url, jwt_secret=self.secret(), timeout_s=STATUS_S_MAX)
         return self._clients[url]
 
     def secret(self) -> Secret | None:

@@ -58,7 +58,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
 from flashblocks.actors.links.jsonrpc.operator_events import record_operator_calls
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods, require_token
-from flashblocks.actors.links.jsonrpc.server import Probes
+from flashblocks.actors.links.jsonrpc.server import Access, Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.conductor import events
 from flashblocks.conductor.edge import EdgeCut
@@ -164,7 +164,7 @@ class Conductor:
         settings, platform, secret, log = self.settings, self._platform, self._secret, self.log
         op_node = platform.rpc_client(settings.op_node_url, jwt_secret=secret, timeout_s=QUERY_S_MAX)
         self.op_node = OpNodeClient(op_node, self.trace.headers, self.clock.quorum_time, log, self.trace.on_imported)
-        self.engine = EngineClient(platform.rpc_client(settings.rollup_boost_url, jwt_secret=secret))
+        self.engine = EngineClient(platform.rpc_client(settings.rollup_boost_url, jwt_secret=secret, signs_reads=True))
         self.execution = platform.rpc_client(settings.execution_url, jwt_secret=secret, timeout_s=EXECUTION_S_MAX)
         own_blocks = platform.backfill(
             [settings.execution_url] if settings.execution_url else [], log, jwt_secret=secret
@@ -264,6 +264,7 @@ class Conductor:
             settings.rpc_port,
             {**self._refused_callers.watch(methods), "flashblocks_status": self._status_method},
             name="conductor",
+            access=Access(method_secrets=[secret, self._peer_secret]),
             log=log,
             probes=self._probes,
             registry=registry,

@@ -147,6 +147,7 @@ class ExecutionClient:
             {**guard_operator_methods(public, secret, settings.operator_addresses), **require_token(secret, admin)},
             name=f"{role.component} rpc",
             log=log,
+            access=Access(method_secrets=[secret]),
             paths=ExtraPaths(links={handover.PATH: port}),
             probes=self._probes,
             limits=RPC_LIMITS,

@@ -22,7 +22,7 @@ from flashblocks.actors.cluster.spec_file import SPEC_FILE
 from flashblocks.actors.component.chain_files import read_jwt_secret
 from flashblocks.actors.component.processes import is_alive
 from flashblocks.actors.hosts.spec import ClusterSpec
-from flashblocks.wire.jwt import has_valid_token
+from flashblocks.wire.jwt import has_valid_token, is_one_time
 
 RENEWAL_PERIOD_S = 2.0
 LIFT_S_MAX = 5.0
@@ -45,7 +45,10 @@ def handle_fault_request(host: HostPaths, fault_id: int, step: str, arguments: d
     if step == "prepare":
         if not msgspec.json.decode((host.run_dir / SPEC_FILE).read_bytes(), type=ClusterSpec).options.allow_faults:
             raise ClusterError(NOT_ALLOWED)
-        if not has_valid_token(read_jwt_secret(str(host.data_dir / JWT_FILE)), token, time.time()):
+        # The token is a plain one, which travels inside Ray's TLS. A one-time token may come from a capture.
+        if is_one_time(token) or not has_valid_token(
+            read_jwt_secret(str(host.data_dir / JWT_FILE)), token, time.time()
+        ):
             raise ClusterError(
                 f"a fault needs the cluster's current {JWT_FILE}, and a clock that agrees with the host's; "
                 "run the test on the machine that started the cluster"

@@ -17,7 +17,7 @@ from flashblocks.actors.links.client_list import ClientList
 from flashblocks.actors.links.jsonrpc.engine_client import EngineClient
 from flashblocks.actors.links.jsonrpc.operator_events import record_operator_calls
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods
-from flashblocks.actors.links.jsonrpc.server import Probes
+from flashblocks.actors.links.jsonrpc.server import Access, Probes
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.actors.op_node.deposits import DepositRegistry
 from flashblocks.actors.op_node.driver import OpNodeDriver
@@ -70,7 +70,7 @@ class OpNode:
         self.core.driver.deposits_synced_number = l1.first_block.number
         self.core.engine_sync.enabled = settings.execution_layer_sync and bool(settings.peer_urls)
         secret = read_jwt_secret(settings.jwt_secret_path)
-        self._engine = EngineClient(platform.rpc_client(settings.engine_url, jwt_secret=secret))
+        self._engine = EngineClient(platform.rpc_client(settings.engine_url, jwt_secret=secret, signs_reads=True))
         self._conductor = platform.rpc_client(
             settings.conductor_url, jwt_secret=secret, timeout_s=settings.conductor_rpc_timeout_ms / 1000
         )
@@ -104,6 +104,7 @@ class OpNode:
             settings.rpc_port,
             guard_operator_methods(methods, secret, settings.operator_addresses),
             name="op-node",
+            access=Access(method_secrets=[secret]),
             log=log,
             probes=self._probes,
             registry=registry,

@@ -1,8 +1,8 @@
 """The rpc-node's `admin_drop…` methods: one call reaches every ingress, and through them every pool.
 
-The node does not authenticate these calls itself. It forwards the caller's token and lets the ingresses decide.
-Afterwards it removes the transactions from its standby and its own table, so that they are not resent, and the
-`pending` nonce no longer counts them.
+A node with the JWT secret checks the caller's token, and sends its own. One without forwards the caller's token, and
+lets the ingresses decide. Afterwards it removes the transactions from its standby and its own table, so that they are
+not resent, and the `pending` nonce no longer counts them.
 """
 
 import asyncio
@@ -20,6 +20,7 @@ from flashblocks.execution.rpc.arguments import parse_address
 from flashblocks.rpc_node.sent_transactions import SentTransactions
 from flashblocks.wire.hexadecimal import to_bytes
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
+from flashblocks.wire.keys import Secret
 
 RESPONSE_S_MAX = 20.0  # an ingress waits for its slowest pool
 
@@ -28,12 +29,18 @@ class RpcAdmin(DropMethods):
     """Forwards `admin_drop…` calls to `urls`: the ingresses, or the execution clients if there is no ingress."""
 
     def __init__(
-        self, view: ChainView, sent: SentTransactions, standby: Standby, urls: Sequence[str], platform: Platform
+        self,
+        view: ChainView,
+        sent: SentTransactions,
+        standby: Standby,
+        urls: Sequence[str],
+        secret: Secret | None,
+        platform: Platform,
     ) -> None:
         self._view = view
         self._sent = sent
         self._standby = standby
-        self._backends = [platform.rpc_client(url, timeout_s=RESPONSE_S_MAX) for url in urls]
+        self._backends = [platform.rpc_client(url, jwt_secret=secret, timeout_s=RESPONSE_S_MAX) for url in urls]
 
     async def close(self) -> None:
         """Close the connections."""
@@ -56,7 +63,7 @@ class RpcAdmin(DropMethods):
 
     async def _call_all_backends(self, local_hashes: Iterable[bytes], method: str, *params: Any) -> list[Any]:
         """Call `method` on every backend and return the results. Raise RpcError for the first that failed."""
-        headers = {"Authorization": CALLER.get().authorization}
+        headers = {"Authorization": CALLER.get().authorization}  # a client with a secret replaces it
         outcomes = (await ask_all(self._backends, lambda each: each.call(method, *params, headers=headers))).values()
         responses = [outcome for outcome in outcomes if not isinstance(outcome, Exception)]
         if responses:

@@ -13,6 +13,7 @@ from flashblocks.actors.cluster.endpoints import Group, read_endpoints
 from flashblocks.actors.cluster.run_directory import ENDPOINTS_FILE
 from flashblocks.actors.cluster.status import NO_STATUS, Status
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected
+from flashblocks.actors.links.tokens import ATTEMPTS_MAX, Tokens
 from flashblocks.chaos.faults.holds import Effects, Hold
 from flashblocks.chaos.faults.process import (
     HANG_S,
@@ -26,7 +27,6 @@ from flashblocks.chaos.history import HistoryEvent
 from flashblocks.chaos.target import DrillError, DrillTarget
 from flashblocks.conductor.lag import BlockStatus
 from flashblocks.wire.jsonrpc import request_object
-from flashblocks.wire.jwt import bearer_header
 from flashblocks.wire.keys import Secret
 
 HALTED_S_MAX = 10.0
@@ -186,10 +186,16 @@ def post_best_effort(secret: Secret | None, url: str, body: bytes) -> bool:
     """Send a request synchronously and return whether it got a response. Works without a running event loop."""
     from flashblocks.http_session import create_session
 
-    headers = {"Content-Type": "application/json", **bearer_header(secret, time.time())}
+    tokens = Tokens(secret)
     try:
         with create_session() as session:
-            session.post(url, body, headers=headers, timeout=UNDO_S_MAX)
+            for _ in range(ATTEMPTS_MAX):
+                token = tokens.headers(body)
+                response = session.post(
+                    url, body, headers={"Content-Type": "application/json", **token}, timeout=UNDO_S_MAX
+                )
+                if not tokens.should_retry(token, body, response.status_code, response.content):
+                    break
     except OSError:
         return False
     return True

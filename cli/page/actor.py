@@ -18,7 +18,7 @@ from flashblocks.actors.links.http.fast_path import PostResponse
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse, RpcRejected, RpcResponseTooLarge
 from flashblocks.actors.links.jsonrpc.limits import ServerLimits
 from flashblocks.actors.links.jsonrpc.operator_methods import Operators, require_token, restrict_to_operators
-from flashblocks.actors.links.jsonrpc.server import CallRules, ExtraPaths, Method
+from flashblocks.actors.links.jsonrpc.server import Access, CallRules, ExtraPaths, Method
 from flashblocks.actors.links.jsonrpc.session import RpcSession
 from flashblocks.actors.links.platform import REAL_PLATFORM, Platform
 from flashblocks.chaos.target import DrillError
@@ -132,6 +132,7 @@ class Page:
             },
             rules=CallRules(session_methods={"page_follow": self._subscribe}, fallback=self._forward_to_node),
             name="page",
+            access=Access(method_secrets=[secret]),
             log=log,
             paths=ExtraPaths(home=serve_index, routes=ROUTES, posts={"/replay": self._replay}),
             limits=settings,

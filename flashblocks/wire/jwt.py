@@ -1,6 +1,16 @@
-"""Engine API bearer tokens (execution-apis, engine/authentication.md): HS256, with `iat` within one minute."""
+"""Bearer tokens, of two kinds.
 
-import contextlib
+A *plain* token is the Engine API's (execution-apis, engine/authentication.md): HS256, with `iat` within one minute.
+Anyone who sees it can use it at every port with that secret, so only other programs make it or are sent it.
+
+A *one-time* token is `once.DIGEST.NONCE.SIGNATURE`, signed with a key derived from the secret. The digest covers the
+name of its recipient and its *subject*: the body of a POST, the path of a GET, or nothing for a stream. A recipient is
+one port of one process. It chooses a random name, and tells it to a client whose token has another, so neither
+addresses nor clocks matter. This module checks only the signature. `Recipient` in `actors/links/tokens.py` checks the
+digest and refuses a second use, so every request must pass through one before `check_token`.
+"""
+
+import hmac
 from functools import lru_cache
 from hashlib import sha256
 from typing import Any
@@ -12,6 +22,10 @@ from flashblocks.wire.keys import Keys, Secret, keys_of
 
 ALGORITHM = "HS256"
 BEARER_PREFIX = "Bearer "
+ONE_TIME_PREFIX = "Bearer once."
+RENEWAL_PREFIX = "renewal of "
+OTHER_SECRET_MESSAGE = "a token signed with this server's JWT secret is required"
+"""By this text, a client tells our rejection of a one-time token from that of a program which needs a plain one."""
 REVOKED_MESSAGE = "the JWT secret has been rotated"
 SECRET_BYTES = 32
 IAT_TOLERANCE_S = 60
@@ -37,7 +51,7 @@ def read_secret(text: str) -> bytes:
 
 @lru_cache(TOKEN_CACHE_SIZE)
 def create_token(secret: bytes, now: float) -> str:
-    """Sign a token issued at `now` (Unix seconds)."""
+    """Sign a plain token issued at `now` (Unix seconds)."""
     return pyjwt.encode({"iat": int(now)}, pyjwt.Key.from_secret(secret, ALGORITHM), algorithm=ALGORITHM)
 
 
@@ -66,54 +80,68 @@ def has_valid_token(secret: Secret | None, header: str | None, now: float) -> bo
 
 
 def bearer_header(secret: Secret | None, now: float) -> dict[str, str]:
-    """Return an Authorization header with a token issued at or shortly before `now`; empty without a secret."""
-    return {} if secret is None else {"Authorization": _bearer(keys_of(secret).current, now)}
+    """Return an Authorization header with a plain token issued at or shortly before `now`; empty without a secret."""
+    if secret is None:
+        return {}
+    issued_at = now // TOKEN_REUSE_S * TOKEN_REUSE_S
+    return {"Authorization": BEARER_PREFIX + create_token(keys_of(secret).current, issued_at)}
 
 
-def _bearer(key: bytes, now: float) -> str:
-    return BEARER_PREFIX + create_token(key, now // TOKEN_REUSE_S * TOKEN_REUSE_S)
+def is_one_time(header: str) -> bool:
+    """Return whether an Authorization header claims to have a one-time token."""
+    return header.startswith(ONE_TIME_PREFIX)
 
 
-class TokenRenewal:
-    """The client's end of a long-lived connection, which presents a new token once the secret has been rotated.
+def one_time_prefix(recipient: bytes, subject: bytes) -> str:
+    """Return what the headers of all one-time tokens for this recipient and subject start with."""
+    return ONE_TIME_PREFIX + hmac.digest(recipient, subject, sha256).hex()
 
-    Create it before the token with which the connection is opened.
-    """
 
-    def __init__(self, secret: Secret | None) -> None:
-        self._secret = secret
-        self._key = None if secret is None else keys_of(secret).current
+def one_time_header(key: bytes, recipient: bytes, subject: bytes, nonce: str) -> str:
+    """Return the value of an Authorization header with a one-time token."""
+    claims = f"{one_time_prefix(recipient, subject)}.{nonce}"
+    return f"{claims}.{_sign(key, claims)}"
 
-    def take(self, now: float) -> str | None:
-        """Return the Authorization header to send on the connection if the key has changed since the last call."""
-        if self._secret is None or (key := keys_of(self._secret).current) == self._key:
-            return None
-        self._key = key
-        return _bearer(key, now)
+
+def create_renewal(key: bytes, opening: str) -> str:
+    """Return the proof of a new key for the one connection that was opened with the header `opening`."""
+    return _sign(key, RENEWAL_PREFIX + opening)
+
+
+def _sign(key: bytes, text: str) -> str:
+    return hmac.digest(sha256(b"one-time tokens" + key).digest(), text.encode(errors="replace"), sha256).hex()
+
+
+def _find_signer(secret: Secret, text: str, signature: str) -> bytes | None:
+    """Return the accepted key with which `text` has that signature, or None."""
+    for key in keys_of(secret).accepted:
+        if signature.isascii() and hmac.compare_digest(signature, _sign(key, text)):
+            return key
+    return None
 
 
 class Authorization:
     """The server's end of a long-lived connection, which is authorized while the key of its last token is accepted."""
 
-    def __init__(self, secret: Secret, key: bytes) -> None:
+    def __init__(self, secret: Secret, key: bytes, opening: str) -> None:
         self._secret = secret
         self._key = key
+        self._opening = opening
 
     @property
     def revoked(self) -> bool:
         """Whether the key has been rotated out, so that the connection must be closed."""
         return self._key not in keys_of(self._secret).accepted
 
-    def renew(self, header: str, now: float) -> None:
-        """Take a header from the client's `TokenRenewal`. An invalid one changes nothing."""
-        with contextlib.suppress(TokenError):
-            self._key = check_token(self._secret, header, now)
+    def renew(self, renewal: str) -> None:
+        """Take the client's `create_renewal`. An invalid one changes nothing."""
+        self._key = _find_signer(self._secret, RENEWAL_PREFIX + self._opening, renewal) or self._key
 
 
 def authenticate(secret: Secret | None, header: str | None, now: float) -> Authorization | None:
     """Return the authorization of a connection opened with this header, or None without a secret or a valid token."""
     try:
-        return None if secret is None else Authorization(secret, check_token(secret, header, now))
+        return Authorization(secret, check_token(secret, header, now), header) if secret and header else None
     except TokenError:
         return None
 
@@ -126,6 +154,11 @@ def check_token(secret: Secret, header: str | None, now: float) -> bytes:
     """
     if not header or not header.startswith(BEARER_PREFIX):
         raise TokenError("missing token")
+    if is_one_time(header):
+        signed, _, signature = header.rpartition(".")
+        if (key := _find_signer(secret, signed, signature)) is None:
+            raise TokenError(f"invalid token: {OTHER_SECRET_MESSAGE}")
+        return key
     key, claims = _decode_claims(keys_of(secret).accepted, header.removeprefix(BEARER_PREFIX).strip())
     issued_at = claims.get("iat")
     if not isinstance(issued_at, int | float):

@@ -15,7 +15,7 @@ import time_machine
 from flashblocks.actors.component.fault_times import FILE_PREFIX, record_fault
 from flashblocks.chaos.api import ClusterError
 from flashblocks.chaos.target import DrillTarget
-from flashblocks.wire.jwt import TOKEN_REUSE_S
+from flashblocks.wire.jwt import TOKEN_REUSE_S, is_one_time
 from tests.chaos.scripted_cluster import TICK_S, NotedFault, scripted_chain
 
 DAY_S = 86_400
@@ -73,25 +73,28 @@ def test_failover_trace_gets_the_real_time_of_its_fault(mocked_clock, tmp_path):
     assert began <= float((tmp_path / f"{FILE_PREFIX}sequencer-0").read_text()) <= time.monotonic()
 
 
-def test_token_is_issued_at_the_real_time(chain, mocked_clock, tmp_path):
+def test_plain_token_is_issued_at_the_real_time(chain, mocked_clock, tmp_path):
     claims = []
 
-    class Conductor(http.server.BaseHTTPRequestHandler):
+    class UpstreamProgram(http.server.BaseHTTPRequestHandler):
         def do_POST(self):
-            claims.append(json.loads(base64.urlsafe_b64decode(self.headers["authorization"].split(".")[1] + "==")))
             self.rfile.read(int(self.headers["content-length"]))
+            if is_one_time(self.headers["authorization"]):
+                self.wfile.write(b"HTTP/1.0 401 Unauthorized\r\nContent-Length: 0\r\n\r\n")
+                return
+            claims.append(json.loads(base64.urlsafe_b64decode(self.headers["authorization"].split(".")[1] + "==")))
             self.wfile.write(b'HTTP/1.1 200 OK\r\nContent-Length: 17\r\n\r\n{"result": "0x1"}')
 
     secret = tmp_path / "secret"
     secret.write_text("11" * 32)
     target = DrillTarget(chain.target.endpoints_path, secret)
-    with http.server.HTTPServer(("127.0.0.1", 0), Conductor) as server:
-        serving = threading.Thread(target=server.handle_request)
+    with http.server.HTTPServer(("127.0.0.1", 0), UpstreamProgram) as server:
+        serving = threading.Thread(target=lambda: [server.handle_request() for _ in range(2)])
         serving.start()
         began = time.time() - TOKEN_REUSE_S
         with mocked_clock():
             client = target.client(f"http://127.0.0.1:{server.server_port}")
-            chain.loop.run(client.call("eth_blockNumber", timeout_s=60))
+            chain.loop.run(client.call("conductor_pause", timeout_s=60))
         serving.join()
         chain.loop.run(target.close())
     assert began <= claims[0]["iat"] <= time.time()

@@ -5,7 +5,6 @@ decides when to sync, chooses the peers and retries.
 """
 
 import asyncio
-import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
@@ -34,8 +33,6 @@ from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import Header
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import WireError, data, quantity
-from flashblocks.wire.jwt import bearer_header
-from flashblocks.wire.keys import Secret
 
 FAR_BLOCKS_MIN = 512
 FAR_BLOCKS_MAX = 8_192
@@ -80,7 +77,6 @@ class StateSync:
         chain: Chain,
         persistence: ChainPersistence,
         peers: ExecutionPeers,
-        secret: Secret | None,
         log: Logger,
         platform: Platform,
     ) -> None:
@@ -92,7 +88,6 @@ class StateSync:
         self._log = log
         self._platform = platform
         self._peers = peers
-        self._secret = secret
         self._failures = Counter[str]()
         self._check_at_s = float("-inf")
         self._pruned_since_s: float | None = None
@@ -267,8 +262,7 @@ class StateSync:
     async def _call[T](
         self, url: str, kind: type[T], method: str, *params: str, timeout_s: float = RESPONSE_S_MAX
     ) -> T:
-        token = bearer_header(self._secret, time.time())
-        return unpack(await self._peers.client(url).call(method, *params, timeout_s=timeout_s, headers=token), kind)
+        return unpack(await self._peers.client(url).call(method, *params, timeout_s=timeout_s), kind)
 
     @asynccontextmanager
     async def _without_checkpoints(self) -> AsyncIterator[None]:

@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-from collections.abc import Callable
 from functools import lru_cache
 from http import HTTPStatus
 from typing import Any
@@ -11,20 +10,22 @@ from urllib.parse import urlsplit
 import aiohttp
 import orjson
 
-from flashblocks.actors.component.clock import wall_time
 from flashblocks.actors.links.http.client import IDLE_S_MAX, ConnectionPool, ResponseTooLarge, direct_address
 from flashblocks.actors.links.memory_budget import strip_exception
 from flashblocks.actors.links.other_chain import OtherChainLog
 from flashblocks.actors.links.progress import ProgressMeter
+from flashblocks.actors.links.tokens import ATTEMPTS_MAX, WRONG_RECIPIENT, Tokens
 from flashblocks.proxy_choice import internal_proxy_for, proxy_for
 from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
-from flashblocks.wire.jwt import bearer_header
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.sizes import BLOCK_JSON_BYTES_MAX, MIB
 from flashblocks.wire.urls import redact_secrets, split_credentials
 
 CONNECTIONS_MAX = 32
 RESPONSE_SIZE_BYTES_MAX = max(256 * MIB, BLOCK_JSON_BYTES_MAX)
+REFUSED_TOKEN_MESSAGE = (
+    "token refused; a proxy must pass calls unchanged to one server, and an rpc-node needs the secret"
+)
 NO_TIMEOUT = aiohttp.ClientTimeout()  # each request has its own
 
 
@@ -58,7 +59,10 @@ class RpcOtherChain(RpcNoResponse):
 
 
 class RpcClient:
-    """JSON-RPC client for one server over keep-alive HTTP. With a JWT secret, each request carries a fresh token.
+    """JSON-RPC client for one server over keep-alive HTTP.
+
+    With a JWT secret, each request but an open read carries a token (`Tokens`). A request that is refused for its token
+    has not been executed, and is sent again with a better one.
 
     Each request names `chain`. A server of another chain refuses it, and counts as not responding. A timeout starts
     again whenever the response makes progress, so it does not limit the response's size.
@@ -75,15 +79,15 @@ class RpcClient:
         connections_max: int = CONNECTIONS_MAX,
         chain: ChainIdentity = UNKNOWN_CHAIN,
         is_internal: bool = True,
-        token_time: Callable[[], float] = wall_time,
+        signs_reads: bool = False,
     ) -> None:
         self.url = url
         self.timeout_s = timeout_s
         self.connections_max = connections_max
         bare_url, self._credentials = split_credentials(url)
-        self._secret = None if self._credentials else jwt_secret
-        self._is_internal = is_internal or self._secret is not None
-        self._token_time = token_time
+        secret = None if self._credentials else jwt_secret
+        self._tokens = Tokens(secret, signs_reads)
+        self._is_internal = is_internal or secret is not None
         self._proxy: str | None = None
         self._has_route = False
         self._chain_headers = chain.headers
@@ -149,11 +153,17 @@ class RpcClient:
     async def _send(
         self, method: str, url: str, body: bytes | None, timeout_s: float | None, headers: dict[str, str]
     ) -> tuple[int, bytes]:
-        token = bearer_header(self._secret, self._token_time())
-        headers = {**headers, **self._chain_headers, **self._credentials, **token}
+        headers = {**headers, **self._chain_headers, **self._credentials}
         if self._credentials:
             url = split_credentials(url)[0]
-        status, raw = await self._request(method, url, body, timeout_s, headers)
+        subject = _request_target(url).encode() if body is None else body
+        for _ in range(ATTEMPTS_MAX):
+            token = self._tokens.headers(subject)
+            status, raw = await self._request(method, url, body, timeout_s, headers | token)
+            if not self._tokens.should_retry(token, subject, status, raw):
+                break
+        if status == WRONG_RECIPIENT:
+            raise RpcNoResponse(f"{url}: {REFUSED_TOKEN_MESSAGE}")
         if status == HTTPStatus.MISDIRECTED_REQUEST and self._chain_headers:
             other = ChainIdentity.decode(raw[:200].decode(errors="replace"))
             raise RpcOtherChain(self._other_chain.report(other), other)
@@ -182,6 +192,7 @@ class RpcClient:
             raise RpcResponseTooLarge(f"{url}: response has more than {size_bytes_max} bytes") from None
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             strip_exception(error)
+            self._tokens.recipient = b""  # no valid token waits for a silent server, and another program may replace it
             self._has_route = self._has_route and self._proxy is None  # the name may turn out to be private
             raise RpcNoResponse(f"{url}: {_describe_error(error)}") from None
 

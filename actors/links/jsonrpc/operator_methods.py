@@ -6,8 +6,8 @@ therefore requires a token from remote callers by default.
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Mapping
-from functools import wraps
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial, wraps
 from typing import Any
 
 from flashblocks.actors.links.jsonrpc.caller import CALLER, Caller
@@ -16,37 +16,10 @@ from flashblocks.wire.forwarded_for import EXCLUDED_PREFIX, AddressAllowlist
 from flashblocks.wire.jsonrpc import SERVER_ERROR, RpcError
 from flashblocks.wire.jwt import TokenError, check_token
 from flashblocks.wire.keys import Secret
+from flashblocks.wire.open_reads import READ_ONLY_METHODS
 
 FOR_OPERATORS = "is for operators"
 OPERATOR_NAMESPACES = ("admin_", "conductor_", "debug_", "flashblocks_", "miner_")
-READ_ONLY_METHODS = frozenset(
-    {
-        "admin_conductorEnabled",
-        "admin_sequencerActive",
-        "conductor_active",
-        "conductor_clusterMembership",
-        "conductor_leader",
-        "conductor_leaderOverridden",
-        "conductor_leaderWithID",
-        "conductor_paused",
-        "conductor_sequencerHealthy",
-        "conductor_stopped",
-        "debug_getExecutionMode",
-        "debug_getRawBlock",
-        "debug_getRawHeader",
-        "debug_getRawReceipts",
-        "debug_getRawTransaction",
-        "debug_traceBlockByHash",
-        "debug_traceBlockByNumber",
-        "debug_traceCall",
-        "debug_traceTransaction",
-        "flashblocks_deposits",
-        "flashblocks_blockStatus",
-        "flashblocks_openBlock",
-        "flashblocks_readiness",
-        "flashblocks_status",
-    }
-)
 
 
 def excluded(addresses: Iterable[str]) -> list[str]:
@@ -74,11 +47,8 @@ class Operators:
         if self._secret is None:
             who = "from a web page" if caller.is_foreign_origin else f"from {caller.address}"
             return f"calls {who} are not allowed"
-        try:
-            check_token(self._secret, caller.authorization, time.time())
-        except TokenError as error:
-            return f"{error}; {caller.address} is a trusted proxy" if is_allowed else str(error)
-        return None
+        reason = _token_rejection(self._secret, caller)
+        return f"{reason}; {caller.address} is a trusted proxy" if reason and is_allowed else reason
 
     def include_caller(self) -> bool:
         """Return whether the caller of the running method is an operator."""
@@ -102,33 +72,29 @@ def restrict_to_operators(
 ) -> dict[str, Method]:
     """Restrict `methods` to the callers that `Operators` accepts."""
     operators = Operators(secret, operator_addresses)
-    return {name: _wrap_operator_check(operators, name, method) for name, method in methods.items()}
-
-
-def _wrap_operator_check(operators: Operators, name: str, method: Method) -> Method:
-    @wraps(method)
-    async def call(*params: Any) -> Any:
-        if (reason := operators.rejection(CALLER.get())) is not None:
-            raise RpcError(SERVER_ERROR, f"{name} {FOR_OPERATORS}: {reason}")
-        return await method(*params)
-
-    return call
+    return {name: _wrap_check(operators.rejection, name, method) for name, method in methods.items()}
 
 
 def require_token(secret: Secret | None, methods: Mapping[str, Method]) -> dict[str, Method]:
     """Wrap `methods` to require a fresh JWT signed with `secret`; return no methods if there is no secret."""
     if secret is None:
         return {}
-    return {name: _wrap_token_check(secret, name, method) for name, method in methods.items()}
+    return {name: _wrap_check(partial(_token_rejection, secret), name, method) for name, method in methods.items()}
 
 
-def _wrap_token_check(secret: Secret, name: str, method: Method) -> Method:
+def _token_rejection(secret: Secret, caller: Caller) -> str | None:
+    try:
+        check_token(secret, caller.authorization, time.time())
+    except TokenError as error:
+        return str(error)
+    return None
+
+
+def _wrap_check(rejection: Callable[[Caller], str | None], name: str, method: Method) -> Method:
     @wraps(method)
     async def call(*params: Any) -> Any:
-        try:
-            check_token(secret, CALLER.get().authorization, time.time())
-        except TokenError as error:
-            raise RpcError(SERVER_ERROR, f"{name} {FOR_OPERATORS}: {error}") from None
+        if (reason := rejection(CALLER.get())) is not None:
+            raise RpcError(SERVER_ERROR, f"{name} {FOR_OPERATORS}: {reason}")
         return await method(*params)
 
     return call

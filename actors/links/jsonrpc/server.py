@@ -45,6 +45,7 @@ from flashblocks.actors.links.jsonrpc.session import RpcSession
 from flashblocks.actors.links.jsonrpc.session_calls import QueuedReads, SessionCalls
 from flashblocks.actors.links.listening import listen_addresses
 from flashblocks.actors.links.memory_budget import MemoryBudget, abort_transport, strip_exception
+from flashblocks.actors.links.tokens import RECIPIENT_HEADER, WRONG_RECIPIENT, Recipient
 from flashblocks.tracing.exposition import encoder_for
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.chain_identity import CHAIN_HEADER, UNKNOWN_CHAIN, ChainIdentity
@@ -175,6 +176,9 @@ class Access:
     """Which requests a port accepts."""
 
     jwt_secret: Secret | None = None
+    """The secret whose token every request needs."""
+    method_secrets: Sequence[Secret | None] = ()
+    """The secrets with which methods and links check tokens. The port accepts each of their one-time tokens once."""
     open_methods: frozenset[str] = frozenset()
     """Methods that may be called over HTTP without a JWT."""
     cors_origins: str | None = None
@@ -275,6 +279,7 @@ class RpcServer(RpcDispatcher):
         self._log = log
         self._chain = chain
         self._secret = access.jwt_secret
+        self._recipient = Recipient(access.jwt_secret, *access.method_secrets)
         self._probes = probes
         self._limits = limits
         self._origins = frozenset(each.strip() for each in (access.cors_origins or "").split(",") if each.strip())
@@ -572,13 +577,21 @@ class RpcServer(RpcDispatcher):
         async def handle(body: bytes) -> PostResponse:
             CALLER.set(caller)
             if post is not None:
-                return await post(body)
+                return self._refuse_token(headers, body) or await post(body)
             with _FILTER.set(None if create_filter is None else create_filter("POST", {})):
                 return await self._handle_post(body, transport, headers)
 
         return handle
 
+    def _refuse_token(self, headers: Headers, body: bytes) -> PostResponse | None:
+        """Return the response to a POST whose one-time token is used, or is not for this port and body."""
+        if self._recipient.admits(headers.get("authorization"), body):
+            return None
+        return PostResponse.text(WRONG_RECIPIENT, self._recipient.name)
+
     async def _handle_post(self, raw: bytes, transport: asyncio.Transport | None, headers: Headers) -> PostResponse:
+        if refusal := self._refuse_token(headers, raw):
+            return refusal
         share = ResponseShare(self._response_budget, transport)
         state = RequestState(partial(is_client_gone, transport), transport=transport)
         try:
@@ -634,7 +647,11 @@ class RpcServer(RpcDispatcher):
         unread = self._unread_budget.reserve(address, abort)
         try:
             unread.grow(len(body) if posted.release is None else 0)
-            response = web.Response(body=body, headers=headers) if is_whole else web.StreamResponse(headers=headers)
+            response = (
+                web.Response(status=posted.status, body=body, headers=headers)
+                if is_whole
+                else web.StreamResponse(headers=headers)
+            )
             if (call_filter := _FILTER.get()) is not None:
                 call_filter.finish(response, is_batch=raw.lstrip().startswith(b"["))
             async with asyncio.timeout(limits.answer_s_max):
@@ -654,7 +671,8 @@ class RpcServer(RpcDispatcher):
         return response
 
     async def _handle_binary_post(self, request: web.Request) -> web.Response:
-        response = await self._paths.posts[request.path](await request.read())
+        body = await request.read()
+        response = self._refuse_token(request.headers, body) or await self._paths.posts[request.path](body)
         return web.Response(status=response.status, body=response.body, headers={"Content-Type": response.content_type})
 
     async def _handle_websocket(self, request: web.Request) -> web.StreamResponse:
@@ -754,7 +772,7 @@ class RpcServer(RpcDispatcher):
         return web.Response(status=status, text=text)
 
     async def _handle_livez(self, request: web.Request) -> web.Response:
-        return web.Response(text="OK")
+        return web.Response(text="OK", headers={RECIPIENT_HEADER: self._recipient.name})
 
     async def _handle_metrics(self, request: web.Request) -> web.Response:
         # Clients that accept OpenMetrics also get trace ids as exemplars.
@@ -796,6 +814,12 @@ class RpcServer(RpcDispatcher):
         if headers.get("Content-Encoding", "").lower() not in ("", "identity"):
             text = "compressed requests are not supported\n"
             return web.Response(status=415, text=text, headers={"Accept-Encoding": "identity"})
+        # A POST's token is for its body, which the handler reads.
+        if request.method != "POST" and not self._recipient.admits(
+            headers.get("Authorization"), request.path_qs.encode()
+        ):
+            name = self._recipient.name
+            return web.Response(status=WRONG_RECIPIENT, text=name, headers={RECIPIENT_HEADER: name})
         return await handler(request)
 
     async def _add_cors_headers(self, request: web.Request, response: web.StreamResponse) -> None:

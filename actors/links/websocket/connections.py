@@ -28,7 +28,8 @@ from websockets.protocol import Event, State
 from flashblocks.actors.component.aligned_timers import aligned_delay_s
 from flashblocks.actors.links.memory_budget import strip_exception
 from flashblocks.actors.links.progress import PROGRESS_BYTES, ProgressMeter
-from flashblocks.wire.jwt import BEARER_PREFIX, REVOKED_MESSAGE, Authorization, TokenRenewal
+from flashblocks.actors.links.tokens import WRONG_RECIPIENT, Recipient, Tokens
+from flashblocks.wire.jwt import REVOKED_MESSAGE, Authorization
 
 QUEUE_MESSAGES_DEFAULT = 256
 SEND_TIMEOUT_S_DEFAULT = 5.0
@@ -174,6 +175,13 @@ def call_route(route: Route, request: Request) -> Response:
     ACCEPT.set(get_header(request, "Accept") or "")
     AUTHORIZATION.set(get_header(request, "Authorization") or "")
     return to_response(route())
+
+
+def refuse_token(recipient: Recipient, request: Request, subject: str = "") -> Response | None:
+    """Return the response to a request whose one-time token is used, or is not for this recipient and subject."""
+    if recipient.admits(get_header(request, "Authorization"), subject.encode()):
+        return None
+    return to_response(HttpReply(WRONG_RECIPIENT, recipient.name.encode(), "text/plain"))
 
 
 def to_response(reply: HttpReply) -> Response:
@@ -338,8 +346,8 @@ class LinkClientConnection(IdlePingConnection, ClientConnection):
     on_message: Callable[[str | bytes], None] | None = None
     """Fast-path callback for unfragmented messages when none is queued; `recv` returns the others one iteration later.
     """
-    renewal = TokenRenewal(None)
-    """Its tokens are sent in unsolicited pongs, which other servers ignore (RFC 6455 §5.5.3)."""
+    tokens = Tokens(None)
+    """Their renewals are sent in unsolicited pongs, which other servers ignore (RFC 6455 §5.5.3)."""
     on_progress: Callable[[], None] | None = None
     """Called now and then while much data arrives, even within one message."""
 
@@ -352,8 +360,8 @@ class LinkClientConnection(IdlePingConnection, ClientConnection):
         """Process incoming data, and renew the token if that is due. Keepalives cause this on an idle connection."""
         super().data_received(data)
         self._progress.add(len(data))
-        if (header := self.renewal.take(time.time())) is not None:
-            self.send_pong(header.encode())
+        if (renewal := self.tokens.take_renewal()) is not None:
+            self.send_pong(renewal.encode())
 
     def _report_progress(self) -> None:
         if self.on_progress is not None and self.loop.time() >= self._reported_at + PROGRESS_INTERVAL_S_MIN:
@@ -494,11 +502,9 @@ class SubscriberConnection(IdlePingConnection, ServerConnection):
         super().data_received(_normalize_request(data) if self.request is None and data[:4] == b"GET " else data)
 
     def process_event(self, event: Event) -> None:
-        """Handle an event, and take a renewed token from a pong (`LinkClientConnection.renewal`)."""
+        """Handle an event, and take a renewal from a pong (`LinkClientConnection.tokens`)."""
         if self._authorization is not None and isinstance(event, Frame) and event.opcode is Opcode.PONG:
-            header = str(event.data, "latin-1")
-            if header.startswith(BEARER_PREFIX):
-                self._authorization.renew(header, time.time())
+            self._authorization.renew(str(event.data, "latin-1"))
             if self.on_pong is not None:
                 self.on_pong()
         super().process_event(event)

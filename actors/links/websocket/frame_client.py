@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import time
 from collections.abc import Callable
 from functools import partial
 from http import HTTPStatus
@@ -16,6 +15,7 @@ from websockets.protocol import State
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.other_chain import OtherChainLog
+from flashblocks.actors.links.tokens import WRONG_RECIPIENT, Tokens
 from flashblocks.actors.links.websocket.connections import LinkClientConnection
 from flashblocks.actors.links.websocket.dial import open_websocket
 from flashblocks.actors.links.websocket.frame_server import (
@@ -32,7 +32,6 @@ from flashblocks.proxy_choice import UnusableProxy
 from flashblocks.wire.chain_identity import CHAIN_HEADER, UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.frames import FRAME_SUBPROTOCOLS, Frame, decode_frame, encode_frame
 from flashblocks.wire.hexadecimal import WireError
-from flashblocks.wire.jwt import TokenRenewal, bearer_header
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.sizes import FRAME_SIZE_BYTES_MAX, JSON_BYTES_MAX
 from flashblocks.wire.urls import url_origin
@@ -177,12 +176,10 @@ class FrameClient:
             self._logged_refusal = reason
             logging.getLogger(__name__).error("cannot subscribe to %s: %s", url_origin(self.url), reason)
 
-    async def _run_connection(self) -> None:
-        self.counters.attempts += 1
-        renewal = TokenRenewal(self._secret)
-        connection = await open_websocket(
+    async def _open(self, tokens: Tokens) -> LinkClientConnection:
+        return await open_websocket(
             self._resume_url(),
-            bearer_header(self._secret, time.time()) | self._name_header,
+            tokens.headers() | self._name_header,
             subprotocols=OFFERED_SUBPROTOCOLS,
             open_timeout=self._connect_timeout_s,
             ping_interval=self._ping_interval_s,
@@ -190,6 +187,17 @@ class FrameClient:
             close_timeout=CLOSE_TIMEOUT_S,
             max_size=FRAME_SIZE_BYTES_MAX if self._on_foreign is None else JSON_BYTES_MAX,
         )
+
+    async def _run_connection(self) -> None:
+        self.counters.attempts += 1
+        tokens = Tokens(self._secret)
+        try:
+            connection = await self._open(tokens)
+        except InvalidStatus as error:
+            if error.response.status_code != WRONG_RECIPIENT:
+                raise
+            tokens.recipient = bytes(error.response.body)
+            connection = await self._open(tokens)
         assert connection.response is not None
         named = ChainIdentity.decode(",".join(connection.response.headers.get_all(CHAIN_HEADER)))
         if named.conflicts_with(self._chain):
@@ -197,7 +205,7 @@ class FrameClient:
         if named.conflicts_with(self._chain) or not self._accepts_chain(named):
             connection.transport.abort()
             return
-        connection.renewal = renewal
+        connection.tokens = tokens
         check = StreamCheck(connection)
         try:
             self._connection = connection

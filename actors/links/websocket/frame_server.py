@@ -19,6 +19,7 @@ from websockets.typing import Subprotocol
 from flashblocks.actors.component.open_files import fit_connection_limits
 from flashblocks.actors.component.tasks import Tasks
 from flashblocks.actors.links.http.connection_limits import check_origin_and_host
+from flashblocks.actors.links.tokens import Recipient
 from flashblocks.actors.links.websocket.connections import (
     QUEUE_MESSAGES_DEFAULT,
     BadQuery,
@@ -30,6 +31,7 @@ from flashblocks.actors.links.websocket.connections import (
     get_header,
     json_reply,
     parse_query,
+    refuse_token,
     text_message,
     to_response,
 )
@@ -133,6 +135,7 @@ class FrameServer:
         self._host = host
         self._secret = secret
         self._own_secret = own_secret
+        self._recipient = Recipient(secret, own_secret)
         self._greet = greet
         self._on_frame = on_frame
         self._on_peer = on_peer
@@ -234,6 +237,8 @@ class FrameServer:
         if (incompatible := reject_incompatible(request)) is not None:
             self.counters.refused += 1
             return incompatible
+        if refusal := refuse_token(self._recipient, request):
+            return refusal
         if self._secret is not None and FRAME_SUBPROTOCOLS.versions_in(get_header(request, SUBPROTOCOL_HEADER)):
             try:
                 check_token(self._secret, get_header(request, "Authorization"), time.time())

@@ -21,12 +21,13 @@ from msgspec.structs import replace
 
 from flashblocks.actors.links.backoff import Backoff
 from flashblocks.actors.links.jsonrpc.client import RpcNoResponse
+from flashblocks.actors.links.tokens import RECIPIENT_HEADER, Tokens
 from flashblocks.actors.links.websocket.pings import Pings
 from flashblocks.actors.links.websocket.versions import SUBPROTOCOL_HEADER, UPGRADE_REQUIRED, RejectionLog
 from flashblocks.wire.chain_identity import UNKNOWN_CHAIN, ChainIdentity
 from flashblocks.wire.hexadecimal import WireError, quantity, to_int
 from flashblocks.wire.jsonrpc import SERVER_ERROR
-from flashblocks.wire.jwt import REVOKED_MESSAGE, TokenError, TokenRenewal, authenticate, bearer_header, check_token
+from flashblocks.wire.jwt import REVOKED_MESSAGE, TokenError, authenticate, check_token
 from flashblocks.wire.keys import Secret
 from flashblocks.wire.transactions import (
     CODE_ACTIVE_BUILDER,
@@ -129,8 +130,7 @@ class ForwardingClient:
         self._on_dropped = on_dropped
         self._on_building = on_building
         self._on_relayed = on_relayed
-        self._secret = secret
-        self._renewal = TokenRenewal(secret)
+        self._tokens = Tokens(secret)
         self._numbers = itertools.count(1)
         self._in_flight: dict[int, tuple[_PendingBatch, int]] = {}
         self._queued: list[ForwardedTransaction] = []
@@ -185,8 +185,8 @@ class ForwardingClient:
     async def _write(self) -> None:
         try:
             while self._queued and self._websocket is not None:
-                if (header := self._renewal.take(time.time())) is not None:
-                    await self._websocket.send_str(header)
+                if (renewal := self._tokens.take_renewal()) is not None:
+                    await self._websocket.send_str(renewal)
                     continue
                 count = next_batch_size(self._queued)
                 batch = self._queued[:count]
@@ -206,17 +206,19 @@ class ForwardingClient:
                 try:
                     await self._run_connection(session)
                 except aiohttp.WSServerHandshakeError as error:
-                    rejections.on_response(
-                        error.status, error.headers.get(SUBPROTOCOL_HEADER, "") if error.headers else ""
-                    )
+                    headers: Mapping[str, str] = error.headers or {}
+                    if not self._tokens.recipient and (name := headers.get(RECIPIENT_HEADER)):
+                        self._tokens.recipient = name.encode()
+                        continue
+                    rejections.on_response(error.status, headers.get(SUBPROTOCOL_HEADER, ""))
                 except aiohttp.ClientError, OSError, TimeoutError, WireError:
                     pass
+                self._tokens.recipient = b""  # only a server that has just responded gets a valid token
                 await asyncio.sleep(backoff.next_delay_s(time.monotonic() - started_at))
 
     async def _run_connection(self, session: aiohttp.ClientSession) -> None:
-        self._renewal = TokenRenewal(self._secret)
         url, credentials = split_credentials(self.url)
-        headers = bearer_header(self._secret, time.time()) | credentials | self._chain.headers
+        headers = self._tokens.headers(PATH.encode()) | credentials | self._chain.headers
         limit = asyncio.timeout(CONNECT_S_MAX)
         async with (
             limit,
@@ -275,7 +277,7 @@ class ForwardingEndpoint:
 
     Any client may connect, just as any client may call `eth_sendRawTransaction`. Claimed transaction senders are
     trusted only on a link with a valid JWT. An invalid JWT gets HTTP 401. After a rotation of the secret, a client
-    sends a new token as a text message before its next batch; otherwise that batch closes the link.
+    sends a renewal as a text message before its next batch; otherwise that batch closes the link.
     """
 
     subprotocols = TRANSACTION_SUBPROTOCOLS
@@ -334,7 +336,7 @@ class ForwardingEndpoint:
                     with suppress(ConnectionError):
                         await websocket.pong(message.data)
                 if message.type is WSMsgType.TEXT and authorization is not None:
-                    authorization.renew(message.data, time.time())
+                    authorization.renew(message.data)
                 if message.type is not WSMsgType.BINARY:
                     continue
                 if authorization is not None and authorization.revoked:

@@ -1,7 +1,10 @@
 // The page's JSON-RPC connection to its server over WebSocket, with automatic reconnection.
 
-import { token } from './token.js';
+import { oneTimeHeader } from './token.js';
 
+const WRONG_RECIPIENT = 428;
+const RECIPIENT_HEADER = 'Flashblocks-Recipient';
+const ATTEMPTS_MAX = 2;
 const RETRY_MS = 500;
 const PING_AFTER_MS = 2000;
 const RESPONSE_MS_FIRST = 5000;
@@ -69,13 +72,13 @@ export class Connection {
 
   /** Call a state-changing method. Uses HTTP because it needs a JWT off loopback, and browser WebSockets cannot send one. */
   async command(method, ...params) {
-    const headers = { 'Content-Type': 'application/json' };
     if (this.needsToken) {
       this.secret ||= prompt('Remote access requires the cluster’s JWT secret (the content of its jwt.hex):') ?? '';
       if (!this.secret) throw new Error('nothing was done, because no secret was entered');
-      headers.Authorization = `Bearer ${token(this.secret.trim())}`;
     }
-    const response = await fetch('/', { method: 'POST', headers, body: JSON.stringify({ jsonrpc: '2.0', id: 1, method, params }) });
+    // A refusal would tell the server's name too, but the browser logs it as an error.
+    const recipient = this.needsToken ? (await fetch('/livez', { cache: 'no-store' })).headers.get(RECIPIENT_HEADER) : '';
+    const response = await this.post(JSON.stringify({ jsonrpc: '2.0', id: 1, method, params }), recipient);
     if (!response.ok) throw new Error(await response.text());
     const { result, error } = await response.json();
     if (error) {
@@ -83,6 +86,17 @@ export class Connection {
       throw new Error(error.message);
     }
     return result;
+  }
+
+  /** Send a request. A token must name the server, which tells its new name if it has just changed. */
+  async post(body, recipient, attempts = ATTEMPTS_MAX) {
+    const headers = { 'Content-Type': 'application/json' };
+    if (this.needsToken) headers.Authorization = oneTimeHeader(this.secret.trim(), recipient, body);
+    const response = await fetch('/', { method: 'POST', headers, body });
+    if (response.status !== WRONG_RECIPIENT) return response;
+    const name = await response.text();
+    if (name === recipient || attempts === 1) throw new Error('the page’s server refused the one-time token');
+    return this.post(body, name, attempts - 1);
   }
 
   async call(method, ...params) {

@@ -14,6 +14,8 @@ from flashblocks.actors.cluster import fault_holder
 from flashblocks.actors.cluster.plan import JWT_FILE
 from flashblocks.actors.component.fault_points import DURING_SEAL, HOST_DIRECTORY, marker_file
 from flashblocks.actors.component.processes import is_stalled
+from flashblocks.actors.links.tokens import Tokens
+from flashblocks.chaos.faults import on_hosts
 from flashblocks.chaos.faults.fault_points import crash_at
 from flashblocks.chaos.faults.on_hosts import DelegatedFault, HostFault
 from flashblocks.chaos.target import DrillError
@@ -98,6 +100,14 @@ async def test_one_host_without_permission_keeps_all_unchanged(site):
     with pytest.raises(DrillError, match=r"second: .* up --allow-faults"):
         await site.hang().inject()
     assert site.stopped() == set()
+
+
+@pytest.mark.extended
+async def test_hosts_refuse_a_one_time_token_which_may_come_from_a_capture(site, monkeypatch):
+    monkeypatch.setattr(on_hosts, "bearer_header", lambda secret, now: Tokens(secret).headers())
+    with pytest.raises(DrillError, match=r"needs the cluster's current jwt\.hex"):
+        await site.hang().inject()
+    assert site.holders(*HOSTS) == []
 
 
 @pytest.mark.parametrize("secret", ["ab" * 32, ""], ids=["another", "none"])

@@ -1,6 +1,7 @@
 """Dropping stuck transactions at an execution client, at an ingress with all its pools, and through an rpc-node."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
@@ -16,6 +17,7 @@ from flashblocks.actors.rpc_node.actor import Settings as RpcNodeSettings
 from flashblocks.execution.accounts import TEST_ACCOUNTS
 from flashblocks.execution.primitives.keccak import keccak256
 from flashblocks.wire.hexadecimal import data, to_bytes
+from flashblocks.wire.jwt import bearer_header
 from tests.actors.execution.execution_driver import SECRET, running_fallback_el
 from tests.actors.execution.fake_client import FakeExecutionClient
 from tests.execution.block_factory import BlockFactory
@@ -158,8 +160,11 @@ async def test_ingress_without_secret_has_no_admin_methods(tmp_path: Path) -> No
 
 
 @asynccontextmanager
-async def running_rpc_node(directory: Path, execution_url: str, *ingress_urls: str) -> AsyncIterator[RpcNode]:
+async def running_rpc_node(
+    directory: Path, execution_url: str, *ingress_urls: str, secret: bool = True
+) -> AsyncIterator[RpcNode]:
     settings: dict[str, Any] = {"execution_urls": [execution_url], "ingress_urls": list(ingress_urls)}
+    settings["jwt_secret_path"] = str(directory / "jwt.hex") if secret else ""
     node = RpcNode(
         RpcNodeSettings(name="rpc-0", port=0, genesis_path=str(directory / "genesis.json"), stream_urls=[], **settings),
         LOG,
@@ -241,3 +246,18 @@ async def test_pending_nonce_counts_transactions_at_all_ingresses(tmp_path: Path
             last = await wallet.call("eth_getTransactionByHash", data(keccak256(FORGE.transfer(0, 2))))
             assert last["nonce"] == "0x2"
             await wallet.close()
+
+
+async def test_rpc_node_without_a_secret_forwards_only_a_plain_token(tmp_path: Path) -> None:
+    async with (
+        running_fallback_el(tmp_path, FORGE) as (component, _),
+        running_rpc_node(tmp_path, component.client.rpc_server.url, secret=False) as node,
+        operator_client(node.server.url) as operator,
+    ):
+        user = RpcClient(node.server.url, timeout_s=20)
+        with pytest.raises(RpcRejected, match="is for operators: missing token"):
+            await user.call("admin_clearTxpool")
+        assert await user.call("admin_clearTxpool", headers=bearer_header(SECRET, time.time())) == 0
+        await user.close()
+        with pytest.raises(RpcRejected, match="an rpc-node needs the secret"):
+            await operator.call("admin_clearTxpool")

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 
 import structlog
 
-from flashblocks.actors.links.jsonrpc.server import ExtraPaths, RpcServer
+from flashblocks.actors.links.jsonrpc.server import Access, ExtraPaths, RpcServer
 from flashblocks.actors.links.websocket.transaction_link import ForwardingEndpoint
 from flashblocks.wire.transactions import PATH, ForwardedTransaction, ForwardResult
 
@@ -51,6 +51,7 @@ async def start_server(taker: Receiver, secret: bytes | None = SECRET, port: int
         {},
         name="taker",
         log=LOG,
+        access=Access(method_secrets=[secret]),
         paths=ExtraPaths(links={PATH: ForwardingEndpoint(taker.on_batch, secret)}),
     )
     await server.start()
