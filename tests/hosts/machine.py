@@ -208,6 +208,11 @@ class Machine:
             *words,
         ]
 
+    @property
+    def network_namespace(self) -> Path:
+        """The file with which a thread can enter the host's network."""
+        return Path(f"/proc/{self._init_pid}/ns/net")
+
     def file(self, path: str) -> Path:
         """Translate a path under the host's HOME, /tmp, /run or /var/tmp to a local path, which need not exist."""
         for directory in PRIVATE_DIRECTORIES:

@@ -148,12 +148,15 @@ def test_the_tutorial_deploys_tests_traces_upgrades_and_stops(tmp_path: Path) ->
         assert re.findall(r"version (\S+) ", reader.run_through("status")) == ["91.0.0"]
         assert first_transactions(url, count=3, key=steps.read_first_key(head))["transfers"] == 3
 
+        assert capture.accepted_tokens(HEAD, SEQUENCERS, EDGE) == []
         capture.add_secrets(SEQUENCERS[0], DATA_DIRECTORY)
         head.run("flashblocks", "rotate-secrets", timeout_s=INSTALL_S_MAX)
         capture.add_secrets(SEQUENCERS[0], DATA_DIRECTORY)
+        assert capture.accepted_tokens(HEAD, SEQUENCERS, EDGE) == []
 
         reader.run_through("down")
         assert capture.exposed_secrets() == set()
+        assert capture.plain_tokens() == set()
         assert not reader.remaining
         for name in (HEAD, *site.workers):
             wait_until(lambda name=name: not ray_processes(machines[name]), f"Ray has stopped on {name}")

@@ -9,6 +9,7 @@ import pytest
 from web3 import HTTPProvider, Web3
 
 from flashblocks.execution.accounts import TEST_ACCOUNTS
+from tests.hosts.capture import Capture
 from tests.hosts.deployment import (
     DATA_DIRECTORY,
     EDGE,
@@ -133,3 +134,13 @@ def test_remote_admin_calls_require_secret(deployment: Deployment) -> None:
     assert '"result"' in head.run(*curl, body % "conductor_leader").stdout
     assert "conductor_pause is for operators" in head.run(*curl, body % "conductor_pause").stdout
     assert "leads now" in head.run("flashblocks", "leader", "transfer", "--name", NAME).stdout
+
+
+def test_no_captured_token_is_accepted(deployment: Deployment) -> None:
+    head = deployment.machines[HEAD]
+    capture = Capture(deployment.machines)
+    head.run("flashblocks", "call", "flashblocks_story", "--on", "conductor,op-node", "--name", NAME)
+    head.run("flashblocks", "drop", "0x" + "ab" * 32, "--name", NAME, check=False)
+    head.run("flashblocks", "status", "--name", NAME, check=False)
+    assert capture.accepted_tokens(HEAD, SEQUENCERS, EDGE, "--name", NAME) == []
+    assert capture.plain_tokens() == set()
