@@ -98,8 +98,11 @@ class HostAgent:
         try:
             if reason := describe_needed_restore(self._data_dir):
                 return reason
-            check_names_are_free(self._data_dir, spared={ROLLUP_FILE, L1_CHAIN_FILE}.difference(names))
             state = self._run.read_state()
+            if self._spec is None:
+                check_names_are_free(self._data_dir, spared={ROLLUP_FILE, L1_CHAIN_FILE}.difference(names))
+            elif self._run.pid_dir.is_dir():  # this run made it, and a cleaner of /tmp may have deleted the record
+                self._run.record.touch()
             if state is not None and not state.ray_address and state.marker != self._marker:
                 return (
                     f"a single-machine cluster named {state.name!r} runs on this host; stop it there: flashblocks down"

@@ -2,6 +2,7 @@
 
 import fcntl
 import os
+import re
 import stat
 from contextlib import suppress
 from pathlib import Path
@@ -9,9 +10,11 @@ from pathlib import Path
 from flashblocks.actors.cluster.plan import JWT_FILE, RAFT_PASSWORD_FILE
 from flashblocks.actors.cluster.ray_actor import WAKE_PIPE
 from flashblocks.actors.cluster.ray_environment import TOKEN_FILE
+from flashblocks.actors.cluster.reaper import is_running
 from flashblocks.actors.cluster.run_directory import PID_FILES_DIRECTORY, RunDirectory
 from flashblocks.actors.component.event_reports import EVENT_SOCKET
 from flashblocks.actors.local.fast_start.preloaded_workers import LAUNCHER_FILE
+from flashblocks.tracing.disk_budget import RECORD_FILE
 from flashblocks.wire.durable import write_file
 
 KEPT_PATTERNS = (
@@ -23,17 +26,19 @@ KEPT_PATTERNS = (
     LAUNCHER_FILE,
     f"i*/{LAUNCHER_FILE}",  # of the installations that a rollout has added
     PID_FILES_DIRECTORY,
-    f"{PID_FILES_DIRECTORY}/{WAKE_PIPE}",
+    f"{PID_FILES_DIRECTORY}/[!.]*",  # the wake pipe, and the records without which no fault signals a process
     "r/session_[0-9]*/*.json",
     "r/session_[0-9]*/*_port_*[0-9a-f]",
     "r/session_[0-9]*/logs",
     "r/session_[0-9]*/sockets/*",
     "data/*.json",
+    f"data/{RECORD_FILE}",
     f"data/{JWT_FILE}",
     f"data/{RAFT_PASSWORD_FILE}",
 )
-"""What commands and restarted components need. Of these, the cluster itself removes only the wake pipe."""
+"""What commands and restarted components need. Of these, the cluster itself removes only files in `pids`."""
 PRIVATE_MODE = 0o700
+IDENTITY = re.compile(r"(?<= )\d+:\d+$")
 
 
 class RunFileKeeper:
@@ -51,6 +56,9 @@ class RunFileKeeper:
     def restore(self) -> bool:
         """Restore the deleted files, note the new ones, and return whether any was deleted. Raises OSError."""
         missing = [path for path in self._descriptors if not path.exists()]
+        for path in filter(self._records_no_process, missing.copy()):  # `scale` or a restart has removed it
+            missing.remove(path)
+            os.close(self._descriptors.pop(path))
         if missing == [self._wake_pipe]:
             os.close(self._descriptors.pop(missing.pop()))
         if missing:
@@ -70,6 +78,11 @@ class RunFileKeeper:
         """Release the lock and the files."""
         while self._descriptors:
             os.close(self._descriptors.popitem()[1])
+
+    def _records_no_process(self, path: Path) -> bool:
+        if path.parent != self._wake_pipe.parent or path == self._wake_pipe:
+            return False
+        return not any(map(is_running, IDENTITY.findall(Path(f"/proc/self/fd/{self._descriptors[path]}").read_text())))
 
     def _restore_private_directories(self) -> None:
         for path in (self._root.parent, self._root):

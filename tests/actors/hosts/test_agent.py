@@ -179,6 +179,19 @@ def test_rebooted_host_restores_spec_without_delivery(tmp_path: Path) -> None:
     assert restored == cluster_spec(version=2).run_state()
 
 
+def test_running_host_takes_a_delivery_after_losing_its_records(tmp_path: Path) -> None:
+    agent = HostAgent(str(tmp_path / "x"), str(tmp_path / "kept"), MARKER)
+    agent.deliver(FILES)
+    for path in (tmp_path / "x").iterdir():  # a cleaner deletes the old files
+        if path.is_file():
+            path.unlink()
+    shutil.rmtree(tmp_path / "kept")  # the disk is replaced, and a component writes its log again
+    (tmp_path / "kept/logs").mkdir(parents=True)
+    (tmp_path / "kept/logs/builder-2.jsonl").touch()
+    agent.deliver(FILES)
+    assert "jwt.hex" in agent.fetch()
+
+
 def test_ignores_stored_spec_of_another_run(tmp_path: Path) -> None:
     agent = rebooted_agent(tmp_path, marker="0bad")
     assert stored_spec_version(agent) == 0

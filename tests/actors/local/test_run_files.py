@@ -5,13 +5,15 @@ import os
 import select
 import shutil
 import socket
+import subprocess
 import tempfile
 from contextlib import closing
 
 import pytest
 
-from flashblocks.actors.cluster.ray_actor import WAKE_PIPE, create_wake_pipe, wake_actors
+from flashblocks.actors.cluster.ray_actor import WAKE_PIPE, create_wake_pipe, format_pid_file, wake_actors
 from flashblocks.actors.cluster.run_directory import ROOT_VARIABLE, RunDirectory
+from flashblocks.actors.hosts.signalling import has_ended
 from flashblocks.actors.local.run_files import RunFileKeeper
 from flashblocks.wire.durable import write_file
 
@@ -74,6 +76,22 @@ def test_a_restored_pipe_wakes_the_actors_and_then_stays_removed(directory, keep
         assert hangup.poll(0)
     assert not keeper.restore()
     assert not wake_actors(directory.pid_dir)
+
+
+def test_only_the_pid_file_of_a_running_component_is_restored(directory, keeper):
+    running, stopped, error = (directory.pid_dir / name for name in ("a.builder", "b.builder", "b.builder.why"))
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        stopped.write_text(format_pid_file(process.pid, True))
+    running.write_text(format_pid_file(os.getpid(), True))
+    error.write_text("cannot start: the port is in use")
+    assert not keeper.restore()
+    stopped.unlink()
+    error.unlink()
+    assert not keeper.restore()
+    shutil.rmtree(directory.pid_dir)
+    assert keeper.restore()
+    assert list(directory.pid_dir.glob("*.*")) == [running]
+    assert not has_ended(directory.pid_dir, os.getpid())
 
 
 def test_holds_the_lock_that_systemd_tmpfiles_respects(directory, keeper):
