@@ -13,7 +13,6 @@ WRONG_RECIPIENT = HTTPStatus.PRECONDITION_REQUIRED
 """The status with which a server refuses a one-time token. The body is the server's name."""
 RECIPIENT_HEADER = "Flashblocks-Recipient"
 """Has that name for a WebSocket handshake, whose body aiohttp discards, and at /livez, for a browser to ask first."""
-REJECTIONS = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 ATTEMPTS_MAX = 4
 """Without a token, to learn the server's name, with that name, and once more if the name has just expired."""
 RANDOM_BYTES = 12
@@ -91,13 +90,17 @@ class Tokens:
             self.recipient = body
             # If the name was right, a copy of the request may have arrived first, and must not be executed again.
             return not header.startswith(jwt.one_time_prefix(body, subject))
-        if status in REJECTIONS and self._secret and not header:
+        # Some Engine APIs answer a token with 403. Elsewhere, that status refuses the caller or its Host header.
+        is_refused = status == HTTPStatus.UNAUTHORIZED or (status == HTTPStatus.FORBIDDEN and self._signs_reads)
+        if not (self._secret and is_refused):
+            return False
+        if not header:
             self._signs_reads = True
             return True
-        if status in REJECTIONS and jwt.is_one_time(header) and jwt.OTHER_SECRET_MESSAGE.encode() not in body:
-            self.recipient = None
-            return True
-        return False
+        # If a plain token is refused too, the kind of token was not the reason.
+        needs_plain = jwt.is_one_time(header) and jwt.OTHER_SECRET_MESSAGE.encode() not in body
+        self.recipient = None if needs_plain else b""
+        return needs_plain
 
     def take_renewal(self) -> str | None:
         """Return what to send on the WebSocket that the last token has opened, if the key has changed since."""

@@ -9,7 +9,6 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
 
 import msgspec
 from prometheus_client import CollectorRegistry
@@ -113,10 +112,10 @@ class PendingDriver:
             stored_hash=self.chain.canonical_hash,
             stored_lineage=local.lineage,
         )
-        self.peers = ExecutionPeers(execution_urls, partial(platform.rpc_client, jwt_secret=secret), platform.monotonic)
+        self.peers = ExecutionPeers(execution_urls, platform.rpc_client, platform.monotonic)
         self._state_sync = None
         if local.persistence is not None:
-            self._state_sync = StateSync(self, self.chain, local.persistence, self.peers, log, platform)
+            self._state_sync = StateSync(self, self.chain, local.persistence, self.peers, secret, log, platform)
         self.sync = SyncStatus(
             lambda: self.chain.head.number, platform.monotonic, state_sync=self._state_sync, hears_every_block=True
         )

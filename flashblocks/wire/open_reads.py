@@ -3,7 +3,9 @@
 import re
 
 METHOD_FIELD = re.compile(r'"method":"([^"]*)"')
-STANDARD_READS = re.compile(r"eth_(?!accounts|send|sign)|(ingress|net|op|optimism|txpool|web3)_|opp2p_peerStats")
+STANDARD_READS = re.compile(
+    r"eth_(?!accounts|requestAccounts|send|sign)|(ingress|net|op|optimism|txpool|web3)_|opp2p_peerStats"
+)
 READ_ONLY_METHODS = frozenset(
     {
         "admin_conductorEnabled",

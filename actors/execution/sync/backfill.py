@@ -5,7 +5,6 @@ A client that is far behind first syncs the state, and backfills only the blocks
 
 import asyncio
 from collections.abc import Sequence
-from functools import partial
 
 from flashblocks.actors.execution.live_chain import LiveChain
 from flashblocks.actors.execution.sync.state_sync import StateSync
@@ -39,12 +38,10 @@ class ChainBackfill:
     def __init__(self, live: LiveChain, peer_urls: Sequence[str], secret: Secret | None) -> None:
         self._live = live
         self._log = live.log
-        self.peers = ExecutionPeers(
-            peer_urls, partial(live.platform.rpc_client, jwt_secret=secret), live.platform.monotonic
-        )
+        self.peers = ExecutionPeers(peer_urls, live.platform.rpc_client, live.platform.monotonic)
         self.state_sync = None
         if live.persistence is not None:
-            self.state_sync = StateSync(live, live.chain, live.persistence, self.peers, live.log, live.platform)
+            self.state_sync = StateSync(live, live.chain, live.persistence, self.peers, secret, live.log, live.platform)
         self.target_number: int | None = None
         self._target: bytes | None = None
         self._is_target_preferred = False  # op-node has named it, and no attempt at it has failed

@@ -33,6 +33,7 @@ from flashblocks.execution.errors import ExecutionError
 from flashblocks.execution.primitives.header import Header
 from flashblocks.tracing.logs import Logger
 from flashblocks.wire.hexadecimal import WireError, data, quantity
+from flashblocks.wire.keys import Secret
 
 FAR_BLOCKS_MIN = 512
 FAR_BLOCKS_MAX = 8_192
@@ -77,6 +78,7 @@ class StateSync:
         chain: Chain,
         persistence: ChainPersistence,
         peers: ExecutionPeers,
+        secret: Secret | None,
         log: Logger,
         platform: Platform,
     ) -> None:
@@ -88,6 +90,7 @@ class StateSync:
         self._log = log
         self._platform = platform
         self._peers = peers
+        self._secret = secret
         self._failures = Counter[str]()
         self._check_at_s = float("-inf")
         self._pruned_since_s: float | None = None
@@ -262,7 +265,8 @@ class StateSync:
     async def _call[T](
         self, url: str, kind: type[T], method: str, *params: str, timeout_s: float = RESPONSE_S_MAX
     ) -> T:
-        return unpack(await self._peers.client(url).call(method, *params, timeout_s=timeout_s), kind)
+        client = self._peers.signing_client(url, self._secret)
+        return unpack(await client.call(method, *params, timeout_s=timeout_s), kind)
 
     @asynccontextmanager
     async def _without_checkpoints(self) -> AsyncIterator[None]:

@@ -9,6 +9,7 @@ import ipaddress
 import zlib
 from collections.abc import Mapping
 from functools import lru_cache
+from http import HTTPStatus
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -318,7 +319,10 @@ def _parse_response_head(head: bytes) -> tuple[int, bool, Mapping[str, str]]:
         raise BadResponse("response is not HTTP/1.x")
     named = (line.partition(":") for line in lines)
     headers = {name.strip().lower(): value.strip().lower() for name, _, value in named}
-    return int(rest[:3]), version != "HTTP/1.0" and headers.get("connection") != "close", headers
+    status = int(rest[:3])
+    # A server that refuses a token may close the connection without notice, instead of reading the body.
+    is_closing = version == "HTTP/1.0" or headers.get("connection") == "close" or status == HTTPStatus.UNAUTHORIZED
+    return status, not is_closing, headers
 
 
 def _require_non_negative(size: int) -> int:

@@ -157,9 +157,16 @@ class RpcClient:
         if self._credentials:
             url = split_credentials(url)[0]
         subject = _request_target(url).encode() if body is None else body
-        for _ in range(ATTEMPTS_MAX):
+        for attempt in range(ATTEMPTS_MAX):
             token = self._tokens.headers(subject)
-            status, raw = await self._request(method, url, body, timeout_s, headers | token)
+            try:
+                status, raw = await self._request(method, url, body, timeout_s, headers | token)
+            except RpcNoResponse:
+                # No valid token waits for a silent server, and another program may replace it. But a server that has
+                # just asked for a plain token may only have closed that connection.
+                if self._tokens.recipient or not attempt:
+                    self._tokens.recipient = b""
+                raise
             if not self._tokens.should_retry(token, subject, status, raw):
                 break
         if status == WRONG_RECIPIENT:
@@ -192,7 +199,6 @@ class RpcClient:
             raise RpcResponseTooLarge(f"{url}: response has more than {size_bytes_max} bytes") from None
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             strip_exception(error)
-            self._tokens.recipient = b""  # no valid token waits for a silent server, and another program may replace it
             self._has_route = self._has_route and self._proxy is None  # the name may turn out to be private
             raise RpcNoResponse(f"{url}: {_describe_error(error)}") from None
 

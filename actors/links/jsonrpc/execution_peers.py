@@ -11,6 +11,7 @@ from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, Rp
 from flashblocks.actors.links.jsonrpc.hedging import HedgedRequest, Peer, PeerError, PeerGroup, WaitListener
 from flashblocks.wire.hexadecimal import WireError
 from flashblocks.wire.jsonrpc import PRUNED_HISTORY, SERVER_ERROR
+from flashblocks.wire.keys import Secret
 
 OLDEST_STATE_METHOD = "flashblocks_oldestState"
 EXECUTION_RESULT_METHOD = "flashblocks_found"
@@ -74,6 +75,7 @@ class ExecutionPeers:
         self._rpc_client = rpc_client
         self.urls = tuple(urls)
         self._clients = {url: rpc_client(url, timeout_s=RESPONSE_S_MAX) for url in self.urls}
+        self._signing_clients: dict[str, RpcClient] = {}
         self._rotation = 0
 
     async def set_urls(self, urls: Sequence[str]) -> None:
@@ -89,6 +91,12 @@ class ExecutionPeers:
     def client(self, url: str) -> RpcClient:
         """Return the RPC client for one peer."""
         return self._clients[url]
+
+    def signing_client(self, url: str, secret: Secret | None) -> RpcClient:
+        """Return a client with operators' rights. The others have none, because they also forward users' calls."""
+        if url not in self._signing_clients:
+            self._signing_clients[url] = self._rpc_client(url, jwt_secret=secret)
+        return self._signing_clients[url]
 
     def watched(self) -> list[Peer]:
         """Return all peers, for a `HedgedRequest`."""
@@ -197,7 +205,7 @@ class ExecutionPeers:
     async def close(self) -> None:
         """Close all connections."""
         await self.group.close()
-        await asyncio.gather(*(client.close() for client in self._clients.values()))
+        await asyncio.gather(*(client.close() for client in (*self._clients.values(), *self._signing_clients.values())))
 
 
 def _lacks_data(error: PeerError) -> bool:

@@ -177,27 +177,30 @@ class FrameClient:
             logging.getLogger(__name__).error("cannot subscribe to %s: %s", url_origin(self.url), reason)
 
     async def _open(self, tokens: Tokens) -> LinkClientConnection:
-        return await open_websocket(
-            self._resume_url(),
-            tokens.headers() | self._name_header,
-            subprotocols=OFFERED_SUBPROTOCOLS,
-            open_timeout=self._connect_timeout_s,
-            ping_interval=self._ping_interval_s,
-            ping_timeout=self._pong_timeout_s,
-            close_timeout=CLOSE_TIMEOUT_S,
-            max_size=FRAME_SIZE_BYTES_MAX if self._on_foreign is None else JSON_BYTES_MAX,
-        )
+        try:
+            connection = await open_websocket(
+                self._resume_url(),
+                tokens.headers() | self._name_header,
+                subprotocols=OFFERED_SUBPROTOCOLS,
+                open_timeout=self._connect_timeout_s,
+                ping_interval=self._ping_interval_s,
+                ping_timeout=self._pong_timeout_s,
+                close_timeout=CLOSE_TIMEOUT_S,
+                max_size=FRAME_SIZE_BYTES_MAX if self._on_foreign is None else JSON_BYTES_MAX,
+            )
+        except InvalidStatus as error:
+            if error.response.status_code != WRONG_RECIPIENT or not error.response.body or not tokens.headers():
+                raise
+            if tokens.recipient:  # a load balancer has chosen another server, and a public stream needs no token
+                return await self._open(Tokens(None))
+            tokens.recipient = bytes(error.response.body)
+            return await self._open(tokens)
+        connection.tokens = tokens
+        return connection
 
     async def _run_connection(self) -> None:
         self.counters.attempts += 1
-        tokens = Tokens(self._secret)
-        try:
-            connection = await self._open(tokens)
-        except InvalidStatus as error:
-            if error.response.status_code != WRONG_RECIPIENT:
-                raise
-            tokens.recipient = bytes(error.response.body)
-            connection = await self._open(tokens)
+        connection = await self._open(Tokens(self._secret))
         assert connection.response is not None
         named = ChainIdentity.decode(",".join(connection.response.headers.get_all(CHAIN_HEADER)))
         if named.conflicts_with(self._chain):
@@ -205,7 +208,6 @@ class FrameClient:
         if named.conflicts_with(self._chain) or not self._accepts_chain(named):
             connection.transport.abort()
             return
-        connection.tokens = tokens
         check = StreamCheck(connection)
         try:
             self._connection = connection

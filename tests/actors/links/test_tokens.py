@@ -1,9 +1,11 @@
 """One-time tokens between the real clients and servers, as someone who sees the traffic finds them."""
 
 import asyncio
+import itertools
+import re
 import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing, suppress
 from types import SimpleNamespace
 
 import aiohttp
@@ -15,6 +17,7 @@ from aiohttp import web
 from flashblocks.actors.links import tokens
 from flashblocks.actors.links.http.fast_path import PostResponse
 from flashblocks.actors.links.jsonrpc.client import RpcClient, RpcNoResponse, RpcRejected
+from flashblocks.actors.links.jsonrpc.execution_peers import ExecutionPeers
 from flashblocks.actors.links.jsonrpc.operator_methods import guard_operator_methods, require_token
 from flashblocks.actors.links.jsonrpc.server import Access, ExtraPaths, RpcServer
 from flashblocks.actors.links.tokens import Recipient, Tokens
@@ -132,8 +135,8 @@ class Site:
         self.stack.push_async_callback(close)
         return tap
 
-    def client(self, url: str, secret: bytes = SECRET) -> RpcClient:
-        client = RpcClient(url, jwt_secret=secret, timeout_s=60)
+    def client(self, url: str, secret: bytes = SECRET, **options) -> RpcClient:
+        client = RpcClient(url, jwt_secret=secret, timeout_s=60, **options)
         self.stack.push_async_callback(client.close)
         return client
 
@@ -247,7 +250,8 @@ async def test_open_reads_carry_a_token_only_where_the_port_needs_one(site):
     [
         (["flashblocks_status", "eth_getBlockByNumber", "optimism_syncStatus", "opp2p_peerStats"], True),
         (["flashblocks_status", "admin_queuedTransactions"], False),
-        *(([name], False) for name in ("eth_accounts", "eth_sendTransaction", "eth_sign", "evm_mine", "page_press")),
+        *(([name], False) for name in ("eth_accounts", "eth_requestAccounts", "eth_sendTransaction", "eth_sign")),
+        *(([name], False) for name in ("evm_mine", "page_press")),
     ],
 )
 def test_only_known_reads_are_open(methods, is_open):
@@ -266,11 +270,82 @@ async def test_server_with_another_secret_gets_no_plain_token(site):
 @pytest.mark.parametrize("rejection", [401, 403, None])
 async def test_upstream_program_gets_plain_tokens_only_if_it_needs_them(site, rejection):
     tap = await site.tap(await site.upstream(rejection))
-    client = site.client(tap.url)
+    client = site.client(tap.url, signs_reads=rejection == 403)
     for method in ("eth_blockNumber", "engine_getPayloadV4", "admin_startSequencer"):
         assert await client.call(method) == "upstream"
     assert bool(find_plain_tokens(tap.sent)) is bool(rejection)
-    assert len(tap.requests) == (5 if rejection else 3)
+    assert len(tap.requests) == {401: 5, 403: 4, None: 3}[rejection]
+
+
+async def test_port_that_forbids_the_caller_gets_no_plain_token(site):
+    tap = await site.tap((await site.server()).port)
+    client = site.client(tap.url)
+    for method in ("eth_blockNumber", "conductor_rewind"):
+        with pytest.raises(RpcRejected, match="invalid host"):
+            await client.call(method, headers={"Host": "el.example"})
+    assert len(tap.requests) == 2
+    assert find_plain_tokens(tap.sent) == set()
+
+
+async def test_client_stops_sending_plain_tokens_if_they_are_refused_too(site):
+    tap = await site.tap(await site.upstream(401))
+    client = site.client(tap.url, OTHER_SECRET)
+    with pytest.raises(RpcRejected):
+        await client.call("conductor_pause")
+    tap.port = (await site.server()).port
+    tap.sent.clear()
+    assert await client.call("conductor_pause") == "conductor_pause"
+    assert find_plain_tokens(tap.sent) == set()
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+async def test_call_succeeds_at_a_server_that_closes_the_connection_of_a_refused_token(site, host):
+    async def serve(reader, writer):
+        with closing(writer), suppress(asyncio.IncompleteReadError):
+            head = await reader.readuntil(b"\r\n\r\n")
+            await reader.readexactly(int(re.search(rb"Content-Length: (\d+)", head)[1]))
+            if find_plain_tokens(head):
+                writer.write(b'HTTP/1.1 200 OK\r\nContent-Length: 12\r\n\r\n{"result":1}')
+            else:
+                writer.write(b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 0\r\n\r\n")
+                await reader.read(1)
+
+    server = await site.stack.enter_async_context(await asyncio.start_server(serve, "127.0.0.1", 0))
+    client = site.client(f"http://{host}:{server.sockets[0].getsockname()[1]}")
+    if host == "localhost":  # aiohttp's client tries that connection once more
+        with suppress(RpcNoResponse):
+            await client.call("engine_newPayloadV4")
+    assert await client.call("engine_newPayloadV4") == 1
+
+
+async def test_only_the_signing_clients_of_execution_peers_send_tokens(site):
+    tap = await site.tap((await site.server()).port)
+    peers = ExecutionPeers([tap.url])
+    site.stack.push_async_callback(peers.close)
+    assert await peers.signing_client(tap.url, SECRET).call("conductor_rewind") == "conductor_rewind"
+    with pytest.raises(RpcRejected, match="missing token"):
+        await peers.call_hedged([("conductor_rewind", [])], "read")
+
+
+async def test_client_with_a_secret_subscribes_through_a_round_robin_balancer(site):
+    servers = [FrameServer("127.0.0.1", 0, own_secret=SECRET) for _ in range(2)]
+    for server in servers:
+        await start_server(server)
+        site.stack.push_async_callback(server.close)
+    ports = itertools.cycle(server.port for server in servers)
+    tap = await site.tap(next(ports))
+
+    async def choose_next_server(_):
+        tap.port = next(ports)
+        return True
+
+    tap.before_passing = choose_next_server
+    changes = Inbox()
+    client = FrameClient(f"ws://{tap.address}/ws", Inbox(), changes, secret=SECRET)
+    site.stack.push_async_callback(client.close)
+    await client.start()
+    await changes.wait_for(1)
+    assert client.counters.attempts == 1
 
 
 async def test_replacement_of_an_upstream_program_gets_one_time_tokens(site):
