@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 import signal
+from pathlib import Path
 
 import pytest
 
@@ -124,6 +125,7 @@ async def test_next_release_exchanges_entries_and_snapshots_with_this_one(tmp_pa
     log = {"compaction_entries": 60, "trailing_entries": 10}
     cluster = LocalCluster(tmp_path, 3, leads=False, flashblocks_per_block=1, body_bytes=load.body_bytes, raft=log)
     source = site_packages(create_installation(tmp_path / "next", NEXT.release, NEXT.protocol))
+    (source / "tests").symlink_to(Path(__file__).parents[1])  # a member runs in that directory
     *others, wiped = names = list(cluster.peers)
     cluster.sources = {names[number]: source for number in upgraded}
 
