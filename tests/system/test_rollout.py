@@ -157,8 +157,8 @@ def test_release_0_8_refuses_a_rollout_and_is_upgraded_with_a_stop(tmp_path: Pat
     released = create_released_installation("0.8.0", tmp_path / "released")
     data = ("--data-dir", str(tmp_path / "data"))
 
-    def pids() -> dict[str, int]:
-        return {each.name: each.process.pid for each in read_endpoints(RunDirectory(NAME).endpoints).components()}
+    def pids() -> list[int]:
+        return [each.process.pid for each in read_endpoints(RunDirectory(NAME).endpoints).components()]
 
     try:
         start_release(released, tmp_path, *data)
