@@ -9,11 +9,10 @@ from typing import NamedTuple
 
 import pytest
 
-from flashblocks.actors.cluster.endpoints import read_endpoints
 from flashblocks.actors.cluster.jaeger import JAEGER, JaegerError, find_jaeger
 from tests.docs.pages import ROOT
 from tests.hosts import operator_steps as steps
-from tests.hosts.deployment import EDGE, HEAD, NAME, SEQUENCERS, SPARE, Deployment, deployed, run_root
+from tests.hosts.deployment import EDGE, HEAD, NAME, SEQUENCERS, SPARE, Deployment, deployed
 from tests.hosts.machine import HOME
 
 REFERENCE = ROOT / "docs/reference/commands.md"
@@ -29,6 +28,7 @@ class Step(NamedTuple):
     output: str
     host: str = HEAD
     is_interrupted: bool = False
+    waits_until_whole: bool = True
 
 
 STEPS = (
@@ -47,7 +47,7 @@ STEPS = (
     Step("env", "RAY_AUTH_MODE"),
     Step("genesis", '"chainId"'),
     Step(f"replay {ROOT}/tests/execution/op_sepolia/block-26207960.json.gz", "26207960"),
-    Step(f"run page --endpoints-path /tmp/flashblocks-0/{NAME}/endpoints.json", "8090", is_interrupted=True),
+    Step(f"run page --endpoints-path /tmp/flashblocks-0/{NAME}/endpoints.json", "serving", is_interrupted=True),
     Step("jaeger install", "Jaeger is installed"),
     Step("jaeger demo", "Ctrl-C stops", is_interrupted=True),
     Step("drill list", "kill-conductor"),
@@ -70,10 +70,10 @@ STEPS = (
     Step("backup backup", "block"),
     Step("ray start --head-address $HEAD --edge $SPARE", "Ray is running", SPARE),
     Step("replace-host $EDGE $SPARE", "replaced"),
-    Step("ray stop", "stopped Ray", EDGE),
+    Step("ray stop", "stopped Ray", EDGE, waits_until_whole=False),
     Step("down", "actors stopped"),
-    Step(f"restore backup --address auto --data-dir {RESTORED}", RESTORED),
-    Step(f"up --address auto --name {NAME} --detach --data-dir {RESTORED}", "8545"),
+    Step(f"restore backup --address auto --data-dir {RESTORED}", RESTORED, waits_until_whole=False),
+    Step(f"up --address auto --name {NAME} --detach --data-dir {RESTORED}", "8545", waits_until_whole=False),
 )
 
 
@@ -112,11 +112,9 @@ def run(site: Deployment, step: Step) -> str:
     return "" if is_right else f"exit status {process.returncode}: {output[-1500:]}"
 
 
-def forget_keys(site: Deployment) -> None:
-    """Leave the head without the funded accounts' keys, as after its reboot, so that a command must ask Ray."""
-    path = run_root(site.machines[HEAD]) / NAME / "endpoints.json"
-    if (endpoints := read_endpoints(path)) is not None and endpoints.accounts:
-        path.write_bytes(endpoints.without_secret_keys().encode())
+def give_token(site: Deployment) -> None:
+    (token := site.machines[SPARE].file(steps.TOKEN)).parent.mkdir()
+    shutil.copy(site.machines[HEAD].file(steps.TOKEN), token)
 
 
 @pytest.mark.hosts
@@ -128,14 +126,25 @@ def test_every_command_works_on_the_head() -> None:
     except JaegerError:
         pytest.skip(f"no {JAEGER} on the PATH")
     with deployed("--groups", "3", "--proxies", "1", "--allow-faults", sequencers=[SEQUENCER]) as site:
-        (token := site.machines[SPARE].file(steps.TOKEN)).parent.mkdir()
-        shutil.copy(site.machines[HEAD].file(steps.TOKEN), token)
+        give_token(site)
         failures = {}
-        for step, previous in zip(STEPS, (None, *STEPS), strict=False):
-            if previous is None or not previous.line.startswith(("down", "restore")):
+        for step in STEPS:
+            if step.waits_until_whole:
                 steps.wait_until_whole(site)
-                forget_keys(site)
             if failure := run(site, step):
                 failures[step.line] = failure
-        site.edge = SPARE
         assert failures == {}
+
+
+@pytest.mark.hosts
+@pytest.mark.release
+@pytest.mark.timeout(900)
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the controller stays on the old host")
+def test_status_shows_the_new_edge_host_while_the_replaced_one_runs() -> None:
+    with deployed("--groups", "1", "--proxies", "1", sequencers=[SEQUENCER]) as site:
+        give_token(site)
+        head = site.machines[HEAD]
+        old, new = map(site.machines.address, (EDGE, SPARE))
+        site.machines[SPARE].run("flashblocks", "ray", "start", "--head-address", head.address, "--edge", new)
+        head.run("flashblocks", "replace-host", old, new)
+        assert f"http://{new}:8545" in head.run("flashblocks", "status", check=False).stdout
