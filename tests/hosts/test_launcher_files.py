@@ -27,6 +27,7 @@ pytestmark = [pytest.mark.hosts, pytest.mark.release, pytest.mark.timeout(1800)]
 SEQUENCER = SEQUENCERS[0]
 SECOND_OPERATOR = "operator-2"
 SECOND_HEAD = "head-2"
+RAY_STATUS = "RAY_AUTH_MODE=token ray status"  # these hosts skip the setup, which exports that
 OTHER = f"{HOME}/other/cluster.yaml"
 
 
@@ -63,8 +64,8 @@ def test_second_cluster_second_machine_and_leaked_token(is_written: bool) -> Non
         (other_token,) = read_tokens(SECOND_HEAD)
         assert other_token != first_token
         for _ in range(2):
-            run(f"ray exec cluster.yaml 'test $(hostname) = {HEAD} && ray status'")
-            run(f"ray exec {OTHER} 'test $(hostname) = {SECOND_HEAD} && ray status'")
+            run(f"ray exec cluster.yaml 'test $(hostname) = {HEAD} && {RAY_STATUS}'")
+            run(f"ray exec {OTHER} 'test $(hostname) = {SECOND_HEAD} && {RAY_STATUS}'")
 
         site.copy_sources(SECOND_OPERATOR, launcher=launcher)
         with steps.no_restarts(site):
@@ -87,7 +88,7 @@ def test_second_cluster_second_machine_and_leaked_token(is_written: bool) -> Non
         assert eth.get_block(sealed["number"])["hash"] == sealed["hash"]
         assert first_transactions(site.endpoints["rpc"]["http"], count=3, key=site.keys[0])["transfers"] == 3
         assert capture.exposed_secrets() == set()
-        run(f"ray exec {OTHER} 'ray status'")
+        run(f"ray exec {OTHER} '{RAY_STATUS}'")
         assert read_tokens(SECOND_HEAD) == {other_token}
 
         run("ray up -y cluster.yaml", SECOND_OPERATOR)  # whose own token is of no use
