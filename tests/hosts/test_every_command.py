@@ -27,6 +27,7 @@ class Step(NamedTuple):
     line: str
     output: str
     host: str = HEAD
+    status: int = 0
     is_interrupted: bool = False
     waits_until_whole: bool = True
 
@@ -43,7 +44,7 @@ STEPS = (
     Step("metrics", "flashblocks_scrape_up"),
     Step("audit --stream ws://$EDGE:8550/ws --rpc http://$EDGE:8545 --duration 5", "block"),
     Step("call conductor_leader --on conductor", "true"),
-    Step("drop all", "dropped"),
+    Step("drop all", "no matching pending transaction", status=1),
     Step("env", "RAY_AUTH_MODE"),
     Step("genesis", '"chainId"'),
     Step(f"replay {ROOT}/tests/execution/op_sepolia/block-26207960.json.gz", "26207960"),
@@ -52,7 +53,7 @@ STEPS = (
     Step("jaeger demo", "Ctrl-C stops", is_interrupted=True),
     Step("drill list", "kill-conductor"),
     Step(f"drill run kill-op-node --tps 2 --name {NAME} --report drill", "PASS"),
-    Step("drill report drill", "PASS"),
+    Step("drill report drill", "kill-op-node +pass"),
     Step(f"drill kill-leader --count 1 --tps 2 --name {NAME}", "PASS"),
     Step(f"drill hang-leader --count 1 --tps 2 --name {NAME}", "PASS"),
     Step(f"drill transfer-leader --count 1 --tps 2 --name {NAME}", "PASS"),
@@ -69,8 +70,8 @@ STEPS = (
     Step(f"rewind {PREVIOUS_BLOCK} --reason test --yes", "rewound"),
     Step("backup backup", "block"),
     Step("ray start --head-address $HEAD --edge $SPARE", "Ray is running", SPARE),
-    Step("replace-host $EDGE $SPARE", "replaced"),
-    Step("ray stop", "stopped Ray", EDGE, waits_until_whole=False),
+    Step("ray stop", "stopped Ray", EDGE),
+    Step("replace-host $EDGE $SPARE", "replaced", waits_until_whole=False),
     Step("down", "actors stopped"),
     Step(f"restore backup --address auto --data-dir {RESTORED}", RESTORED, waits_until_whole=False),
     Step(f"up --address auto --name {NAME} --detach --data-dir {RESTORED}", "8545", waits_until_whole=False),
@@ -108,7 +109,7 @@ def run(site: Deployment, step: Step) -> str:
                     break
         output += process.stdout.read()
     print(f"$ flashblocks {step.line}  ({time.monotonic() - started_at:.0f} s)\n{output[-1500:]}", flush=True)
-    is_right = process.returncode == 0 and re.search(step.output, output) and "Traceback" not in output
+    is_right = process.returncode == step.status and re.search(step.output, output) and "Traceback" not in output
     return "" if is_right else f"exit status {process.returncode}: {output[-1500:]}"
 
 
@@ -133,7 +134,7 @@ def test_every_command_works_on_the_head() -> None:
                 steps.wait_until_whole(site)
             if failure := run(site, step):
                 failures[step.line] = failure
-        assert failures == {}
+        assert not failures, failures
 
 
 @pytest.mark.hosts
