@@ -120,7 +120,7 @@ async def _fetch_stories(options: argparse.Namespace, directory: RunDirectory, c
     async def fetch(name: str, url: str, path: str = "") -> tuple[str, Sequence[str]] | None:
         # Proxies authenticate cluster members with a derived secret.
         credential = derive_stream_secret(secret) if path else secret
-        client = RpcClient(url, jwt_secret=credential, timeout_s=RESPONSE_S_MAX)
+        client = RpcClient(url, jwt_secret=credential, timeout_s=RESPONSE_S_MAX, signs_reads=bool(path))
         try:
             if not path:
                 return name, await client.call("flashblocks_story")
